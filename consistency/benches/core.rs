@@ -147,7 +147,7 @@ impl Cluster {
         cluster
     }
 
-    /// Connects all nodes, and runs their startup checks.
+    /// Connects all nodes, and advances time by three seconds so that they finish starting up.
     fn begin(&mut self) {
         let nodes: Vec<NodeId> = (0..self.machines.len() as u16).map(NodeId).collect();
         for node in &nodes {
@@ -257,7 +257,7 @@ const OPERATIONS: [Operation; 5] = [
     }),
 ];
 
-/// Measures replica steps, on rows that were written at the measured level.
+/// Measures how long replicas take to handle each operation. The rows are first written at the operation's consistency level.
 fn replica(criterion: &mut Criterion) {
     for (regions, group) in [(1, "one node"), (3, "three regions, all nodes")] {
         let mut group = criterion.benchmark_group(group);

@@ -9,9 +9,11 @@
 //! - A *cursor* has one timestamp per region. The reader has received the region's entries up to that timestamp.
 //! - A region's [*resolved timestamp*](Resolved) is the time up to which this node has applied all of the region's
 //!   writes to the keyspace. Every entry that arrives later has a higher timestamp.
-//! - A *change* reports a new version of a row. For a register, it contains the value of that version, and it is *current* if the row
-//!   still has that version. For a counter or another merging type, a log entry holds only a delta that a client cannot interpret, so
-//!   the change contains the row's present value.
+//! - The *change history* is the log entries that a node retains for change streams.
+//! - A stream can start with a *scan of the existing rows*, which reports every row with its present value (`rows.rs`).
+//! - A *change* reports a new version of a row. For a register, it contains the value of that version, and it is *current* if the row still
+//!   has that version. For a counter or another merging type, a log entry holds only a delta that a client cannot interpret, so the change
+//!   contains the row's present value.
 //!
 //! # Example
 //!
@@ -105,7 +107,7 @@ pub struct RowChange {
     pub current: bool,
     /// When the value expires, or [`Hlc::ZERO`] for never.
     pub expires_at: Hlc,
-    /// When the version was written. For an expiry that is reported separately, when the value expired.
+    /// When the version was written. For an expiry that is reported after the version itself, this is the time at which the value expired.
     pub hlc: Hlc,
     /// The region in which the version was written.
     pub region: Option<RegionId>,
@@ -154,7 +156,7 @@ impl RowChange {
 pub struct Filter {
     /// The selected shards, in order. All of them must be in [`Resolved::shards`].
     pub shards: Vec<ShardId>,
-    /// The bytes that must follow the shard prefix in a row's storage key.
+    /// Selects only the rows whose storage key, after the bytes that identify the shard, starts with this prefix.
     pub prefix: Bytes,
 }
 
@@ -179,8 +181,8 @@ pub struct Page {
     pub more: bool,
     /// Whether the cursor moved back, so that changes may repeat.
     pub again: bool,
-    /// Time ranges in which regions lost writes. The reader may already have received some of those writes. For a force-removed node,
-    /// the start of the range is unknown.
+    /// Time ranges in which regions lost writes. The reader may already have received some of those writes. If an operator force-removed a
+    /// node, the start of the loss is unknown, and the range starts at zero.
     pub lost: Vec<(RegionId, Gap)>,
     /// The timestamps that a reader's session token must cover after the reader has received this page.
     pub seen: Context,
@@ -204,7 +206,7 @@ impl Page {
         !self.changes.is_empty() || self.again || !self.lost.is_empty()
     }
 
-    /// Appends the rows of the next page that pass the filter. `next` must start where this page ends.
+    /// Appends the changes of the page `next` that pass the filter. `next` must start where this page ends.
     pub fn append(&mut self, next: &Page, filter: &Filter) {
         let followed = next.changes.iter().filter(|it| filter.passes(&it.row));
         let before = self.changes.len();
@@ -241,14 +243,15 @@ struct ChangeReader<'a> {
     filter: &'a Filter,
     from: Cursor,
     changes: Vec<RowChange>,
-    /// The register versions, and the rows of other types, that this read has reported.
+    /// The rows that this read has reported. A register is listed once for each reported version, and a row of another type once, with
+    /// `None`.
     reported: BTreeSet<(Row, Option<Stamp>)>,
     /// At level strong, the newest version of each row that this read has reported, and the timestamp of its entry.
     newest: BTreeMap<Row, (Stamp, Hlc)>,
-    /// The indexes in `changes` of versions that an earlier read may have reported.
+    /// The versions that an earlier read may have reported, each with its index in `changes`.
     possible_repeats: Vec<(usize, Stamp)>,
     seen: Context,
-    /// A version that has expired by this time is reported as an expiry.
+    /// A version that has expired by this time is reported as an expiry instead of as a put.
     ended_by: Hlc,
     /// The number of bytes that may still be read or reported.
     budget: usize,
@@ -259,8 +262,8 @@ struct ChangeReader<'a> {
 /// Returns about `budget` bytes of the changes since a cursor. If `ends` is given, the page also reports expiries.
 ///
 /// `store` must contain everything that was written when `resolved` was computed. A cursor that is ahead of this node moves back, and
-/// changes may then repeat. Level `stable` forbids that, so at that level the caller must first wait until the cursor is
-/// [covered](Cursor::is_covered).
+/// changes may then repeat. A stream at level `stable` must not repeat changes, so its caller must first wait until this node has every
+/// entry that the reader has received ([`Cursor::is_covered`]).
 ///
 /// # Errors
 /// [`ChangesError`] if the page could miss a change.
@@ -332,8 +335,8 @@ fn read_page(
 }
 
 impl ChangeReader<'_> {
-    /// Reports the entries up to the resolved timestamps and up to `cut`. If the page fills up first, returns the last
-    /// timestamp that fit.
+    /// Reports the entries up to the resolved timestamps. If `cut` is given, stops at that timestamp. If the page fills up first, returns
+    /// the last timestamp that fit.
     fn report_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
         let mut entries = logs::MergedLogs::open(self)?;
         let mut last = None;
@@ -370,7 +373,8 @@ impl ChangeReader<'_> {
         Ok(None)
     }
 
-    /// Whether the reader needs all changes of this row. That is true unless the scan of existing rows has yet to reach the row.
+    /// Whether the reader needs all changes of this row. Returns `false` only if a scan of the existing rows is in progress and has not
+    /// reached the row yet.
     fn has_row(&self, row: &Row) -> bool {
         let hidden = self.resolved.rules.broken(Mutant::RowsHideChanges);
         let place = self.from.place.as_ref();
@@ -404,8 +408,9 @@ impl ChangeReader<'_> {
         let is_removal = reported.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
         let is_collected = record.is_none() && !rules.broken(Mutant::CollectedDeleteNotCurrent);
         reported.current = shown.is_some() || (is_collected && is_removal);
-        // Skip a row that the scan of existing rows has not reached, because the scan will report its value. A current deletion is the
-        // exception: the scan never reports deletions, and a reader that has used the same cursor twice may already have the row.
+        // Skip a row that the scan of existing rows has not reached, because the scan will report its value. A current deletion is reported
+        // anyway, because the scan never reports deletions. The reader may already have the row: if it has read from this cursor before,
+        // that earlier read may have scanned past the row.
         if !self.has_row(row) && (reported.kind == Kind::Put || !reported.current) {
             return Ok(());
         }

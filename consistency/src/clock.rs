@@ -23,7 +23,7 @@ use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_RESERVE_MS};
 
 pub(crate) use map::ClockMap;
 
-/// The time of one step, which the caller provides.
+/// The current time, which the caller provides for each *step* (the handling of one event).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
     /// The time since a fixed point. It never moves backward, and includes time spent suspended (CLOCK_BOOTTIME).
@@ -87,8 +87,8 @@ pub struct Clock {
     reserved: Hlc,
     /// An upper bound for the present time. Remote values are checked against it.
     present: Now,
-    /// Whether to ignore the wall clock until it is known to be right. A wrong wall clock would push this clock ahead permanently,
-    /// because this clock never moves back.
+    /// Whether the wall clock is ignored because it is not yet known to be right. A wrong wall clock would push this clock ahead
+    /// permanently, because this clock never moves back.
     waits: bool,
 }
 
@@ -137,7 +137,7 @@ impl Clock {
         self.last.max(Hlc::from_ms(now.wall_ms))
     }
 
-    /// A recent value within the reserved bound, which can leave the node without waiting for a write.
+    /// A recent value within the reserved bound, which can leave the node without waiting for a new bound to be stored.
     pub fn within_reserve(&self) -> Hlc {
         self.last.min(self.reserved)
     }
@@ -148,7 +148,7 @@ impl Clock {
         (self.present, self.waits) = (present, waits);
     }
 
-    /// How long other nodes will reject this clock's values because it has run too far ahead.
+    /// If this clock has run too far ahead, the time for which other nodes will still reject its values. Otherwise zero.
     pub fn ahead(&self) -> Duration {
         let latest = self.present.wall_ms + CLOCK_AHEAD_MAX_MS;
         Duration::from_millis(self.last.ms().saturating_sub(latest))
@@ -175,7 +175,7 @@ impl Clock {
         Ok(())
     }
 
-    /// Like [`Clock::adopt`], for callers that do not use [`Clock::set_bounds`].
+    /// Like [`Clock::adopt`], but checks the value against `now` instead of the time from [`Clock::set_bounds`].
     ///
     /// # Errors
     /// [`ClockAhead`] if the value is more than [`CLOCK_AHEAD_MAX_MS`] ahead of `now`.

@@ -84,8 +84,9 @@ const LIST_ITEMS_RESERVED_MAX: usize = 16;
 
 /// Copies a slice into a `Bytes` that is expected to be cloned.
 ///
-/// `Bytes::copy_from_slice` allocates the reference count separately, at the first clone. For short strings, this function puts
-/// the count and the bytes into one allocation. The padding is about as large as the separate count would be.
+/// `Bytes::copy_from_slice` allocates the reference count separately, at the first clone. For short strings, this function puts the count
+/// and the bytes into one allocation. The bytes are padded to one of a few fixed sizes, which wastes about as much memory as the separate
+/// count would take.
 pub(crate) fn shared_copy(bytes: &[u8]) -> Bytes {
     fn padded<const N: usize>(bytes: &[u8]) -> Bytes {
         let mut array = [0_u8; N];

@@ -6,8 +6,10 @@
 //!
 //! # Terms
 //!
-//! - The versions form a *chain*: the [`deciders`] (configuration voters) of each version choose the next one, using
-//!   [`Chain`] messages.
+//! - The *topology* describes the cluster's regions, nodes and keyspaces.
+//! - An operator *evicts* a region that is down for a long time, so that tombstone collection can continue without it.
+//! - The *stored format* is the version of the on-disk layout and the peer protocol.
+//! - The versions form a *chain*: the [`deciders`] (configuration voters) of each version choose the next one, using [`Chain`] messages.
 //! - A configuration is *applied* once an operator has applied a topology. Until then, each node uses its own topology
 //!   file.
 //! - A [`Move`] is a rebalancing from one topology to the next. It has three [`Stage`]s.
@@ -20,7 +22,7 @@
 //!   and each keyspace's type and shard count ([`may_follow`]).
 //! - At most one move is in progress. It can be rolled back only before [`Stage::Moved`], and only if no node was given
 //!   up.
-//! - Roles depend only on the topology and the [`Moves`], so nodes with the same applied version compute the same
+//! - The roles of replicas depend only on the topology and the [`Moves`], so nodes with the same applied version compute the same
 //!   [`Placement`].
 //!
 //! # Reading order
@@ -56,14 +58,14 @@ pub use absence::Absences;
 pub use moves::{Move, MoveRefused, Moves, Stage, purges, same_places};
 pub use placement::{Placement, RegionSets};
 
-/// A flag in the encoded version, set once a shard has moved. The encoding then has the former nodes and the [`Moves`]
+/// A flag in the encoded version, set once a shard has moved. The encoding then has the nodes that have left the cluster and the [`Moves`]
 /// after the `description` field.
 const HAS_MOVES: u64 = 1 << 63;
 
 /// A flag in the encoded version, set if [`Absences`] follow the moves.
 const HAS_ABSENCES: u64 = 1 << 62;
 
-/// A flag in the encoded version, set if the encoding ends with evictions, default levels and gaps.
+/// A flag in the encoded version, set if the encoding ends with evictions, default levels and the time ranges of lost writes.
 const HAS_SETTINGS: u64 = 1 << 61;
 
 /// Set in the encoded number of a region that is read-only for a keyspace.
@@ -105,7 +107,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// The configuration before the first version, in which nodes use a file with this topology.
+    /// The placeholder for the time before the first version is decided, when each node reads `topology` from its topology file.
     pub fn of_files(topology: Arc<Topology>) -> Configuration {
         Configuration {
             version: 0,
@@ -124,9 +126,9 @@ impl Configuration {
         !self.description.is_empty()
     }
 
-    /// The topology with which a node opens a store that may not contain this version yet. During a move, this is the old topology if
-    /// the node was part of it, because the node may have voted in those shards. With the new topology, a leaving node would have no
-    /// shards, and would skip the startup check for data loss.
+    /// The topology that a node uses to open its store at startup. The store may not contain this configuration version yet. During a move,
+    /// this is the old topology if the node was part of it, because the node may have voted in those shards. With the new topology, a
+    /// leaving node would have no shards, and would skip the startup check for data loss.
     pub fn opening_topology(&self, node: NodeId) -> &Arc<Topology> {
         let from = self.moves.under_way.as_ref().map(|it| &it.from);
         from.filter(|it| it.has(node)).unwrap_or(&self.topology)
@@ -153,7 +155,7 @@ pub enum Change {
     Topology {
         /// The new topology.
         topology: Arc<Topology>,
-        /// The new [`Configuration::description`]. It must not be empty.
+        /// The new [`Configuration::description`]. It must not be empty, because an empty description means that no topology was applied.
         description: Bytes,
         /// The leaving nodes to force-remove. The move does not wait for them.
         given_up: BTreeSet<NodeId>,
@@ -184,7 +186,7 @@ pub enum Chain {
     Promised {
         /// The ballot promised.
         ballot: Ballot,
-        /// The sender's store.
+        /// The ID of the sender's store.
         store: StoreName,
         /// The ballot and configuration that the sender has accepted for the same version, if any.
         accepted: Option<(Ballot, Arc<Configuration>)>,

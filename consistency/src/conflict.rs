@@ -1,7 +1,7 @@
 //! Conflicts: concurrent writes to a register. One write wins, and the other write's value is kept as a [`Conflict`].
 //!
-//! A write is always ordered after the writes that it has seen, so the loser cannot have seen the winner. The winner's
-//! causal history (`value/causal_history.rs`) shows whether it had seen the loser. If it had, the write is an ordinary
+//! A write is always ordered after the writes that it has seen, so the loser cannot have seen the winner. The winner records which writes
+//! it replaced (`value/causal_history.rs`), which shows whether it had seen the loser. If it had, the winning write is an ordinary
 //! overwrite instead of a conflict.
 
 use std::cmp::Ordering;

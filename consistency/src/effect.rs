@@ -1,7 +1,7 @@
 //! The rare code paths that a replica reports while it handles an event.
 //!
 //! In these descriptions, a *batch* is the strong operations on one row that a node proposes together. That node is the batch's
-//! *coordinator*. `docs/internals/glossary.md` defines the other protocol terms.
+//! *coordinator*. A *vote* is a Paxos promise or acceptance, and a value is *chosen* once a quorum has accepted it.
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a released path")]
@@ -17,9 +17,9 @@ pub enum Note {
     /// A batch was chosen in one round trip, because a *delegate* executed it: a replica in another region that acts for the
     /// coordinator.
     Delegated,
-    /// A batch was proposed under a ballot that the previous batch had reserved.
+    /// A batch skipped the prepare phase, because the acceptors had already promised its ballot during the previous batch.
     BallotKept,
-    /// A replica did not respond in time to the batches delegated to it, so this node temporarily delegates to other replicas.
+    /// A delegate (see `Delegated`) did not respond in time, so this node temporarily uses other replicas as delegates.
     DelegateShunned,
     /// This node proposed another coordinator's batch together with its own, and the proposal was chosen.
     Combined,
@@ -33,7 +33,7 @@ pub enum Note {
     SessionWaited,
     /// A vote from another *shard epoch* was rejected. A shard's epoch changes when one of its replicas recovers lost votes.
     EpochRefused,
-    /// A peer's timestamp was rejected.
+    /// A peer's timestamp was rejected, because it was too far ahead of this node's clock.
     ClockRefused,
     /// This node requested missing log entries from a peer.
     Pulled,
@@ -49,7 +49,7 @@ pub enum Note {
     DamageMet,
     /// An eventual write was merged with a concurrent one.
     Merged,
-    /// This node resumed voting after its peers confirmed its store at startup.
+    /// This node resumed voting after a restart, because its peers confirmed that its store had lost no data.
     VotesAgain,
     /// This node had lost data, and has copied its rows back from its peers.
     Refilled,
@@ -59,23 +59,23 @@ pub enum Note {
     StreamResumed,
     /// Several strong operations were proposed under one ballot.
     OperationsShared,
-    /// This node pushed its entries again to a replica in its region that had not acknowledged them.
+    /// This node sent its log entries again to a replica in its region that had not acknowledged them.
     PushedAgain,
     /// This node started new logs under a new *origin*, the ID that identifies the writer of a log.
     OriginRenewed,
-    /// A shard transfer started, because the logs no longer contain the missing entries.
+    /// This node started to copy a shard's rows from a peer, because the logs no longer contain the entries that it lacks.
     SnapshotBegun,
-    /// All rows of a shard were fetched.
+    /// This node finished copying a shard's rows from a peer.
     SnapshotTaken,
     /// A tombstone was removed.
     DeletionForgotten,
-    /// A message from another region arrived through a relay in this region.
+    /// A message from another region arrived through a *relay*, a replica in this region that forwards such messages.
     Relayed,
     /// A pending strong operation was rejected because the quorum became unreachable.
     QuorumLost,
     /// A client was informed that writes its session had seen may be lost.
     SessionLost,
-    /// The outcome of a request was unknown, because its record had already been discarded.
+    /// A request ended with an unknown outcome, for example because the record of its first attempt had already been discarded.
     OutcomeUnknown,
     /// The logs of a replica were closed: a majority of the replicas in its region decided where those logs end.
     ReplicaClosed,
@@ -83,11 +83,11 @@ pub enum Note {
     TermBegun,
     /// A row was repaired from a peer. It was damaged, or it differed although no log entry was missing.
     RowMended,
-    /// A decrement of a quota waited for shares from other nodes.
+    /// A decrement of a quota (a bounded counter) waited for other nodes to transfer some of their shares of the quota.
     SharesAsked,
-    /// A region was evicted.
+    /// A region was evicted: the cluster no longer waits for it before it garbage-collects tombstones.
     RegionEvicted,
-    /// A newer configuration was learned.
+    /// This node learned of a newer version of the cluster configuration.
     Configured,
     /// This node was absent during a rebalancing, and has fetched the data that it missed.
     CaughtUp,
@@ -138,7 +138,7 @@ impl Note {
         Note::CaughtUp,
     ];
 
-    /// The name used in metrics and probes.
+    /// The name by which metrics and the test harness identify this path.
     pub fn name(self) -> &'static str {
         match self {
             Note::ReadHelped => "read_helped",

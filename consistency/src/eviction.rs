@@ -1,7 +1,10 @@
 //! Records of evicted regions, as stored in the configuration and sent in heartbeats.
 //!
-//! An operator evicts a region that is down for a long time, so that tombstone collection can continue without it. The
-//! region's nodes must then replace their stores. `replica/membership/rejoin/stores.rs` implements this.
+//! An operator evicts a region that is down for a long time, so that tombstone collection can continue without it. The region's nodes must
+//! then replace their stores. `replica/membership/rejoin/stores.rs` implements this.
+//!
+//! A *late write* is a write that the evicted region acknowledged and that no other region received. When the region returns, each of its
+//! nodes merges the late writes from its outdated store.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +45,7 @@ impl Evictions {
         self.renewed.get(&node).copied().unwrap_or(Hlc::ZERO)
     }
 
-    /// Merges in the newer records of `other`.
+    /// Merges two sets of records, and keeps the newer record for each region and node.
     #[must_use]
     pub fn joined(mut self, other: &Evictions) -> Evictions {
         for eviction in other.regions.values() {

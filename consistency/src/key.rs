@@ -48,7 +48,7 @@ impl KeyspaceId {
 pub struct ClusterId(pub u64);
 
 impl ClusterId {
-    /// The short form of a cluster's textual id.
+    /// Hashes a cluster's textual ID.
     pub fn of(id: &str) -> ClusterId {
         ClusterId(xxhash_rust::xxh3::xxh3_64(id.as_bytes()))
     }
@@ -148,12 +148,12 @@ impl Row {
         Ok(Row(out.freeze()))
     }
 
-    /// Builds the key of an *internal row*: a register in which Hansa stores its own copy of a keyspace's data, such as a consumer's
-    /// parked change. `name` must not be empty.
+    /// Builds the key of an *internal row*: a register in which Hansa stores its own copy of a keyspace's data. An example is a change that
+    /// a change stream consumer has failed to process and will retry. `name` must not be empty.
     ///
-    /// An internal row is replicated, rebalanced and purged with its shard, and has the same residency restriction. It is a register
-    /// regardless of the keyspace's type, and the keyspace's time to live does not apply to it. Scans, change streams and backups omit
-    /// it. Only nodes that read stored format 3 can decode its key.
+    /// An internal row is replicated, rebalanced and deleted with its shard, and is restricted to the same regions. It is a register
+    /// regardless of the keyspace's type, and the keyspace's time to live does not apply to it. Scans, change streams and backups omit it.
+    /// Only nodes that read stored format 3 can decode its key.
     pub fn internal(shard: ShardId, name: &[u8]) -> Row {
         let mut out = BytesMut::from(&shard.prefix()[..]);
         escape(&mut out, b"");
@@ -267,7 +267,7 @@ pub fn shard_of(keyspace: KeyspaceId, shards: u16, partition: &[u8]) -> ShardId 
     }
 }
 
-/// The storage key prefix of all sort keys under one partition key that start with `sort`.
+/// The storage key prefix of the rows that have this partition key and a sort key that starts with `sort`.
 pub fn sort_prefix(keyspace: KeyspaceId, shards: u16, partition: &[u8], sort: &[u8]) -> Bytes {
     let mut out = BytesMut::new();
     out.put_slice(&shard_of(keyspace, shards, partition).prefix());

@@ -14,9 +14,14 @@
 //!
 //! Numbers are big-endian, so that byte order is numeric order.
 //!
-//! An *origin* is the single writer of a log: a node and its *incarnation*, a random number that changes if the node may have lost
-//! data. A *slot* is a replica's Paxos state for one row. A *seal* is a region's decision about where one writer's logs end. In stored
-//! format 1, a *roster* records those decisions for all replicas in a region. `docs/internals/glossary.md` defines the other terms.
+//! An *origin* is the single writer of a log: a node and its *incarnation*, a random number that changes if the node may have lost data. A
+//! *slot* is a replica's Paxos state for one row. A *seal* is a region's decision about where one writer's logs end. In stored format 1, a
+//! *roster* records those decisions for all replicas in a region. The *stored format* is the version of the on-disk layout and the peer
+//! protocol.
+//!
+//! A node that has lost data stops voting, and is *readmitted* once it has recovered its Paxos votes from its peers. An operator *evicts* a
+//! region that is down for a long time. The stores of its nodes are then *outdated*, and must be replaced. The *change history* is the log
+//! entries that a node retains for change streams.
 
 use std::ops::RangeInclusive;
 
@@ -51,7 +56,7 @@ pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 /// The key of the *store sequence*, a counter that increases as the node writes. Peers remember it, so that they can detect a disk that
 /// was emptied or rolled back.
 pub const SEQUENCE: &[u8] = b"sequence";
-/// The key of the verified prefix: the store sequence up to which peers have confirmed that the store has lost nothing.
+/// The key of the store sequence (see `SEQUENCE`) up to which peers have confirmed that the store has lost nothing.
 pub const SURE: &[u8] = b"sure";
 /// The key that exists from the detection of a data loss until readmission.
 pub const LOST: &[u8] = b"lost";
@@ -59,7 +64,7 @@ pub const LOST: &[u8] = b"lost";
 pub(crate) const PARTIAL_LOSS: &[u8] = b"partial-loss";
 /// The key of the incarnation that the store had when it was readmitted.
 pub const READMITTED: &[u8] = b"readmitted";
-/// The key of this node's own origins.
+/// The key of the origins under which this node has written logs.
 pub const ORIGINS: &[u8] = b"origins";
 /// The key of the closed timestamps: the times up to which each peer's writes are applied.
 pub const SAFE: &[u8] = b"safe";
@@ -77,7 +82,8 @@ pub const FORGOTTEN: &[u8] = b"forgotten/";
 /// The key that exists if this store replaced an intact store after an eviction. Such a store has no rows at first, but still knows
 /// where its region decided that logs end.
 pub const REMEMBERS: &[u8] = b"remembers";
-/// The key that exists until the late writes of an outdated store are merged.
+/// The key that exists until the node has merged the *late writes* of its outdated store: the writes that the node acknowledged and that no
+/// other region received.
 pub const LATE: &[u8] = b"late";
 /// The key prefix of evicted regions.
 pub const EVICTED: &[u8] = b"evicted/";
@@ -91,7 +97,7 @@ pub const ROSTER: &[u8] = b"roster/";
 pub const FENCE: &[u8] = b"fence/";
 /// The key prefix of log positions.
 pub const LOGS: &[u8] = b"logs/";
-/// The key of the conflict log's start and end.
+/// The key of the start and end of the *conflict log*, which keeps the values that lost to concurrent writes.
 pub const CONFLICT_LOG: &[u8] = b"extent";
 #[doc(hidden)]
 pub use CONFLICT_LOG as LEDGER;
@@ -106,7 +112,7 @@ pub const PROMISED: u8 = b'p';
 /// Last byte of the key of a slot's accepted value.
 pub const ACCEPTED: u8 = b'a';
 
-/// The key of the start number and store sequence seen from a peer.
+/// The key of the start number and store sequence seen from a peer. See `SEEN` and `SEQUENCE`.
 pub fn seen(node: NodeId) -> Bytes {
     named(&[SEEN, &node.0.to_be_bytes()])
 }
@@ -171,7 +177,7 @@ pub fn fence_of(of: &ReplicaSet) -> Bytes {
     named(&[FENCE, &set(&of.nodes, of.generation)])
 }
 
-/// Like [`fence_of`], for a replica set of generation 0.
+/// Like [`fence_of`], for a replica set that rebalancing has not replaced (generation 0).
 pub fn fence(nodes: &[NodeId]) -> Bytes {
     named(&[FENCE, &set(nodes, 0)])
 }
@@ -229,7 +235,7 @@ pub fn log_states_of(key: &[u8]) -> Option<(ShardId, Origin)> {
     Some(log_of(key.strip_prefix(LOGS)?.try_into().ok()?))
 }
 
-/// The shard, origin and seq of a key made by [`entry`].
+/// The shard, origin and sequence number of a key made by [`entry`].
 pub fn entry_of(key: &[u8]) -> Option<(ShardId, Origin, Seq)> {
     let (log, seq) = key.split_first_chunk()?;
     let (shard, origin) = log_of(log);

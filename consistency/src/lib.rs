@@ -53,8 +53,8 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | [`configuration`] | Versioned cluster metadata and rebalancing |
-//! | [`roster`] | The lists of a region's writers in stored format 1 |
-//! | [`eviction`] | Records of evicted regions |
+//! | [`roster`] | The lists of a region's replicas that may write, which only the first on-disk format uses |
+//! | [`eviction`] | Records of regions that tombstone collection no longer waits for |
 //! | [`gap`] | Time ranges in which a region lost writes |
 //! | [`tombstone`] | Messages of tombstone collection |
 //! | [`sketch`] | Set reconciliation, which finds the rows that differ between two replicas |

@@ -6,18 +6,27 @@
 //!
 //! - A *step* is the handling of one event by a replica. The *driver* runs the steps one at a time, so a long step delays requests.
 //! - A *batch* is the strong operations on one row that a node proposes together. That node is the batch's *coordinator*.
+//! - The *owner* of a contended row is the coordinator that proposes the batches of all nodes, which avoids competing ballots.
 //! - A *slot* is an acceptor's Paxos state for one row. A *vote* is a promise or an acceptance in a slot.
 //! - A writer *pushes* its new log entries to the other replicas. A replica *pulls* the entries that it has missed. It finds them in an
 //!   *exchange*, in which two replicas compare their log positions (version vectors).
 //! - A *seal* is a region's decision about where one writer's logs end. In stored format 1, a *roster* records those decisions.
 //! - A *sketch* is a summary of a replica's rows, made of *symbols*. Repair compares sketches to find the rows that differ.
 //!
-//! `docs/internals/glossary.md` defines the other terms.
+//! The limits also refer to these features:
+//!
+//! - The *change history* is the log entries that a node retains for change streams.
+//! - The *conflict log* keeps the values that lost to concurrent writes.
+//! - A *quota* is a counter that never goes below zero. A node's *share* is the part that it can spend without contacting other nodes.
+//! - The *configuration* is the versioned cluster metadata. A few nodes of each region, the *configuration voters*, decide each version.
+//! - In a *shard transfer*, a replica that is new or has lost data copies a shard's rows and votes from other replicas, in pages.
+//! - In a *collection*, the replicas of a shard garbage-collect some tombstones together.
+//! - In a *comparison*, two replicas use sketches to find the rows to repair. The replica that starts the comparison *leads* it.
 
 pub(crate) mod batches;
 pub(crate) mod caps;
 
-/// Longest partition key plus sort key, bytes. Keys are held in memory by open operations.
+/// Longest partition key plus sort key, bytes. The limit bounds memory, because every operation in progress holds its key.
 pub const KEY_BYTES_MAX: usize = 4096;
 
 /// Longest register value or set element, bytes. One value must fit in one peer message.
@@ -33,11 +42,12 @@ pub const ATOMIC_CHANGES_MAX: usize = 100;
 /// entry that holds the largest allowed value.
 pub const ATOMIC_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
-/// The maximum total size of a bundle's sort keys and values, in bytes. Every strong write carries the whole bundle.
+/// The maximum total size of a bundle's sort keys and values, in bytes. A *bundle* stores all registers of a partition key as one object,
+/// and every strong write carries the whole bundle.
 pub const BUNDLE_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of siblings in a `multi` row, as seen by the writing node. Concurrent writes in several regions
-/// can exceed the limit. The row then keeps all siblings, but accepts no additional ones.
+/// The maximum number of *siblings* (concurrent values) in a row of a multi-value (`multi`) keyspace, as seen by the writing node.
+/// Concurrent writes in several regions can exceed the limit. The row then keeps all siblings, but accepts no additional ones.
 pub const SIBLINGS_MAX: usize = 32;
 
 /// The maximum total size of a row's siblings in bytes, and therefore of one `multi` value. Even if all regions write
@@ -66,8 +76,8 @@ pub const CLOCK_AHEAD_MAX_MS: u64 = 500;
 /// sets the slowdown: 10 means one tenth. A time to live of one hour then lasts seven minutes longer.
 pub const CLOCK_SLOWED: i64 = 10;
 
-/// How long writes wait after startup for a majority to report their clocks, in milliseconds. The wait is long enough for a second
-/// heartbeat, in case the first is lost.
+/// How long writes wait after startup for a majority of regions to report their clocks, in milliseconds. The wait is long enough for a
+/// second heartbeat, in case the first is lost.
 pub const CLOCKS_HEARD_MS: u64 = HEARTBEAT_IDLE_MS + 500;
 
 /// Writes skip the wait of `CLOCKS_HEARD_MS` if the wall clock is within this many milliseconds of the clock value that was stored
@@ -78,10 +88,11 @@ pub const CLOCK_TRUSTED_MS: u64 = 10_000;
 /// rejected if the wait would be longer. Each quick restart advances the clock by [`CLOCK_RESERVE_MS`].
 pub const CLOCK_WAITED_MS: u64 = 2000;
 
-/// How far the durably reserved bound is ahead of the newest issued timestamp, in milliseconds.
+/// A node stores an upper bound on the timestamps that it issues. This is how far the bound is ahead of the newest issued timestamp, in
+/// milliseconds.
 ///
-/// A restart resumes at the reserved bound, so a timestamp is never issued twice. The value is well below
-/// [`CLOCK_AHEAD_MAX_MS`], so that peers accept the clock of a node that restarts quickly.
+/// After a restart, the clock resumes at that bound, so a timestamp is never issued twice. The value is well below [`CLOCK_AHEAD_MAX_MS`],
+/// so that peers accept the clock of a node that restarts quickly.
 pub const CLOCK_RESERVE_MS: u64 = 250;
 
 /// The maximum number of strong operations in one batch.
@@ -100,14 +111,16 @@ pub(crate) const SERVED_FORWARDS_MAX: usize = 4096;
 /// The maximum number of remembered answers to eventual and session writes. Only the latest answer for each session and row is kept.
 pub(crate) const RECENT_ANSWERS_MAX: usize = 65_536;
 
-/// The maximum number of sessions whose highest request number is still remembered after the request's answer was evicted. A client
-/// uses one session per concurrent call, so the sessions that write often stay in the table.
+/// The maximum number of sessions whose highest request number is still remembered after the answer was evicted from the table of
+/// `RECENT_ANSWERS_MAX` answers. A client uses one session per concurrent call, so sessions that write frequently are not evicted.
 pub(crate) const RECENT_SESSIONS_MAX: usize = 65_536;
 
-/// The maximum number of remembered requests that other nodes accepted, and that a client may still retry here.
+/// The maximum number of request IDs that a node remembers from the log entries of other nodes. They reveal that a request which arrives
+/// here has already been applied elsewhere.
 pub(crate) const FOREIGN_REQUEST_IDS_MAX: usize = 65_536;
 
-/// The number of sessions whose latest request ID a strong row records.
+/// To detect retries of strong writes, a row records the latest request ID of each client session. This is the maximum number of sessions
+/// per row.
 pub const DEDUP_SESSIONS_MAX: usize = 1024;
 
 /// Tombstone collection does not remove a row whose *strong version*, its count of strong writes, is above this limit. New rows of a
@@ -119,11 +132,12 @@ pub(crate) const COLLECTED_VERSION_MAX: u32 = 3 << 30;
 /// changes would save little.
 pub(crate) const REQUEST_IDS_PER_PAGE: usize = 8;
 
-/// The size of one generation of a cache of request ID tables, in encoded bytes. A cache has two generations, each of which holds 64
-/// full tables. The acceptor has one cache, and all links to peers share the memory of a second cache.
+/// Nodes cache the request ID tables of recently used rows (see `REQUEST_IDS_PER_PAGE`). A cache has a newer and an older *generation*.
+/// This is the size of one generation in encoded bytes, which is enough for 64 full tables. The acceptor has one cache, and all links to
+/// peers share the memory of a second cache.
 pub(crate) const REQUEST_ID_CACHE_BYTES: usize = 4 << 20;
 
-/// The smallest share of [`REQUEST_ID_CACHE_BYTES`] that one link gets: two full tables.
+/// The smallest share of [`REQUEST_ID_CACHE_BYTES`] that the link to one peer gets. It is enough for two full tables of request IDs.
 pub(crate) const REQUEST_ID_LINK_BYTES_MIN: usize = 128 << 10;
 
 /// The maximum size of the entries in one response to a pull, in bytes. It is well below the 4 MiB message limit.
@@ -154,8 +168,8 @@ pub const SESSION_PULLS_PER_PEER_MAX: usize = 64;
 /// The maximum number of lagging shards per peer that wait for a pull. A later exchange finds any further shards again.
 pub const LAGS_PER_PEER_MAX: usize = 4096;
 
-/// The maximum number of out-of-order pushes that are tracked per peer. A busy peer reorders fewer pushes between two
-/// heartbeats. The next heartbeat accounts for any further pushes.
+/// The maximum number of out-of-order pushes that are tracked per peer. Even under load, fewer pushes than this arrive out of order between
+/// two heartbeats. If more do, the peer's next heartbeat reports the log positions that they covered.
 pub const EARLY_PUSHES_MAX: usize = 1024;
 
 /// The default limit on the log entries that a node retains for lagging replicas, in bytes. At the limit, a node whose
@@ -186,8 +200,8 @@ pub const ENDS_MAX: usize = 1_000_000;
 /// timestamp is the time up to which every replica has all writes. The normal lag is two heartbeats plus their network delays.
 pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
 
-/// The bytes that a read of changes loads from one log at a time. The value is small, because the read has all logs of
-/// a keyspace open.
+/// The number of bytes that a change stream loads from one log at a time. The value is small, because the read has all logs of a keyspace
+/// open.
 pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
 
 /// The number of shards that one step checks for log truncation.
@@ -204,12 +218,12 @@ pub const DELETED_MS: u64 = 600_000;
 /// The interval between searches for collectable tombstones, in milliseconds.
 pub const COLLECT_LOOK_MS: u64 = 500;
 
-/// The pause before a search continues within a shard, in milliseconds. It allows 5,000 rows a second, or 1% of the
-/// driver's time.
+/// The pause before a search for tombstones continues within a shard, in milliseconds. It allows 5,000 rows a second, or 1% of the driver's
+/// time.
 pub const COLLECT_STEP_MS: u64 = 50;
 
-/// The maximum number of shards that one search visits. Many are skipped, because another replica leads their
-/// collection or is unreachable.
+/// The maximum number of shards that one search for tombstones visits. The search skips many of them, because another replica leads their
+/// collection, or because one of their replicas is unreachable.
 pub const COLLECT_SHARDS_LOOKED: usize = 64;
 
 /// The maximum number of bytes that one search for tombstones reads. Each row counts as its size plus [`COLLECT_ROW_BYTES`].
@@ -221,11 +235,12 @@ pub const COLLECT_ROW_BYTES: usize = 256;
 /// The maximum number of tombstones that one collection removes.
 pub const COLLECT_ROWS_MAX: usize = 256;
 
-/// The maximum number of deletions that one step absorbs into strong values.
+/// Before the tombstone of a row with strong writes is collected, its deletion may have to be proposed through Paxos. This is the maximum
+/// number of deletions that one step proposes.
 pub const COLLECT_ABSORBED_MAX: usize = 16;
 
-/// How many times in succession a search for tombstones retries the same rows at once. It retries after it has resent or proposed their
-/// deletions to bring the replicas' votes into agreement, because the rows may then be collectable.
+/// How many times in succession a search for tombstones may return to the same rows. Tombstones cannot be collected while the replicas'
+/// votes on them differ. In that case, the node resends or proposes the deletions, and the search checks those rows again.
 pub const COLLECT_TRIES_MAX: u8 = 32;
 
 /// How long one replica leads a shard's tombstone collection before the next replica takes over, in milliseconds.
@@ -299,14 +314,14 @@ pub const DECIDERS_PER_REGION: usize = 3;
 /// The approximate timeout of one attempt to decide the next configuration, in milliseconds.
 pub const CHAIN_ATTEMPT_MS: u64 = 2000;
 
-/// How long a node tries to add an eviction or a gap to the configuration, in milliseconds.
+/// How long a node tries to record a region's eviction or a time range of lost writes in the configuration, in milliseconds.
 pub const PROPOSED_FOR_MS: u64 = 5000;
 
 /// The approximate pause before a node retries after its ballot for a configuration was rejected, in milliseconds.
 pub const CHAIN_REFUSED_MS: u64 = 600;
 
-/// The maximum number of messages that a node buffers until it learns their configuration version. Further messages are
-/// dropped.
+/// The maximum number of messages that a node buffers because they were sent under a configuration version that it does not know yet.
+/// Further messages are dropped.
 pub const EARLY_MESSAGES_MAX: usize = 128;
 
 /// The interval at which a node checks its progress in a rebalancing, in milliseconds.
@@ -324,8 +339,8 @@ pub const STAGE_TURN_MS: u64 = 1500;
 pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
     std::num::NonZeroU64::new(32_000_000).expect("not 0");
 
-/// The maximum idle time that a rate-limited copy may make up for by copying faster, in milliseconds. This allowance compensates for
-/// the round trip that follows each pause.
+/// A rate-limited copy that has been idle may exceed its rate to make up for at most this much idle time, in milliseconds. Without this
+/// allowance, the round trip after each pause would keep the copy below its rate.
 pub const COPY_MADE_UP_MS: u64 = 500;
 
 /// The maximum number of shards whose state a node requests from other replicas at once.
@@ -353,7 +368,8 @@ pub const OWN_LOGS_AGAIN_MS: u64 = 500;
 #[doc(hidden)]
 pub use OWN_LOGS_AGAIN_MS as HANDOVER_PAUSE_MS;
 
-/// The maximum number of rows that a node proposes again at once because it could not copy their votes.
+/// If a shard transfer cannot copy the votes on a row, the node runs a Paxos round for that row instead. This is the maximum number of such
+/// rounds in progress.
 pub const TRANSFER_PROPOSED_MAX: usize = 64;
 
 /// The minimum wait before a node proposes a row whose votes it could not copy, in milliseconds. Usually the node has promised a higher
@@ -375,8 +391,8 @@ pub const TRANSFER_ROW_BYTES: usize = 128;
 /// The heartbeat interval while no request is waiting, in milliseconds.
 pub const HEARTBEAT_IDLE_MS: u64 = 1000;
 
-/// How long writes wait at startup for peers to confirm the store, in milliseconds. After that, the node starts new
-/// logs, which all replicas must then track.
+/// How long writes wait at startup for peers to confirm that the node's store has lost no data, in milliseconds. After that, the node
+/// starts new logs, which all replicas must then track.
 pub const START_ANSWERED_MS: u64 = 2000;
 
 /// The interval of background maintenance, in milliseconds.
@@ -386,7 +402,7 @@ pub const UPKEEP_MS: u64 = 1000;
 /// requests until it has recovered.
 pub const UPKEEP_LOST_MS: u64 = 100;
 
-/// The heartbeat interval toward a peer at which a request is waiting, in milliseconds.
+/// The interval of the heartbeats to a peer while a request at that peer is waiting for them, in milliseconds.
 pub const HEARTBEAT_BUSY_MS: u64 = 20;
 
 /// A heartbeat takes no further shards once it lists this many logs. The remaining shards go into the next heartbeat. At about 25 bytes
@@ -422,14 +438,14 @@ pub const DELEGATE_HEDGE_MS: u64 = 50;
 /// batch uses the prepare phase, which sends only the new value. The limit is far below the message limit.
 pub const DELEGATE_BYTES_MAX: usize = 256 << 10;
 
-/// The number of consecutive delegations that a replica may miss before proposers avoid it.
+/// The number of consecutive delegated batches (see `DELEGATE_BYTES_MAX`) that a replica may leave unanswered before proposers avoid it.
 pub const DELEGATE_MISSES_MAX: u8 = 2;
 
-/// How long a proposer avoids a replica that missed its last delegations, in milliseconds.
+/// How long a proposer avoids a replica that left its last delegated batches unanswered (see `DELEGATE_BYTES_MAX`), in milliseconds.
 pub const DELEGATE_SHUNNED_MS: u64 = 5000;
 
-/// The additional time allowed for each further replica on a delegation route, in milliseconds. Each replica syncs once
-/// in each direction.
+/// A delegated batch (see `DELEGATE_BYTES_MAX`) can pass through several replicas and return along the same route. This is the time allowed
+/// for each additional replica, in milliseconds. Each replica syncs its disk once in each direction.
 pub const DELEGATE_STEP_MS: u64 = 20;
 
 /// How long nodes keep sending a contended row's operations to the row's *owner*, in milliseconds. The owner is the coordinator whose
@@ -460,8 +476,8 @@ pub const GROUPS_AWAY_MAX: usize = 4;
 /// trip, so that operations that arrive together share a batch.
 pub const GROUPS_AWAY_AT_ONCE: usize = 2;
 
-/// The number of batches per proposer that a strong value records. A coordinator delays a new batch that would be this many batches
-/// ahead of its oldest batch in flight for the row.
+/// A row's strong value records the recent batches that it contains, so that no batch is applied twice. This is the number of recorded
+/// batches per proposer. A coordinator delays a new batch that would be this many batches ahead of its oldest batch in flight for the row.
 pub const GROUPS_KEPT_MAX: usize = 16;
 
 /// The maximum number of batches from other coordinators that a row's owner proposes under one ballot. The same limit applies to the
@@ -473,12 +489,12 @@ pub const HANDED_MAX: usize = 256;
 /// coordinator waits for a response.
 pub const HANDED_FOR_MS: u64 = 3000;
 
-/// The size of written values at which a batch takes no further operations, in bytes. The batch and its base value must
+/// The size of written values at which a batch takes no further operations, in bytes. The batch and the value to which it is applied must
 /// stay well below the 4 MiB message limit.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum size of a batch that is sent to another coordinator, including the sender's eventual state, in bytes.
-/// The largest possible batch fits.
+/// The maximum size of a batch that is sent to another coordinator, including the sender's local state of the row, in bytes. The largest
+/// possible batch fits.
 pub const COMBINE_BYTES_MAX: usize = 13 << 18;
 
 /// The maximum number of rows with a *reserved ballot*, which acceptors promised during this node's previous write so that its next
@@ -486,8 +502,8 @@ pub const COMBINE_BYTES_MAX: usize = 13 << 18;
 /// round trip.
 pub const KEPT_ROWS_MAX: usize = 16_384;
 
-/// The lifetime of a reserved ballot, in milliseconds. After this time, another node may have written the row in the meantime, and a
-/// rejected ballot costs more than a prepare phase.
+/// The lifetime of a reserved ballot, in milliseconds. A reserved ballot (see `KEPT_ROWS_MAX`) is rejected if another node has written the
+/// row since. That becomes more likely over time, and a rejected ballot costs more than a prepare phase.
 pub const KEPT_FOR_MS: u64 = 60_000;
 
 /// Longest pause between two attempts of a strong operation, milliseconds.
@@ -519,8 +535,8 @@ pub const DEADLINE_MAX_MS: u64 = 60_000;
 /// The maximum number of regions in a cluster. A session token has one timestamp per region.
 pub const REGIONS_MAX: usize = 16;
 
-/// The interval at which a node checks the seals of its region, in milliseconds. It is a fraction of the timeouts
-/// below.
+/// The interval at which a node checks the seals of its region, in milliseconds. It is a fraction of `REPLICA_GONE_MS` and
+/// `SEAL_ATTEMPT_MS`.
 pub const SEAL_LOOK_MS: u64 = 100;
 #[doc(hidden)]
 pub use SEAL_LOOK_MS as ROSTER_LOOK_MS;
@@ -553,7 +569,7 @@ pub const SEAL_SHARDS_MAX: usize = 2048;
 /// The approximate maximum size of the conflict log, including metadata, in bytes.
 pub const CONFLICT_LOG_BYTES_MAX: u64 = 64 << 20;
 
-/// How long the conflict log keeps a value, in milliseconds. With a week, operators do not have to check it on
+/// How long the conflict log keeps a value, in milliseconds. The time is one week, so that operators do not have to check the log on
 /// weekends.
 pub const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
@@ -591,8 +607,9 @@ pub const REPAIR_STEP_URGENT_MS: u64 = 10;
 /// The pause between startup or the end of a full comparison and the next full comparison, in milliseconds.
 pub const REPAIR_PAUSE_MS: u64 = 3_600_000;
 
-/// Repair compares adjacent shards together as long as their logs total at most this many entries. Each comparison costs a few hundred
-/// bytes even if nothing differs. A larger comparison takes longer, and more rows change in the meantime.
+/// Repair compares adjacent shards together as long as their logs total at most this many entries. Combining shards saves traffic, because
+/// each comparison costs a few hundred bytes even if nothing differs. The limit exists because a larger comparison takes longer, so more
+/// rows change while it runs.
 pub const REPAIR_ENTRIES_TOGETHER: u64 = 1 << 14;
 
 /// For each peer, repair records the keys of at most this many differing rows.

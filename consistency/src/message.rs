@@ -3,7 +3,7 @@
 //! Each node appends its writes to its own log for each shard, and sends new entries to the other replicas in *pushes*. An *origin* is the
 //! only writer of a log: a node ID and a random incarnation number. A *closed timestamp* is the time up to which a replica has all of a
 //! writer's entries. In stored format 1, a *roster* is the versioned list of a region's replicas that may write. A *shard epoch* changes
-//! when a replica recovers lost votes, and votes from different epochs never count together.
+//! when a replica recovers lost votes, and votes from different epochs never count together. A *vote* is a Paxos promise or acceptance.
 //!
 //! This file defines the payloads for log replication, heartbeats and strong operations. The other protocols have their own files:
 //!
@@ -41,7 +41,7 @@ pub use repair::{Repair, secret};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 
-/// A node to which a message is relayed.
+/// A node to which a *relay* forwards a message. A relay is a replica that distributes a message from another region within its own region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receiver {
     /// The recipient.
@@ -68,7 +68,7 @@ pub struct Statement {
     pub node: NodeId,
     /// The time up to which the statement is complete.
     pub hlc: Hlc,
-    /// The log prefixes that contain every entry that the node wrote to the shard up to `hlc`.
+    /// A position in each of the node's logs. Every entry that the node wrote to the shard up to `hlc` is at or before these positions.
     pub ends: Vec<(Origin, Seq)>,
     /// A receiver must ignore the statement unless it knows at least this roster version of the node's region.
     pub roster: Version,
@@ -122,7 +122,7 @@ pub struct Snapshot {
     pub after: Bytes,
     /// The rows, in order, with their stored records.
     pub rows: Vec<(Row, Bytes)>,
-    /// The rows of this page include at least the log entries up to these ends.
+    /// The rows of this page reflect at least the log entries up to these positions.
     pub ends: Vec<End>,
     /// Whether more rows follow.
     pub more: bool,
@@ -151,7 +151,8 @@ pub struct Append {
     /// The log's term: the ballot or roster version under which the sender appends (`replica/logs/term.rs`). Only replicas
     /// in the sender's region use it.
     pub term: Version,
-    /// The newest roster version that the sender has accepted, as in a [`Statement`].
+    /// The newest roster version that the sender has accepted. The receiver may derive a closed timestamp from this push only if it knows
+    /// at least that version.
     pub roster: Version,
 }
 
@@ -159,7 +160,7 @@ pub struct Append {
 /// pushes, the receiver can tell up to which time it has all of the sender's entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
-    /// The sender's newest heartbeat to the receiver.
+    /// The number of the newest heartbeat that the sender has sent to the receiver.
     pub after: u64,
     /// The number of pushes since that heartbeat, including this push and any that were skipped.
     pub number: u64,
@@ -176,7 +177,7 @@ pub struct Delegate {
     pub vote: Vote,
     /// The proposer's ballot, which is sent along only one route.
     pub ballot: Ballot,
-    /// The ballot that the proposer wants to reserve for its next batch, if any.
+    /// A ballot that the proposer asks the replicas to promise in advance, so that its next batch can skip the prepare phase.
     pub next: Option<Ballot>,
     /// The promises of the replicas before the receiver on the route.
     pub promises: Promises,
@@ -206,7 +207,7 @@ pub struct Delegated {
 /// A node's periodic report of its state to one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
-    /// The number of this heartbeat; echoed by the peer's next one.
+    /// The number of this heartbeat. The peer returns it in the `echo` field of its next heartbeat.
     pub ping: u64,
     /// The number of the newest heartbeat from the peer, and the time since it arrived.
     pub echo: Option<Echo>,
@@ -223,9 +224,9 @@ pub struct Heartbeat {
     /// A digest of the sender's version vectors over the shards it shares with the peer; `None` when
     /// not computed this time.
     pub digest: Option<u64>,
-    /// Whether the sender votes.
+    /// Whether the sender currently votes on strong operations.
     pub votes: bool,
-    /// Whether the sender has lost data and awaits readmission. If so, the ends of its logs are unknown.
+    /// Whether the sender has lost data and has not yet recovered enough to vote again. If so, the ends of its logs are unknown.
     pub lost: bool,
     /// Whether a request is waiting at the sender. If so, the peer responds immediately, and temporarily sends frequent
     /// heartbeats.
@@ -239,7 +240,8 @@ pub struct Heartbeat {
     /// of its shards. A receiver may rely on the heartbeat for a roster's shards only if it knows at least that
     /// version.
     pub accepted: Vec<(ShardId, Version)>,
-    /// The evictions that are not recorded in a configuration.
+    /// The evictions of regions that are not recorded in the cluster configuration. An operator *evicts* a region that is down for a long
+    /// time, and its nodes must then replace their stores.
     pub evicted: Vec<Eviction>,
     /// Reports of stores that were replaced after an eviction. The list covers the sender's own store, and can also cover the stores of
     /// other nodes.
@@ -249,7 +251,7 @@ pub struct Heartbeat {
     /// Whether `assigned` was too large and continues in the next heartbeat. If so, this heartbeat does not advance
     /// closed timestamps.
     pub more: bool,
-    /// Whether the sender understands `more`.
+    /// Whether the sender's version of Hansa supports the field `more`.
     pub takes_more: bool,
     /// The sender's uncorrected wall clock, in milliseconds since 1970. `None` from older versions.
     pub clock_ms: Option<u64>,

@@ -1,7 +1,51 @@
 //! Mutants: protocol rules that tests break on purpose, to verify that the checkers detect the resulting bug.
 //!
-//! Each [`Mutant`] disables one rule. The code that enforces the rule calls [`Rules::broken`], which is `false` at compile time
-//! unless the `mutants` feature is enabled. Only tests and the harness enable that feature.
+//! Each [`Mutant`] disables one rule. The code that enforces the rule calls [`Rules::broken`], which is `false` at compile time unless the
+//! `mutants` feature is enabled. Only tests and the harness enable that feature.
+//!
+//! # Terms in the descriptions
+//!
+//! Strong operations:
+//!
+//! - A *batch* is the strong operations on one row that a node proposes together with Paxos. A *vote* is a promise or an acceptance.
+//! - A strong operation *absorbs* eventual writes by merging them into its proposal. A row's *strong version* counts its strong writes.
+//! - A *delegate* is a replica in another region that executes a batch for its proposer.
+//! - A *reserved ballot* was promised during the proposer's previous write, so that its next write can skip the prepare phase.
+//! - A *shard epoch* changes when a replica recovers lost votes.
+//! - A *watermark* is an upper bound that replaces discarded ballots, request IDs or tombstones.
+//!
+//! Logs and sessions:
+//!
+//! - Each replica is a *writer*: it appends to its own log for each shard. An entry is *committed* once a majority of its region has it.
+//! - A *token* is a session token, which has one timestamp per region and *covers* the writes that the session has seen.
+//! - A *closed timestamp* is the time up to which a replica has all writes of a node or a region. Heartbeats advance it.
+//! - A *seal* is a region's decision about where one writer's logs end. Uncommitted entries beyond a seal are *void*.
+//! - A *term* is the period between two seals in which a writer may append.
+//! - A replica *vouches* for an unresponsive writer by stating that the writer has written nothing beyond its seal.
+//! - In stored format 1, a *roster* takes the place of seals. It lists the replicas of a region that may write. To *close* a replica, a
+//!   majority first *fences* it by rejecting its entries, and then ends its logs in a new roster. A *final roster* ends all logs before the
+//!   switch to seals.
+//! - The *agreed time* is the latest time that the clocks of a majority of regions have shown.
+//!
+//! Data loss and membership:
+//!
+//! - The *store sequence* is a counter that increases as a node writes. Peers remember it, and *confirm* at startup that the node's store
+//!   has lost nothing. The *sequence file* holds a copy of the counter outside the store.
+//! - In a *shard transfer*, a replica that is new or has lost data copies a shard's rows and votes from other replicas, in pages.
+//! - The *configuration* is the versioned cluster metadata. The *configuration voters* of each version decide the next version.
+//! - A rebalancing has the stages `learning`, `joint` and `moved`. It can continue without an unreachable node, which is then *absent*, or
+//!   without a node that an operator has *force-removed* as permanently gone.
+//! - An operator *evicts* a region that is down for a long time. Its nodes must replace their *outdated* stores, and merge their *late
+//!   writes*, which no other region has received.
+//! - In a *collection*, the replicas of a shard *retire* some tombstones, which marks them as ready for removal, and then remove them.
+//!
+//! Change streams and value types:
+//!
+//! - The *change history* is the log entries that a node retains for change streams. A *cursor* is a reader's position in a stream.
+//! - A *resolved timestamp* is the time up to which a node has all writes of one region to a keyspace.
+//! - A *feed* reads a keyspace's changes once for all readers at a node, and caches the pages.
+//! - A *quota* is a counter that never goes below zero. A node's *share* is the part that it can spend without contacting other nodes.
+//! - *Siblings* are the concurrent values of a multi-value register. A put's *context* names the siblings that its client has read.
 
 /// A kind of test that detects a mutant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
@@ -12,7 +56,7 @@ pub enum Finder {
     Simulator,
     /// Real processes.
     Processes,
-    /// The script with this name in `consistency/tests/scripts`.
+    /// The scripted scenario with this name in `consistency/tests/scripts`.
     Script(&'static str),
     /// The randomized scenarios of the test module with this name in `consistency/tests/integration`.
     Stories(&'static str),
@@ -95,7 +139,7 @@ rules! {
     MergeAtAccept: Model, Simulator;
     /// Request IDs are not checked, so a retry is applied again.
     NoDedup: Model, Simulator, Processes;
-    /// Old request IDs are discarded without raising the deduplication watermark.
+    /// Old request IDs are discarded without raising the watermark, so a retry of such a request looks new.
     DedupFloorNotRaised: Model;
     /// A strong read returns after one response instead of a quorum.
     ReadQuorumOne: Model, Simulator, Processes;
@@ -115,19 +159,19 @@ rules! {
     StrongReadJoinsEventual: Model, Simulator;
     /// A strong read treats eventual writes as chosen because the whole quorum has them.
     QuorumEqualityInsteadOfAbsorption: Model, Simulator;
-    /// A strong read treats a higher chosen ballot as proof that the newest accepted ballot was chosen.
+    /// A strong read treats the newest accepted value as chosen because a higher ballot is known to be chosen.
     CommitAboveProves: Model;
     /// Votes from two different shard epochs count toward the same quorum.
     EpochsCountedTogether: Model, Script("a_stale_epoch_is_refused_and_adopted");
     /// A strong write is acknowledged before its log entry is durable in the local region.
     ReplyBeforeEntry: Simulator;
-    /// A strong read returns before a log entry with its ballot is applied.
+    /// A strong read returns a chosen value before a log entry with that value is applied.
     ReadWithoutEntry: Simulator;
     /// A session put does not wait for the writes that its token covers.
     SessionPutDoesNotWait: Simulator;
     /// A strong operation does not wait for the writes that its token covers.
     StrongIgnoresToken: Simulator, Processes;
-    /// A chosen value becomes visible to eventual reads without a log entry.
+    /// A chosen value becomes visible to eventual reads without being written to a replication log.
     ViewJoinedAtCommit: Simulator;
     /// The token in a reply contains the timestamp of the value instead of the timestamp of its log entry.
     TokenFromStamp: Simulator;
@@ -135,7 +179,7 @@ rules! {
     StrongValueWithoutDeps: Model;
     /// A counter's log entry is applied as an increment instead of as an absolute total.
     AdditiveCounterEntries: Simulator;
-    /// Strong increments are recorded under the proposer's actor ID instead of the shared strong actor ID.
+    /// A counter records strong increments under the proposer's own ID instead of the one ID that all strong increments share.
     StrongIncrementsOnOwnActor: Model, Simulator;
     /// All operations in a batch get the same version and tie-breaker.
     GroupSharesDot: Model, Simulator;
@@ -153,13 +197,13 @@ rules! {
     TrustsWhoeverStarts: Model, Simulator;
     /// A node sends a vote before its store sequence is synced.
     VoteBeforeSequence: Simulator;
-    /// A node that lost data continues to write under its old incarnation.
+    /// A node that lost data continues to write under its old log ID (its incarnation) instead of starting new logs.
     IncarnationReused: Simulator, Processes;
     /// Reads do not see the pending writes of the current group commit.
     PendingNotOverlaid: Simulator;
     /// The token in a reply replaces the session's token instead of being merged with it.
     TokenReplaced: Simulator, Processes;
-    /// A log entry omits the causal context of its writer.
+    /// A log entry omits its causal dependencies, which are the writes that its client's session had seen.
     DepsOmitted: Simulator;
     /// After a restart, the hybrid clock does not resume from its stored upper bound.
     ClockNotReserved: Simulator;
@@ -217,7 +261,7 @@ rules! {
     RetiredTooEarly: Simulator;
     /// A retired tombstone that other replicas have already removed overrides new writes.
     RetiredWins: Simulator;
-    /// An acceptor reports retired tombstones to the strong register.
+    /// An acceptor reports a retired tombstone to strong operations, which then absorb it.
     RetiredTold: Script("a_strong_read_does_not_absorb_a_retired_tombstone");
     /// The acceptor state of garbage-collected rows is dropped without a watermark to replace it.
     NoFloor: Simulator;
@@ -225,7 +269,7 @@ rules! {
     RemovalForgotten: Simulator;
     /// Removing a set element also cancels adds that the remove has not seen.
     RemovesUnseen: Simulator;
-    /// Staleness is measured from a peer's last message instead of from the applied entries.
+    /// Staleness is measured from a peer's last message instead of from the peer's entries that were applied.
     FreshWhenHeard: Simulator;
     /// A region counts as storing an entry as soon as the entry is sent to it.
     RegionsAssumed: Simulator;
@@ -241,19 +285,19 @@ rules! {
     LogResumedInDoubt: Simulator;
     /// After a crash, a replica forgets which writers it has fenced.
     FenceNotDurable: Script("a_roster_promise_survives_a_restart");
-    /// A node that closes a replica ends the logs at its own copy instead of at the longest copy in a majority.
+    /// A node that closes a replica ends that replica's logs at the local copy instead of at the longest copy in a majority.
     EndOfOneself: Script("the_log_of_a_dead_node_ends_at_its_longest_copy");
-    /// A single replica's fence is enough to close another replica.
+    /// A replica is closed after a single replica has fenced it, instead of a majority.
     ClosesAlone: Script("one_promise_is_not_enough_to_end_a_log");
     /// A closed replica starts new logs without a roster that reopens it.
     OpensUnannounced: Script("a_closed_node_writes_only_after_a_roster_readmits_it");
-    /// A node trusts a closed timestamp without knowing the roster that it depends on.
+    /// A node trusts a closed timestamp without knowing the roster version under which the timestamp was reported.
     StatementWithoutRoster: Script("statements_after_an_accepted_roster_need_that_roster");
     /// The unfinished writes of a closed replica are dropped instead of being logged again.
     RestDropped: Model, Script("a_sealed_writer_appends_its_uncommitted_entries_again");
     /// Replicas are closed until only a minority of the region can write.
     MajorityClosed: Script("a_majority_of_a_region_stays_open");
-    /// A batch under a reserved ballot is applied to the local value instead of the value that came with the promise.
+    /// A reserved ballot is used although the proposer's acceptor has since accepted a value under another ballot.
     KeptOnOldValue: Model;
     /// A reserved ballot is used again after it was rejected or timed out.
     KeptTwice: Model;
@@ -261,9 +305,9 @@ rules! {
     KeptWithoutView: Model, Simulator;
     /// An acceptor reports a promise for the proposer's next ballot without recording it.
     AlongNotPromised: Model;
-    /// A shard transfer claims the log positions of its last page instead of the lowest positions of all pages.
+    /// After a shard transfer, a replica adopts the log positions of the last page instead of the lowest positions of all pages.
     SnapshotEndsLate: Simulator;
-    /// A relay's acceptance counts for all replicas to which it forwards the value.
+    /// The acceptance of a replica that forwards a value within its region also counts for all replicas that it forwards to.
     RelayCountsForAll: Simulator;
     /// A node that lost its votes resumes voting without recovering them.
     ReadmittedWithoutVotes: Model, Simulator;
@@ -273,13 +317,13 @@ rules! {
     ReadmittedInOldEpoch: Model, Script("a_proposal_from_before_a_recovery_is_rejected");
     /// Sessions are not notified that writes they saw may have been lost with a disk.
     LossUntold: Simulator, Script("a_session_is_notified_once_of_a_lost_write");
-    /// Strong operations from another cluster's backup are merged as if this cluster had executed them.
+    /// A restore merges the strong operations in another cluster's backup as if this cluster had executed them.
     ForeignChainMerged: Script("a_backup_of_another_cluster_adds_up_with_strong_operations");
     /// A strong read checks expiry against the time of the request instead of the time that its quorum reports.
     ExpiryByOwnClock: Script("a_strong_read_never_sees_an_expired_value_alive_again");
     /// The session token does not record that the session saw a value expire.
     ExpiryNotInToken: Script("a_session_never_sees_an_expired_value_alive_again");
-    /// A reserved ballot is used although other nodes may already have seen the value expire.
+    /// A reserved ballot is used for a value that expires soon, although other nodes may already have reported it as expired.
     KeptThoughEnding: Script("a_reserved_ballot_is_not_used_for_a_value_that_expires_soon");
     /// An eventual register write does not record which write it replaced.
     LineageOmitted: Script("a_causal_overwrite_is_not_a_conflict_in_any_delivery_order");
@@ -295,23 +339,23 @@ rules! {
     TakesForeignShares: Stories("shares");
     /// Messages from an evicted region are accepted although its stores are outdated.
     OutdatedHeard: Script("an_evicted_region_is_ignored_until_it_replaces_its_store"), Stories("canaries");
-    /// Heartbeats to an evicted node build on an earlier heartbeat that the node no longer remembers.
+    /// Heartbeats to an evicted node list only the changes since an earlier heartbeat, which that node no longer remembers.
     OutdatedEchoKept: Script("an_evicted_node_replaces_its_store_after_a_move_that_it_missed");
     /// Replicas collect tombstones together although they disagree about which regions are evicted.
     EvictedAlone: Script("a_collection_waits_until_all_replicas_know_of_an_eviction");
-    /// The writes of an evicted region still count as late after they were merged.
+    /// The late writes of an evicted region still count as late after they were merged, so they can be merged again.
     MergedStaysLate: Script("an_old_copy_of_an_outdated_store_brings_nothing_back");
     /// A late write from an evicted region keeps the strong version of a row that was since garbage-collected.
     LateKeepsStrongVersion: Script("a_late_write_loses_to_a_newer_write_of_a_collected_row");
     /// An eviction is trusted although it is reported by a node that runs on an old copy of its store.
     EvictionOfOldCopy: Script("a_withdrawn_eviction_does_not_return_with_an_old_disk");
-    /// An eviction learned from heartbeats stays in effect with a decided eviction, although together they leave no quorum.
+    /// An eviction known only from heartbeats stays in effect although it leaves no quorum together with an eviction in the configuration.
     HearsayOverDecision: Script("a_decided_eviction_overrides_an_undecided_one");
-    /// A store created after an eviction votes before the configuration records it.
+    /// A node that replaced its store after an eviction votes before the configuration records the new store.
     RenewalUndecided: Script("an_evicted_node_votes_when_its_new_store_is_decided");
     /// An evicted node treats its late writes as merged because other nodes in its region have merged theirs.
     NeighbourEndsLateness: Script("a_node_that_replaces_its_store_after_its_neighbour_keeps_its_late_writes");
-    /// A node that learns of an old eviction treats the region as lost, although the region has since rejoined.
+    /// A node that learns of an old eviction assumes that the region's nodes have lost their data, although they have since rejoined.
     RenewedTakenForLost: Script("a_region_that_was_evicted_once_is_asked_for_its_votes");
     /// The session token does not cover the rows that a scan page returned.
     PageNotInToken: Script("a_session_depends_on_the_rows_of_a_page");
@@ -335,13 +379,13 @@ rules! {
     RefusedForGood: Script("a_row_that_came_too_late_is_compared_again");
     /// A node that lost its data does not compare its rows with its peers when it resumes voting.
     ReadmittedUncompared: Script("a_node_that_votes_again_compares_its_rows");
-    /// The log digest covers which logs exist, but not how long they are.
+    /// The digest that anti-entropy compares covers which logs exist, but not how long they are.
     DigestWithoutEnds: Script("a_replica_that_cannot_hear_a_writer_fetches_from_others");
     /// A node starts a new log at every startup.
     LogEachStart: Simulator;
     /// At startup, a node does not look for accepted values whose proposals were never completed.
     AcceptedForgotten: Script("an_accepted_value_is_settled_after_its_acceptors_restart");
-    /// A node that lost its data cancels the shard transfer that is its only source for the retired tombstones.
+    /// A node that lost its data cancels a shard transfer although only that transfer can deliver the watermark of retired tombstones.
     RetiredNotAwaited: Script("a_lost_node_learns_a_watermark_that_only_one_peer_has");
     /// A starting node waits for a peer that lost its data, while that peer waits for the starting node.
     LostPeerAwaited: Script("one_of_two_replicas_restarts_and_the_other_loses_its_disk"), Script("a_new_node_votes_although_one_of_two_replicas_has_lost_data");
@@ -351,7 +395,7 @@ rules! {
     WitnessForgets: Script("a_third_region_detects_the_old_disk_of_one_of_two_replicas"), Script("a_peer_that_saw_a_node_vote_detects_its_older_disk_after_a_crash");
     /// A voting node never checks its store sequence with a peer that was unreachable at startup.
     LateWitnessUnasked: Script("replicas_converge_although_an_old_disk_is_detected_late");
-    /// A node follows a clock that jumps ahead before a majority has shown that time.
+    /// A node follows a clock that jumps ahead before the clocks of a majority of regions have reached that time.
     LeapBelieved: Script("a_clock_jump_in_one_of_two_regions_is_ignored");
     /// A node does not adopt the agreed time that its peers report.
     AgreedTimeKept: Script("an_agreed_time_seen_by_one_node_counts_for_all");
@@ -371,7 +415,7 @@ rules! {
     VoidAcknowledged: Model, Script("an_acknowledgement_from_an_earlier_term_does_not_count");
     /// A replica that has promised a seal ballot still accepts entries under a lower ballot.
     OldSeals: Model, Script("a_replica_that_promised_a_seal_rejects_further_entries");
-    /// A seal uses the longest log tail instead of the tail with the highest ballot.
+    /// A seal uses the longest copy of a log instead of the copy with the highest ballot.
     Longest: Model, Script("the_tail_with_the_higher_ballot_wins_over_a_longer_one");
     /// A seal takes effect before a majority holds its entries.
     SaysEarly: Model, Script("a_seal_counts_when_a_majority_holds_its_entries");
@@ -397,9 +441,9 @@ rules! {
     CommittedByNew: Model, Script("a_commit_needs_both_replica_sets_in_stage_joint");
     /// A replica that learns of a new term keeps its unapplied entries from the previous term.
     VoidKept: Model, Script("a_replica_that_learns_of_a_new_term_drops_its_void_entries");
-    /// A node on an old copy of its store commits void entries because other replicas have applied those log positions.
+    /// A node on an old copy of its store commits its void entries because other replicas have applied entries at those positions.
     OwnVoidCommitted: Script("an_old_disk_commits_no_void_entry");
-    /// The proposer of a configuration ignores a version that was already accepted.
+    /// The proposer of a configuration version ignores another proposal that voters have already accepted for that version.
     AcceptedVersionIgnored: Script("a_version_that_was_accepted_is_decided_first");
     /// A configuration voter votes on a store that the configuration does not list, without recovering its earlier votes.
     AnyDisk: Script("a_decider_on_a_new_disk_first_recovers_its_votes");
@@ -409,13 +453,13 @@ rules! {
     DeciderTakesNothing: Script("deciders_lose_their_disks_one_after_the_other");
     /// A configuration version is decided by its own voters instead of the voters of the previous version.
     ChainOfNext: Script("a_version_is_decided_by_the_deciders_of_the_previous_version");
-    /// The first configuration version, which has no list of stores to rely on, is decided by a majority instead of all voters.
+    /// The first configuration version is decided by a majority of the voters instead of by all of them.
     FirstByMajority: Script("the_first_version_needs_every_decider");
     /// A node processes a message that was sent under a configuration version it does not know.
     LinksLate: Script("a_heartbeat_from_an_unknown_version_is_ignored");
     /// A node that lost its data serves a newly discovered keyspace without fetching its rows.
     NewShardsNotRefilled: Script("a_lost_node_fetches_a_keyspace_that_its_file_lacks");
-    /// A voting node accepts new shards from a peer without checking its store sequence with that peer.
+    /// A voting node accepts a configuration with new keyspaces from a peer before that peer has confirmed the node's store.
     ShardsTakenUnasked: Script("a_node_without_shards_checks_for_a_loss_before_it_gains_some");
     /// A node that lost its data resumes voting before the configuration voters have sent it the newest version.
     ReadmittedUninformed: Script("a_lost_node_waits_for_the_deciders");
@@ -437,9 +481,9 @@ rules! {
     LearnerExecutes: Script("a_new_replica_executes_no_delegated_write");
     /// Tombstones are garbage-collected in a shard that is being rebalanced.
     CollectedInMove: Script("tombstones_are_kept_while_their_shard_moves");
-    /// A new replica that cannot adopt a vote because of a higher promise skips the row instead of proposing it again.
+    /// A new replica that cannot adopt a vote because of a higher promise skips the row instead of running a Paxos round for it.
     PromisedRowsLeftOut: Script("a_row_whose_vote_cannot_be_adopted_is_proposed");
-    /// A copied vote takes its state from the local row without checking that the digests match.
+    /// A copied vote that omits its value is completed from the local row without checking that the digests match.
     VoteOfOtherRow: Script("a_copied_vote_is_not_completed_from_a_different_row");
     /// Rebalancing ends before the new replicas have the last writes of the old replicas.
     ForgetsLeavers: Script("a_move_ends_with_the_last_entries_of_the_old_replica");
@@ -461,11 +505,11 @@ rules! {
     GivenUpUntold: Script("a_force_removed_node_serves_no_stale_session_read");
     /// A node continues to vote although its store has no record of a stage that all nodes completed.
     StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
-    /// Rebalancing without an absent node copies a vote that is not known to be chosen, and does not propose it again.
+    /// While a node is absent, a new replica copies a vote that is not known to be chosen, and does not propose it again.
     AbsentVotesIgnored: Script("a_vote_that_an_absent_node_may_have_outbid_is_proposed");
-    /// A node applies the closed timestamp of an absent node to shards that it acquired later.
+    /// A node applies the closed timestamp of an absent node also to shards that moved here after that timestamp was received.
     AbsentBelievedEverywhere: Script("the_heartbeats_of_an_absent_node_do_not_cover_new_shards");
-    /// A node trusts a heartbeat whose sender does not know which shards the node has acquired.
+    /// A node trusts a heartbeat whose sender does not know which shards the receiver has acquired.
     OldHeartbeatBelieved: Script("the_heartbeats_of_an_absent_node_do_not_cover_new_shards");
     /// New replicas do not receive the closed timestamp of an absent node.
     AbsentNeverClosed: Script("a_move_continues_without_an_isolated_region");
@@ -489,13 +533,13 @@ rules! {
     PushTakenForCommitted: Script("a_replica_that_has_left_shows_no_uncommitted_entry");
     /// A node that spends the quota share of a former replica does not record that it now owns the share.
     InheritedUnbooked: Script("shares_of_former_replicas_are_spent_once");
-    /// Replication messages show no gap for an entry that the writer recovered from a peer and never sent.
+    /// A writer recovers one of its entries from a peer and never sends it, but its replication messages claim to be complete.
     PushesHideUnshipped: Script("a_push_does_not_hide_an_entry_that_its_writer_pulled_back");
     /// The log positions in a delayed heartbeat are combined with the timestamp of a newer heartbeat.
     OvertakenBelieved: Model, Script("a_delayed_heartbeat_does_not_shorten_a_log"), Script("a_delayed_heartbeat_does_not_renew_a_vouch");
     /// A node that rebalancing left as its region's only replica does not commit pending entries when it resumes voting.
     AloneUncommitted: Script("a_sole_remaining_replica_commits_after_a_restart"), Script("a_sole_remaining_replica_commits_after_a_data_loss");
-    /// An absent node counts as vouching for an unresponsive writer up to a closed timestamp that other nodes relayed.
+    /// An absent node counts as vouching for a writer until a time that other nodes relayed, instead of until it was last heard.
     AbsentVouchesOn: Script("an_absent_node_vouches_only_as_far_as_it_was_heard");
     /// A vouch made during a rolled-back rebalancing still counts in the next rebalancing.
     FormerVouches: Script("a_vouch_from_a_rolled_back_move_is_ignored");
@@ -503,7 +547,7 @@ rules! {
     StatedOutlivesMove: Script("a_void_entry_is_not_awaited_after_a_rollback");
     /// A replica that missed the end of a rebalancing keeps its stale rows and votes when the next rebalancing returns the shard.
     LeaverKeepsShard: Script("a_node_that_missed_the_end_of_a_move_does_not_revive_a_row");
-    /// The node that evicts a region applies the region's closed timestamp to shards that the node does not hold.
+    /// The node that evicts a region assumes that its closed timestamp for the region also covers shards that it does not hold.
     EvictorKnowsAll: Script("an_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
     /// Rebalancing continues before an evicted node has merged its late writes.
     MovedBeforeMerged: Script("a_move_waits_for_the_late_writes_of_an_evicted_node");
@@ -517,9 +561,9 @@ rules! {
     LostVotesHandedOn: Script("a_lost_node_discards_votes_from_a_disk_that_was_lost_since");
     /// A recovering node skips another recovering node that has not yet learned of the first node's data loss.
     LostPeerUntold: Script("a_lost_node_waits_until_another_one_has_heard_of_its_loss");
-    /// A second eviction trusts the first eviction's closed timestamp for shards that the evicting node does not hold.
+    /// A node that evicts a region for the second time assumes that its closed timestamp also covers shards that it does not hold.
     EarlierEvictionKnowsAll: Script("a_second_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
-    /// A peer counts as informed of a data loss because it acknowledged a heartbeat sent before the loss was detected.
+    /// A node assumes that a peer knows of its data loss because the peer acknowledged a heartbeat from before the loss was detected.
     EchoFromBeforeLoss: Script("an_old_copy_waits_until_another_lost_node_has_heard_of_its_loss");
     /// A node is force-removed although a recovering node still needs its votes.
     WitnessGivenUp: Script("a_forced_removal_is_rejected_if_a_recovering_node_needs_its_votes");
@@ -529,9 +573,9 @@ rules! {
     LostDeciderUntold: Script("a_decider_on_a_new_disk_waits_until_lost_deciders_know_of_its_restart");
     /// The proposer of a configuration version still counts the acceptance of a voter that has since restarted.
     AcceptanceOutlivesStart: Script("the_acceptance_of_a_decider_that_lost_its_disk_stops_counting");
-    /// A read-only replica agrees to collect a tombstone but keeps an older vote for the row until the retire step.
+    /// A read-only replica agrees to collect a tombstone, but keeps an older vote for the row until the tombstone is retired.
     ReadOnlyKeepsVote: Script("an_old_vote_of_a_read_only_replica_brings_no_deleted_row_back");
-    /// An entry older than a garbage-collected tombstone is applied to a row that a shard transfer has already passed.
+    /// An entry older than a garbage-collected tombstone is applied to a row that a shard transfer has already copied.
     AppliedBehindCopy: Script("a_late_entry_brings_no_deleted_row_back_during_a_copy");
     /// A replica filled by a shard transfer accepts a row that was read before the row's tombstone was garbage-collected.
     CopyTakesForgotten: Script("a_delayed_repair_does_not_revive_a_row_on_a_new_disk"), Script("a_delayed_page_does_not_revive_a_row_on_a_new_disk");
@@ -541,13 +585,13 @@ rules! {
     RetiredOutOfOrder: Script("a_collection_that_was_overtaken_retires_nothing");
     /// A damaged retired tombstone is repaired as a tombstone that is not retired.
     HealedUnretired: Script("a_damaged_tombstone_stays_retired"), Script("a_delayed_copy_of_a_damaged_row_brings_no_tombstone_to_a_new_disk");
-    /// A row damaged during a shard transfer is repaired from a peer that is behind the transfer.
+    /// A row damaged during a shard transfer is repaired from a peer that lacks writes that the transfer has delivered.
     HealedBehindCopy: Script("a_row_that_is_damaged_during_a_copy_keeps_its_copied_writes");
     /// Closed timestamps received while a shard was being deleted are trusted when the shard returns.
     ReturnsUnstated: Script("a_shard_that_returns_to_an_old_disk_serves_no_stale_session_read");
-    /// A region is evicted although it is the only region of a keyspace in an accepted version that may be chosen.
+    /// A region is evicted although a configuration version that may have been chosen makes it the only region of a keyspace.
     AcceptedHomeEvicted: Script("the_only_region_of_a_keyspace_in_an_accepted_version_is_not_evicted"), Script("an_eviction_by_a_node_that_missed_the_first_version_is_withdrawn");
-    /// A configuration voter votes on the first version although it knows that another voter is evicted.
+    /// A configuration voter votes on the first configuration version although it knows that another voter is evicted.
     FirstBesideEviction: Script("the_first_version_is_not_chosen_while_a_region_is_evicted");
     /// A node keeps requesting a damaged row after the row's shard has moved away.
     DamageOutlivesShard: Script("a_damaged_row_is_dropped_with_its_shard");
@@ -561,11 +605,11 @@ rules! {
     LearnerProposes: Script("a_new_replica_proposes_no_row_before_it_has_the_watermark");
     /// A writer replicates entries within its region before a majority of the region has confirmed its store.
     PushedInDoubt: Script("an_old_disk_does_not_append_entries_again_for_the_last_roster");
-    /// A node proposes from its local row and watermark before peers have confirmed its store, or after it lost data.
+    /// A node bases a proposal on its local row and watermark before peers have confirmed its store, or after it lost data.
     ProposedInDoubt: Script("an_old_disk_does_not_propose_a_collected_row");
     /// A change stream emits all applied entries instead of stopping at the resolved timestamp.
     ToldBeyondResolved: Simulator;
-    /// A node uses its wall clock as its resolved timestamp, although a restart can issue lower timestamps.
+    /// A node uses its wall clock as its resolved timestamp, although it can issue lower timestamps after a restart.
     ResolvedBeyondReserve: Simulator;
     /// A change stream emits a version once for every log entry that contains it.
     ToldAtEachEntry: Simulator, Script("a_reader_gets_each_version_once_across_regions");
@@ -579,13 +623,13 @@ rules! {
     LossNotStreamed: Simulator;
     /// A change stream emits changes one log at a time instead of in timestamp order.
     ToldLogByLog: Simulator;
-    /// A change stream omits changes while it sends the initial rows.
+    /// A change stream that starts with the existing rows omits changes while it sends those rows.
     RowsHideChanges: Simulator;
     /// Log entries are deleted as soon as all replicas have them, without being kept as change history.
     HistoryForgotten: Simulator, Script("a_cursor_is_too_old_once_its_history_expires");
-    /// The change history of a log is treated as complete across entries that a shard transfer replaced.
+    /// The change history of a log counts as complete although a shard transfer skipped some entries by copying rows instead.
     CopyKeepsHistory: Simulator;
-    /// A node treats its local resolved timestamp as stable on all replicas.
+    /// A stream at level `stable` uses the local resolved timestamp, without waiting until all replicas have the writes.
     StableHere: Simulator;
     /// A change stream emits the expiry of a version that the reader has not received.
     EndsBeforeTold: Script("a_stream_reports_an_expiry_once");
@@ -601,7 +645,7 @@ rules! {
     @test_builds_only
     /// Repair keeps rejecting a peer's rows after an interrupted tombstone collection has left the peer with a lower watermark.
     WatermarksNotAligned: Script("repair_aligns_the_watermarks_of_an_interrupted_collection");
-    /// An acceptor does not store one of the pages of request IDs that a write has changed.
+    /// An acceptor stores a row's request IDs in several pages, but skips one of the pages that a write has changed.
     RequestIdPageNotRewritten: Stories("request_ids");
     /// A shard transfer copies accepted values without the request IDs that are stored in pages.
     PagedRequestIdsNotCopied: Stories("request_ids");
@@ -611,31 +655,31 @@ rules! {
     DescendingScanAscends: Simulator;
     /// A page of a descending scan skips its first row.
     DescendingPageSkipsRow: Simulator;
-    /// Fencing numbers restart at 1 after a deleted row is garbage-collected.
+    /// A row's fencing number, which must rise with every strong write, restarts at 1 after the row is deleted and garbage-collected.
     FenceRestarts: Simulator;
-    /// A failed compare-and-set reports the value of any replica as the current value.
+    /// A failed compare-and-set reports a possibly stale value from an eventual read as the current value.
     StaleCurrentValue: Simulator;
     /// A stable change stream continues without an evicted region before all replicas have the same entries of that region.
     EvictedSkippedUnsettled: Script("a_stable_stream_delivers_the_last_writes_of_an_evicted_region");
     /// Rebalancing ignores zones, so several replicas of a shard can share a zone.
     ZonesIgnored: Script("every_shard_survives_the_failure_of_a_zone");
-    /// A cluster accepts zones before all nodes can read stored format 3.
+    /// A cluster accepts a topology with zones before all nodes can read stored format 3.
     ZonesBeforeFormat3: Script("zones_wait_for_format_3");
     /// A node that lost the only voting replica of a keyspace never votes again in any keyspace.
     LostKeyspaceBlocksNode: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting");
     /// A node that lost the only voting replica of a keyspace serves the keyspace as if it were complete.
     LostKeyspaceServed: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting"), Script("a_lost_keyspace_serves_only_eventual_reads_of_what_survived");
-    /// A node forgets its unrecoverable shards when it restarts.
+    /// When a node restarts, it forgets which shards it could not recover after a data loss.
     LostKeyspaceForgotten: Script("a_lost_keyspace_does_not_keep_its_node_from_voting");
     /// Rebalancing moves an unrecoverable shard to a node that serves it as if it were complete.
     LostKeyspaceMoved: Script("a_lost_keyspace_is_not_moved_to_another_node");
-    /// Quota shares stay in the region in which they were added.
+    /// An amount added to a quota stays in the region that added it, instead of being divided among the regions.
     QuotaNotSpread: Simulator, Script("a_lost_region_strands_only_its_part_of_a_quota");
-    /// A node spreads the quota shares of the other nodes in its region.
+    /// A node redistributes the quota shares of the other nodes in its region as if they were its own.
     SpreadsForeignShares: Script("a_lost_region_strands_only_its_part_of_a_quota");
-    /// A node spreads quota shares to unreachable regions.
+    /// A node transfers quota shares to unreachable regions.
     SpreadToUnreachable: Script("a_quota_is_spread_only_to_reachable_regions");
-    /// Quotas that have not changed are not spread again when a region returns.
+    /// When a region becomes reachable again, it receives no shares of the quotas that have not changed since.
     SpreadNotResumed: Script("a_quota_is_spread_only_to_reachable_regions");
     /// A new replica copies a shard's rows but not its change history.
     HistoryNotMoved: Simulator, Script("history_moves_when_all_regions_are_scaled_at_once");
@@ -645,29 +689,29 @@ rules! {
     ExpiredCounterContinues: Simulator, Script("a_counter_expires_and_starts_again_from_zero");
     /// Adding an element again does not restart its time to live.
     AddKeepsExpiry: Simulator, Script("an_element_expires_after_its_last_add");
-    /// A clear reports success after its first page of rows.
+    /// A clear, which deletes a whole partition key, set or map, reports success after its first page of rows.
     ClearEndsAfterPage: Simulator;
     /// A clear that fails after it has deleted some rows reports that nothing was applied.
     PartialClearSaysNotApplied: Simulator;
-    /// A node keeps what it saw of a removed node's store when a new node gets the same number.
+    /// A node remembers the store sequence of a removed node, and attributes it to a new node that gets the same number.
     FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
     /// A new node applies the retry of a request that a removed node with the same name or number has already applied.
     PredecessorRequestRepeated: Script("a_new_node_does_not_reapply_a_request_of_its_predecessor");
-    /// A move ends while a write that was forwarded to or from a leaving node still waits for its reply.
+    /// A rebalancing ends while a write that was forwarded to or from a leaving node still waits for its reply.
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
-    /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
+    /// After a rebalancing is rolled back, nodes ignore the writes that a joining node forwarded, and that node ignores the replies.
     RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
     /// A node that lost its disk does not recover a vote whose value is already in its row.
     LoggedVoteNotRecovered: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("a_recovered_vote_counts_in_a_region_of_several_nodes");
     /// A replica that has a vote for a row ignores a newer vote in a shard transfer.
     FirstCopiedVoteKept: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("replicas_that_stay_copy_the_votes_of_those_that_leave");
-    /// A shard transfer omits votes that contain request IDs but no state.
+    /// A shard transfer omits votes whose accepted value contains only request IDs and no row state.
     StatelessVoteNotCopied: Script("recovered_votes_survive_the_loss_of_a_second_disk"), Script("moved_votes_answer_retries_without_the_other_voter");
     /// A shard transfer ends after the first page of votes.
     OnlyFirstVotePageSent: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("moved_votes_answer_retries_without_the_other_voter");
     /// A node that lost its disk does not recover the watermark of garbage-collected rows.
     WatermarkNotRecovered: Script("a_recovered_watermark_rejects_requests_of_collected_rows");
-    /// An increment builds on the totals in the last uncommitted entry instead of the highest totals.
+    /// An increment builds on the counter totals in the last uncommitted entry instead of the highest totals in all such entries.
     LastUncommittedTotalsUsed: Script("an_uncommitted_strong_entry_hides_no_increment");
     /// A counter update ignores the node's own uncommitted decrements.
     UncommittedDecrementsIgnored: Script("overlapping_counter_updates_all_count");
@@ -675,23 +719,23 @@ rules! {
     OnlyFirstUncommittedChangeSeen: Script("overlapping_atomic_writes_build_on_every_change");
     /// A restore treats a lost write as deleted if the node that lost it no longer holds the shard.
     FormerWriterLossNotRestored: Script("a_backup_restores_a_lost_write_after_its_shard_has_moved");
-    /// A feed skips the entries of a region that are older than another region's position in its cursor.
+    /// A change stream checks every region for new entries against the cursor's newest timestamp, so it skips a lagging region's entries.
     NewsByNewestRegion: Simulator, Script("a_feed_delivers_late_entries_of_a_lagging_region");
     /// A feed moves past the expiry of a value without reporting it, if no log entry has arrived.
     FeedSkipsExpiry: Script("a_feed_reports_an_expiry_without_a_log_entry");
-    /// A feed caches only the last of the pages that lead to a tip.
+    /// If a feed needs several pages to reach the resolved timestamps, it caches only the last page.
     FeedDropsPartialPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
     /// A feed serves a cursor from the next cached page, although that page does not begin at the cursor.
     FeedServesNearestPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
-    /// When a history segment expires, a log without entries in that segment loses its entries of a later segment.
+    /// When the oldest segment of the change history expires, a log with no entries in that segment loses newer entries instead.
     SegmentDropsLaterMarks: Simulator, Script("history_is_fully_retained_in_every_log_and_segment");
-    /// The size limit of the change history also discards the last five seconds.
+    /// The size limit of the change history also discards the entries of the last five seconds, which must always be kept.
     SizeLimitDropsRecentHistory: Simulator, Script("the_size_limit_keeps_the_last_five_seconds");
     /// A node does not report a damaged entry that it finds while it sends its change history to a new replica.
     HistoryDamageHidden: Script("a_new_replica_copies_history_past_a_damaged_entry");
-    /// A change stream does not mark a delete as current after the row's tombstone was collected.
+    /// A change stream does not mark a delete as the row's current version after the row's tombstone was collected.
     CollectedDeleteNotCurrent: Simulator, Script("a_slow_reader_gets_the_deletes_of_collected_rows");
-    /// A change stream marks a write as current after the row was deleted and its tombstone was collected.
+    /// A change stream marks a put as the row's current version after the row was deleted and its tombstone was collected.
     CollectedPutIsCurrent: Simulator, Script("a_slow_reader_gets_the_deletes_of_collected_rows");
     /// A change stream repeats a version after the row was collected and written again.
     RewrittenRowRepeats: Script("a_version_is_not_repeated_after_its_row_is_collected_and_rewritten");
@@ -699,71 +743,71 @@ rules! {
     OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_adds_the_dependencies_of_its_delete");
     /// The session token does not cover the removal of a set element that a read did not find.
     RemovedElementNotInToken: Script("a_row_that_a_get_did_not_find_stays_deleted");
-    /// The reported range of lost writes begins where the most advanced shard ends, so it omits the losses of other shards.
+    /// The reported time range of lost writes begins where the best-replicated shard ends, so it omits earlier losses in other shards.
     GapFromNewestShard: Simulator, Script("a_loss_in_one_shard_is_reported_though_another_shard_is_ahead");
     /// A change stream does not report the lost writes of a node that no longer holds the keyspace.
     FormerWriterLossNotStreamed: Script("a_loss_is_streamed_after_its_region_has_left_the_keyspace");
-    /// A node does not record that it is deleting a released shard, so a restart leaves the remaining records on its disk.
+    /// A node does not record that it is deleting a shard that moved away, so a restart leaves the remaining records on its disk.
     DeletionNotResumed: Simulator, Stories("many_shards");
-    /// The deletion of a released shard continues with the next column family after one batch.
+    /// The deletion of a shard that moved away skips to the next column family after the first chunk of records.
     DeletionEndsAfterBatch: Simulator, Stories("many_shards");
-    /// After a restart, a node searches only the first batch of its slots for unsettled values.
+    /// After a restart, a node searches only the first chunk of its acceptor records for values that are not known to be chosen.
     SlotScanEndsAfterBatch: Simulator;
-    /// The search for tombstones leaves a shard after one batch of rows.
+    /// The search for tombstones leaves a shard after the first chunk of rows.
     TombstoneSearchEndsAfterBatch: Simulator;
-    /// The record of the log positions of 16 shards omits the last of those shards.
+    /// The stored record that holds the log positions of 16 shards omits the last of those shards.
     GroupOmitsLastShard: Simulator, Script("log_positions_of_every_shard_survive_a_restart");
-    /// The digest of a group of shards is the digest of the shard that changed last, instead of the sum.
+    /// Anti-entropy uses the digest of the last changed shard for a whole group of shards, instead of the sum of their digests.
     GroupDigestOfOneShard: Simulator, Script("anti_entropy_finds_a_difference_in_any_shard_of_a_group");
-    /// After a data loss, a node drops only the first batch of each shard's earlier votes.
+    /// After a data loss, a node drops only the first chunk of each shard's earlier votes.
     LostSlotsKeptAfterBatch: Simulator;
-    /// Requests to a neighbor that is still copying count toward the limit of all requests, so the replicas of a new region deadlock.
+    /// Replicas of a new region use up their limit of concurrent shard transfers while they wait for each other, and deadlock.
     NewReplicasBlockEachOther: Script("replicas_of_a_new_region_do_not_wait_for_each_other");
-    /// After a restart, a node does not treat its clock bound as promised, so it can break a promise that it sent before the sync.
+    /// After a restart, a node does not treat its stored clock bound as a promised ballot, so it can break a promise that was not synced.
     PromiseLostAtRestart: Simulator;
-    /// A ballot leaves the node before a clock bound above that ballot is synced.
+    /// A ballot leaves the node before the stored upper bound of the clock exceeds it, so a restart can reuse the ballot.
     BallotSentBeforeClockBound: Simulator;
     /// A promise or the answer to a strong read reports a row or an accepted value that is not synced.
     UnsyncedStateReported: Simulator;
     /// An acceptance leaves the node, or counts as the proposer's own vote, before it is synced.
     AcceptanceSentEarly: Simulator;
-    /// A message of the strong register leaves the node before metadata, such as its shard epoch, is synced.
+    /// A Paxos message of a strong operation leaves the node before metadata, such as the shard epoch, is synced.
     MessageSentBeforeMetadata: Stories("early_messages");
     /// An accept request leaves the node before an earlier acceptance of the same row by that node is synced.
     AcceptSentBeforeEarlierAcceptance: Stories("early_messages");
     /// An accept request leaves the node before an eventual write that it absorbs is synced.
     AcceptSentBeforeAbsorbedWrite: Stories("early_messages");
-    /// A promise leaves the node before its record is synced, although the store does not have format 3.
+    /// A promise leaves the node before its record is synced, even before stored format 3, which allows that, is in use.
     PromiseSentEarlyBeforeFormat3: Stories("early_messages");
-    /// A session whose token has passed a gap is not notified of the lost writes.
+    /// A session is not notified of lost writes if its token has already advanced past the time range of the loss.
     LossMarkIgnored: Simulator, Script("a_session_that_passed_a_gap_is_notified_of_the_loss");
-    /// A node does not check a session's loss mark when it replies, so a forwarded or slow request hides a loss.
+    /// A node does not check a session for lost writes again when it replies, so a forwarded or slow request hides a loss.
     LossMarkRaisedInFlight: Script("a_forwarded_request_does_not_hide_a_loss");
     /// A node discards the rows of a damaged shard, but keeps the positions of the shard's logs.
     DiscardKeepsLogPositions: Simulator;
-    /// After a node has discarded a damaged shard, it treats the intact shards of which it is the only voter as lost.
+    /// After a node has discarded a damaged shard, it also treats intact shards as lost if it is their only voter.
     DiscardLosesOwnShards: Script("a_damaged_shard_is_copied_again_and_other_shards_stay");
-    /// A node that discards a damaged shard keeps serving the shards of which it is the only voter after an earlier, complete loss.
+    /// A node that lost all data and then discards a damaged shard treats the shards of which it is the only voter as intact.
     DiscardHidesEarlierLoss: Script("a_discarded_shard_does_not_hide_an_earlier_loss");
-    /// A strong write at the highest strong version does not order itself after the previous write.
+    /// Once a row's strong version has reached its maximum, a strong write is no longer ordered after the previous write.
     LastVersionUnordered: Stories("request_ids");
-    /// A reply or a message leaves before the sync, although its step read a write that is not durable.
+    /// A reply or a message leaves the node before the sync, although it is based on a read of a write that is not durable.
     PendingReadIgnored: Simulator;
-    /// The reply of a step that wrote nothing leaves before the earlier batches are durable.
+    /// The reply to a request that wrote nothing leaves the node before the earlier group commits are durable.
     ReplyOvertakesBatch: Simulator;
-    /// A message that is numbered by the clock leaves before the clock's upper bound is durable.
+    /// A message whose ballot comes from the clock leaves the node before the clock's upper bound is durable.
     ClockClaimIgnored: Simulator;
-    /// A message that describes the sender's state leaves before the earlier batches are durable.
+    /// A message that describes the sender's state leaves the node before the earlier group commits are durable.
     StoredClaimIgnored: Simulator;
-    /// A node with an idle disk sends a vote that the sequence file does not cover.
+    /// A node with no pending writes sends a vote before the sequence file has reached the vote's store sequence.
     IdleVoteSkipsSequenceFile: Simulator;
-    /// A batch in which a node counted its own vote is released before the sequence file covers it.
+    /// A node counts its own vote, and sends the resulting replies before the sequence file has reached the vote's store sequence.
     OwnVoteSkipsSequenceFile: Simulator;
-    /// A vote that waited for its batch leaves before the sequence file covers it.
+    /// A vote that waited for its group commit leaves the node before the sequence file has reached the vote's store sequence.
     HeldVoteSkipsSequenceFile: Simulator;
-    /// A batch lacks the log positions that its steps have changed.
+    /// A group commit omits one of the records of log positions that its writes have changed.
     BatchOmitsLogPositions: Simulator;
-    /// The records that a request reads are not predicted.
+    /// The records that a request will read are not prefetched.
     RequestNotPredicted: Simulator;
 }
 
@@ -797,7 +841,8 @@ impl Rules {
         }
     }
 
-    /// Whether any mutant is enabled. Assertions of invariants allow for this, so that the checkers, not a panic, detect a mutant.
+    /// Whether any mutant is enabled. Assertions of invariants are skipped in that case, so that the checkers detect the mutant instead of
+    /// a panic.
     pub(crate) fn has_mutant(self) -> bool {
         self != Rules::default()
     }

@@ -13,7 +13,7 @@ use crate::key::Order;
 /// A column family of the store. A write batch is atomic across all families.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Family {
-    /// Clock bounds, the store sequence, version vectors and epochs. A node with damage here stops voting until it has
+    /// The node's metadata, such as the upper bound of its clock and its log positions. A node with damage here stops voting until it has
     /// recovered.
     Meta,
     /// The rows that result from the applied log entries, with one row per key, element or field. Damaged rows are fetched
@@ -76,10 +76,10 @@ pub struct Damaged {
     pub what: String,
 }
 
-/// The read-only view of storage the core is given at each step.
+/// The read-only view of storage that the core is given at each *step*, which is the handling of one event.
 ///
-/// The view must include every [`Write`] of every earlier step, whether or not it is durable. The driver therefore
-/// overlays the pending writes of the current group commit.
+/// The view must include every [`Write`] of every earlier step, whether or not it is durable. The caller therefore overlays the pending
+/// writes of the current group commit.
 pub trait Reader {
     /// The value under `key`, or `None` when absent.
     ///
@@ -129,7 +129,7 @@ pub trait Reader {
     }
 }
 
-/// The first records of a key range, which a step is about to scan.
+/// A scan that the core is about to make: a key range, and limits on how much of the range is read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ScanRange {
@@ -143,7 +143,7 @@ pub struct ScanRange {
     pub records: usize,
     /// The scan also ends when the values that it has taken have this many bytes.
     pub bytes: usize,
-    /// The end of the range at which the scan starts.
+    /// The direction of the scan.
     pub order: Order,
 }
 
@@ -186,7 +186,7 @@ pub enum Prefetched {
     Until(Bytes),
 }
 
-/// Collects the reads that a step will make, so that the caller can load them before it takes the step.
+/// Collects the reads that the core will make to handle an event, so that the caller can load those records first.
 ///
 /// The methods never wait for the disk. They return the records that are already in memory, because those can name further
 /// records, as a log entry names its rows. The results only guide prefetching, and do not have to be current.

@@ -71,7 +71,7 @@ impl Voters {
         self.joint.is_some()
     }
 
-    /// The two sets of joint voters, or otherwise the only set.
+    /// The old and the new voters if these voters are joint, and otherwise only `self`.
     fn sets(&self) -> &[Voters] {
         self.joint
             .as_ref()
@@ -113,7 +113,7 @@ impl Voters {
             .map(|(region, _)| *region)
     }
 
-    /// Whether `has` selects a majority of one region's replicas.
+    /// Whether `has` is true for a majority of the replicas in `region`.
     pub fn region_reached(&self, region: RegionId, has: impl Fn(NodeId) -> bool) -> bool {
         let mut sets = self.sets().iter().filter_map(|it| it.regions.get(&region));
         self.regions.contains_key(&region) && sets.all(|nodes| is_majority(nodes, &has))
@@ -271,8 +271,9 @@ impl FromIterator<NodeId> for Tally {
 /// The replicas of a shard in one region.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReplicaSet {
-    /// The configuration version that started the last rebalancing of a multi-replica set in this region, or 0 if there was none. Only sets
-    /// of generation 0 have rosters, which are the lists of writers in stored format 1.
+    /// Distinguishes this set from the region's earlier sets. It is the configuration version that started the last rebalancing of a
+    /// multi-replica set in this region, or 0 if there was none. Only sets of generation 0 have a *roster*, the list of replicas that may
+    /// write in stored format 1.
     pub generation: u64,
     /// The replicas, in ascending order.
     pub nodes: Vec<NodeId>,

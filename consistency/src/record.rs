@@ -1,7 +1,9 @@
 //! The stored forms of a row ([`Record`]) and of a log entry ([`Entry`]).
 //!
-//! A replica's rows, its *eventual view*, are the merge of all log entries that it has applied, either one at a time or
-//! by copying another replica's rows.
+//! A replica's rows, its *eventual view*, are the merge of all log entries that it has applied, either one at a time or by copying another
+//! replica's rows.
+//!
+//! A *session context* has one timestamp per region, and records the writes that a client's session has seen.
 
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -23,7 +25,8 @@ pub struct RequestId {
     pub session: u64,
     /// The request's number, which increases within its session.
     pub seq: u32,
-    /// A server timestamp that the session received in a reply before it made the request.
+    /// A server timestamp that the session received in a reply before it made the request. A node that has discarded old request IDs uses
+    /// it to tell whether this request may be one of them.
     pub issued: Hlc,
 }
 
@@ -47,7 +50,7 @@ pub struct Change {
 pub struct Entry {
     /// The timestamp of the write. It increases along an origin's log.
     pub hlc: Hlc,
-    /// The writer's session context.
+    /// The session context of the client that wrote the entry: the writes on which this entry causally depends.
     pub deps: Context,
     /// The ID of the request that created the entry, which is used to detect a retry.
     pub request: Option<RequestId>,
@@ -62,11 +65,12 @@ pub struct Entry {
 pub struct Record {
     /// The merge of all applied changes.
     pub state: State,
-    /// The session contexts of the writers of the visible state.
+    /// The writes on which `state` causally depends: the merged session contexts of the clients whose writes are visible in `state`.
     pub deps: Context,
     /// For each region, the timestamp of its last entry that changed the row.
     pub touched: Context,
-    /// The newest chosen ballot in an applied entry. It proves that the ballot was chosen.
+    /// The highest Paxos ballot that an applied log entry reports as chosen for this row. A strong read uses it as proof that the value of
+    /// that ballot was chosen.
     pub chosen: Ballot,
     /// Whether the row is a tombstone that the replicas have agreed to remove. A local write is still ordered after such a tombstone, but
     /// any incoming change wins over it.

@@ -70,8 +70,8 @@
 //! 4. [`reader`]: decides whether the responses to a read prove a value.
 //! 5. [`batch`]: the form in which a batch travels to another node, which can combine it with other batches.
 //! 6. [`kept`]: reserved ballots, which save a round trip when the same proposer writes the row again.
-//! 7. [`delegation`]: saves a round trip when two regions are a quorum.
-//! 8. [`watermark`]: replaces the slots of rows that were garbage-collected.
+//! 7. [`delegation`]: lets a replica in another region execute a batch, which saves a round trip when two regions are a quorum.
+//! 8. [`watermark`]: the upper bounds that replace the slots of rows that were garbage-collected.
 //! 9. [`bundle`]: several registers in one strong value.
 //! 10. [`fence`]: fencing numbers, and the value that a failed compare-and-set reports.
 //! 11. `paged`: the stored form of a value that has many request IDs.

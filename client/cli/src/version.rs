@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use hansa_node::format;
 
-/// The version, the commit and the stored formats, on one line that starts with the version.
+/// The version, the commit and the supported versions of the on-disk format, on one line that starts with the version.
 pub(crate) fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         format!(

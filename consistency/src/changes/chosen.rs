@@ -1,7 +1,8 @@
 //! Change streams at the `strong` level, which report only the versions that log entries mark as chosen.
 //!
-//! A node that answers a strong operation logs the chosen value, unless its region already knows that value. Entries from two regions
-//! can arrive in either order, so a version is skipped if the reader has already received a newer version.
+//! A value is *chosen* once a quorum has accepted it. A node that answers a strong operation writes the chosen value to its replication
+//! log, unless its region already has a log entry for that value. Entries from two regions can arrive in either order, so a version is
+//! skipped if the reader has already received a newer version.
 
 use super::ChangeReader;
 use crate::clock::Hlc;

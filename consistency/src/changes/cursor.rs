@@ -20,7 +20,7 @@ use crate::session::{Context, SessionToken, TokenError};
 
 const VERSION: u8 = 1;
 
-/// The tag that precedes `Cursor::place` in the encoding. It distinguishes an empty scan position from no position.
+/// The tag that precedes `Cursor::place` in the encoding. It distinguishes `Some` with an empty key from `None`.
 const ROWS: u8 = 1;
 
 /// A reader's position in a change stream.
@@ -29,7 +29,8 @@ pub struct Cursor {
     /// The reader has received every entry at or below these timestamps, and none above them. The field also records the rebalancing
     /// stage in which the cursor was issued.
     pub times: Context,
-    /// While the stream reports existing rows, the reader has received the rows before this storage key.
+    /// The position of the initial scan of the existing rows: the reader has received the rows before this storage key. `None` if the
+    /// stream has no such scan, or if the scan has ended.
     pub place: Option<Bytes>,
 }
 
@@ -45,7 +46,7 @@ pub enum CursorError {
 }
 
 impl Cursor {
-    /// A cursor after all changes that can be reported now.
+    /// A cursor at the resolved timestamps, from which a stream reports only later changes.
     pub fn now(resolved: &Resolved) -> Cursor {
         Cursor {
             times: resolved.times.clone(),
@@ -112,7 +113,7 @@ impl Cursor {
         cursor
     }
 
-    /// Advances the cursor to the resolved timestamps, but not beyond `cut`.
+    /// Advances the cursor to the resolved timestamps. If `cut` is given, no timestamp advances beyond it.
     pub(super) fn advanced(&self, resolved: &Resolved, cut: Option<Hlc>) -> Cursor {
         let mut cursor = self.clone();
         let reported = resolved.each(|_, time| cut.map_or(time, |it| it.min(time)));
@@ -128,14 +129,14 @@ impl Cursor {
         page
     }
 
-    /// Whether the reader has received the entries at or below these timestamps.
+    /// Whether the reader has received each region's entries up to the region's timestamp in `clocks`.
     pub fn has_told(&self, clocks: &Context) -> bool {
         let mut clocks = clocks.iter();
         clocks.all(|(region, hlc)| hlc <= self.times.get(region))
     }
 
-    /// The ranges of lost writes that end between this cursor and `next`. Each reader therefore learns of each loss
-    /// once.
+    /// The time ranges of lost writes to report when the cursor advances to `next`. A range is reported when the cursor passes its end, so
+    /// each reader learns of each loss once.
     pub(super) fn losses_until(&self, next: &Cursor, resolved: &Resolved) -> Vec<(RegionId, Gap)> {
         if resolved.rules.broken(Mutant::LossNotStreamed) {
             return Vec::new();

@@ -1,11 +1,11 @@
 //! Reports the expiry of values, which the code calls *ends*.
 //!
-//! An expiry has no log entry. A read reports the expiry when the cursor's newest timestamp passes the expiry time. The row must still
-//! have the expiring version, and the reader must have received that version. A version that has already expired when its entry is read
-//! is reported directly as an expiry.
+//! An expiry has no log entry. A read of a change stream reports the expiry when the cursor's newest timestamp passes the expiry time. The
+//! row must still have the expiring version, and the reader must have received that version. A version that has already expired when its
+//! entry is read is reported directly as an expiry.
 //!
-//! The store has no index by expiry time. The caller that follows a keyspace scans its rows once, and keeps the index
-//! in memory as [`Ends`].
+//! The store has no index by expiry time. A caller that wants expiries therefore scans the keyspace's rows once, builds such an index, and
+//! keeps it in memory as [`Ends`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -71,7 +71,8 @@ impl Ends {
         row.flatten().map_or(Ok(()), |row| self.set(&row, ends))
     }
 
-    /// Updates the index with all changes to the keyspace up to the resolved timestamps.
+    /// Updates the index with the keyspace's latest changes, which must be complete up to the timestamps in `resolved`. Also drops the rows
+    /// that expired so long ago that they may have been garbage-collected.
     ///
     /// # Errors
     /// [`ChangesError::TooManyEnds`].
@@ -126,7 +127,7 @@ impl Ends {
 }
 
 impl ChangeReader<'_> {
-    /// The timestamp at which the due expiries fill the page, or `None` if they all fit.
+    /// The timestamp at which this read must stop because the expiries up to that time fill the page. `None` if all due expiries fit.
     pub(super) fn cut_for_expiries(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
         let (since, forgotten) = (self.from.times.newest(), self.resolved.forgotten);
         if since < forgotten && !self.resolved.rules.broken(Mutant::ForgottenEndsSkipped) {
@@ -142,7 +143,7 @@ impl ChangeReader<'_> {
         Ok(last.map(|it| it.0))
     }
 
-    /// Reports the expiries between the cursor and `next`.
+    /// Reports the expiries between the cursor at which this read started and the cursor `next`, at which it ends.
     pub(super) fn report_expiries(&mut self, ends: &Ends, next: &Cursor) -> Result<(), Damaged> {
         let (since, until) = (self.from.times.newest(), next.times.newest());
         let mut due: BTreeSet<_> = ends

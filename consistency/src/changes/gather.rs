@@ -1,4 +1,4 @@
-//! Combines the pages of several nodes, each of which stores some of the keyspace's shards.
+//! Combines the change stream pages of several nodes, each of which stores some of the keyspace's shards.
 //!
 //! All nodes read from the same cursor up to the same timestamps. If one node stops earlier, because it is behind or its page is full,
 //! the others must read again up to that point. A page cannot be shortened afterwards, because a change reported for one entry can also
@@ -12,15 +12,15 @@ use crate::replica::Resolved;
 use crate::session::Context;
 
 impl Resolved {
-    /// Limits the resolved timestamps, up to which this node has all writes, for a read from the cursor `from` that must end at or
-    /// before `until`.
+    /// Returns a copy for a read that starts at the cursor `from` and must not go beyond `until`. The *resolved timestamps*, up to which
+    /// this node has each region's writes, are capped at `until` in the copy.
     #[must_use]
     pub fn between(&self, from: &Context, until: &Context) -> Resolved {
         let mut resolved = self.clone();
         resolved.times = Context::new();
         for (region, time) in until.iter() {
-            // A region that does not write these shards is complete up to this node's present time, `self.moment`. None of its entries
-            // are missing here, and before a node starts to write the shards, it advances its clock past that time.
+            // If a region does not write these shards, this node has all of that region's entries up to the present time, `self.moment`. A
+            // node that starts to write the shards later first advances its clock past that time.
             let most = match self.writers.contains(&region) {
                 true => self.times.get(region),
                 false => self.moment,
@@ -29,7 +29,7 @@ impl Resolved {
         }
         let stage = until.stage().min(self.times.stage());
         resolved.times.set_stage(stage);
-        // At level stable, a cursor never moves back.
+        // A stream at level `stable` must not repeat changes, so its timestamps never fall below the cursor `from`.
         if self.is_stable {
             resolved.times.join(from);
         }
@@ -37,8 +37,8 @@ impl Resolved {
     }
 }
 
-/// Combines the positions of several nodes by taking each region's minimum. A region that no longer writes gets the
-/// maximum instead, because each node knows only the last entry in its own shards.
+/// Combines the per-region timestamps of several nodes by taking each region's minimum. A region that no longer writes gets the maximum
+/// instead, because each node knows only the last entry in its own shards.
 pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
     let mut met = Context::new();
     for (region, _) in all.iter().flat_map(|it| it.iter()) {
@@ -77,7 +77,8 @@ pub fn join(pages: Vec<Page>, rules: Rules) -> Result<Page, Context> {
             }
         }
     }
-    // Drop the existing rows at or beyond the combined scan position. A later page reports them.
+    // If the stream starts with a scan of the existing rows, the scan continues at the lowest position that any node has reached. Drop the
+    // scanned rows at or beyond that position, because a later page reports them.
     let place = joined.cursor.place.as_ref();
     let is_reported =
         |it: &RowChange| it.kind != Kind::Row || place.is_none_or(|at| it.row.as_bytes() < at);

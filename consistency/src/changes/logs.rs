@@ -1,5 +1,5 @@
-//! Reads the entries of several logs between two times, merged in timestamp order. Sequence numbers are checked, so a missing entry is
-//! an error.
+//! Reads the entries of several replication logs between two times, merged in timestamp order. Sequence numbers are checked, so a missing
+//! entry is an error.
 //!
 //! Each log has a single writer, its *origin*. A region's *resolved timestamp* is the time up to which this node has applied all of
 //! that region's writes.
@@ -52,8 +52,8 @@ impl ChangeReader<'_> {
 }
 
 impl LogReader {
-    /// Seeks to the first entry with a timestamp after `above`. If the history starts later, seeks to the oldest
-    /// retained entry and returns the time from which the log is complete.
+    /// Seeks to the first entry with a timestamp after `above`. If some of the entries after `above` have been discarded, seeks to the
+    /// oldest retained entry and returns the time from which the log is complete.
     pub(super) fn enter(&mut self, store: &dyn Reader, above: Hlc) -> Result<Option<Hlc>, Damaged> {
         let (begin, mut missing) = history_begin(store, self.shard, self.origin)?;
         // Readers are usually near the end of the log, so search backward from the end in growing steps, and then bisect.

@@ -1,11 +1,11 @@
-//! Deduplicates versions that appear in several logs.
+//! Keeps a change stream from reporting a version of a row twice if the version appears in several replication logs.
 //!
-//! A strong write is logged in each region that returned it to a client. An eventual write is logged again if a strong
-//! operation absorbs it. The stream reports such a version at the first of these entries that the cursor passes.
+//! A strong write is logged in each region that returned it to a client. An eventual write is logged again if a strong operation merges it
+//! into the row's strong value. The stream reports such a version at the first of these entries that the cursor passes.
 //!
-//! To detect a repeat, the reader searches the logs up to the cursor, so the result is the same on every replica. It is not enough that
-//! the version's own timestamp is below the cursor: its original entry may have been discarded because it was never committed, or lost
-//! with a disk. If the history is too short to decide, the version is reported again.
+//! To detect a repeat, the reader searches the logs up to the cursor, so the result is the same on every replica. It is not enough that the
+//! version's own timestamp is below the cursor: its original entry may have been discarded because it was never committed, or lost with a
+//! disk. If the retained logs are too short to decide, the version is reported again.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,13 @@
 //! Log entries for continuous backups, and their replay.
 //!
-//! An ordinary change of a counter or set contains the row's state at the time of the read, so it cannot rebuild an
-//! earlier state. [`read_log`](super::read_log) instead returns each delta as it was logged. The state of a row at a time
-//! is the merge of its deltas up to that time, with one exception.
+//! In an ordinary change stream, a change of a counter or set contains the row's state at the time of the read, so it cannot rebuild an
+//! earlier state. [`read_log`](super::read_log) instead returns each delta as it was logged. The state of a row at a time is the merge of
+//! its deltas up to that time, with one exception.
 //!
-//! The exception is tombstone collection. A merge prefers the write that has seen more strong writes. After a tombstone is collected,
-//! that count can start again at 0, so merging the old tombstone would hide the later writes. Collection is not logged. Each
-//! [`LoggedChange`] therefore says up to when tombstones were collected before the write, and [`RowState`] drops such a tombstone.
+//! The exception is tombstone collection. Each write records how many strong writes to its row it has seen, and a merge prefers the write
+//! with the higher count. After a tombstone is collected, that count can start again at 0, so merging the old tombstone would hide the
+//! later writes. Collection is not logged. Each [`LoggedChange`] therefore says up to when tombstones were collected before the write, and
+//! [`RowState`] drops such a tombstone.
 
 use bytes::Bytes;
 
@@ -20,8 +21,8 @@ use crate::record::{Change, Record};
 use crate::request::Found;
 use crate::value::State;
 
-/// The time after a row is deleted or expires during which its tombstone certainly still exists, in milliseconds. The value is half of
-/// the minimum age for collection, which leaves an ample margin for clock skew.
+/// The time after a row is deleted or expires during which its tombstone certainly still exists, in milliseconds. The value is half of the
+/// age that a tombstone must reach before it is garbage-collected, which leaves an ample margin for clock skew.
 const CONCURRENT_WITHIN_MS: u64 = DELETED_MS / 2;
 
 /// The change of one row in a log entry.

@@ -68,7 +68,7 @@ impl Filter {
 
 impl Cursor {
     /// Returns an empty page up to the resolved timestamps, without reading the store. Returns `None` if an entry or an expiry lies in
-    /// between. The cursor must be [covered](Cursor::is_covered) and must not be scanning existing rows.
+    /// between. The cursor must [not be ahead of the resolved timestamps](Cursor::is_covered), and must not be scanning existing rows.
     pub fn skip_to(&self, resolved: &Resolved, ends: Option<&Ends>) -> Option<Page> {
         let next_end = ends.and_then(|it| it.next_after(self.times.newest()));
         let passes_end = next_end.is_some_and(|it| it <= resolved.times.newest())
@@ -120,7 +120,7 @@ impl<T: AsRef<Resolved>> Tail<T> {
 
     /// Adds the page that begins at [`Tail::position`] and leads toward `tip`.
     ///
-    /// Returns whether all waiting readers must be woken. Otherwise, the page concerns only the readers of its rows.
+    /// Returns `true` if all waiting readers must be woken, and `false` if only the readers of the changed rows must be woken.
     pub fn add(&mut self, tip: &Arc<T>, page: &Arc<Page>) -> bool {
         let next: &Resolved = T::as_ref(tip);
         // Wake all readers if the set of shards without a quorum changes. A request that waits on such a shard must fail now, not at

@@ -23,7 +23,7 @@ const OMITTED_FIELDS: [(&str, &str); 7] = [
     ("Context", "stage"),
     // Only session tokens carry this field, which records the newest data loss that the session was checked against.
     ("Context", "loss_mark"),
-    // `Configuration` encodes these two.
+    // The enclosing `Configuration` encodes the next two fields.
     ("Moves", "absences"),
     ("Topology", "former"),
     // These fields describe the running process, and are reset at startup.
@@ -32,7 +32,7 @@ const OMITTED_FIELDS: [(&str, &str); 7] = [
     ("RowCopy", "from"),
 ];
 
-/// Private helper types that are tested as parts of `Roster` and `Topology`.
+/// Private helper types that need no test of their own, because the tests of `Roster` and `Topology` cover them.
 const TESTED_AS_PARTS: [&str; 2] = ["End", "Placed"];
 
 /// The minimum number of values checked per type.
@@ -88,13 +88,14 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
         "digest" if roll < 75 => out.bytes(&random.bytes(16)),
         // The shortest non-empty `Symbols`: an 8-byte total, followed by one symbol of 17 bytes.
         "symbols" if roll < 75 => out.bytes(&random.bytes(8 + 17)),
-        // The highest bits select the optional sections.
+        // The highest bits of these versions are flags for optional sections of the encoding, so use all 64 bits.
         "configuration version" | "roster version" => out.number(random.number()),
-        // Never 0. A configuration encodes its former nodes only if its `Moves`, which hold these versions, differ from the default.
+        // These versions are fields of `Moves`. Avoid 0, because a configuration whose `Moves` has the default value omits its former nodes
+        // from the encoding, and would not round-trip.
         "version" => out.number(1 + roll),
         // The tag that selects the kind of item in a counter's state.
         "counter item" => out.u8(random.below(4) as u8),
-        // The tag that selects a page among the messages of a shard transfer.
+        // 0x80 is the tag of `Transfer::Page`.
         "transfer message" if roll < 50 => out.u8(0x80),
         // In a list of regions, the number 256 is special. In a `Context`, it marks the time at which a session saw a value expire. In
         // a `Topology`, it marks a read-only region.
@@ -209,7 +210,7 @@ fn constant_fields<T: Encode + Debug>() -> Vec<String> {
     fields.constant()
 }
 
-/// Checks both properties for one type.
+/// Checks that the values of one type round-trip, and that its encoding omits no field.
 pub(crate) fn check<T: Encode + Debug>() {
     let constant = constant_fields::<T>();
     assert!(

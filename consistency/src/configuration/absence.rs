@@ -1,7 +1,8 @@
 //! The configuration's record of absent nodes, and the conditions under which a move can continue without them.
 //!
-//! A *move* is a rebalancing. It can skip an unresponsive node only if the change does not affect the node's region, and the other
-//! nodes still form the necessary quorums. `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
+//! A *move* is a rebalancing, which proceeds in stages. An *absent* node is an unresponsive node that a move continues without, and that
+//! catches up later. A move can skip a node only if the topology change does not affect the node's region, and the other nodes still form
+//! the necessary quorums. `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,13 +64,14 @@ impl Moves {
             role(&old) == role(&new)
         };
         let has_absent = |replicas: &Voters| replicas.nodes().any(|it| absent.contains(&it));
-        // A quota shard cannot move while a voter is absent. That voter still uses the old placement, so it could inherit a former
-        // replica's quota share, although the new placement gives that share to another node.
+        // A quota shard cannot move while a voter is absent. A quota is a bounded counter, of which each replica may spend a *share*. The
+        // absent voter still uses the old placement, so it could inherit a former replica's share, although the new placement gives that
+        // share to another node.
         let keyspace = topologies[1].keyspace(shard.keyspace);
         let may_take_shares =
             keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.voting);
-        // A shard cannot move with both an absent and a force-removed replica. The absent replica may have log entries of the removed
-        // one, and could deliver them after sessions have stopped waiting for that node's writes.
+        // A shard cannot move with both an absent and a force-removed replica. The absent replica may have log entries of the removed node,
+        // and could deliver them after sessions have stopped waiting for that node's writes.
         let may_hide_entries = has_absent(&old.all) && old.all.nodes().any(|it| self.gives_up(it));
         let is_present = |node| !absent.contains(&node) && !self.gives_up(node);
         old == new
@@ -103,7 +105,7 @@ impl Moves {
         }
     }
 
-    /// The newest stage that a node is known to have completed.
+    /// The newest stage that a node is known to have completed. A stage is identified by the configuration version that started it.
     pub fn done_by(&self, node: NodeId) -> u64 {
         let missed = self.absences.missed.get(&node);
         missed.copied().unwrap_or(self.done)

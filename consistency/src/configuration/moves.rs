@@ -1,10 +1,12 @@
 //! The configuration's record of a move (rebalancing), and the rules for starting, advancing and rolling back a move.
 //!
-//! All shards of a topology change pass through the three [`Stage`]s together. A stage ends when every node has completed it, except
-//! for absent nodes (`absence.rs`) and force-removed nodes. Only one change can move data at a time.
+//! All shards of a topology change pass through the three [`Stage`]s together. A stage ends when every node has completed it, except for
+//! two kinds of nodes. An *absent* node is unreachable, and catches up when it returns (`absence.rs`). A *force-removed* node is one that
+//! an operator has declared permanently gone. Only one change can move data at a time.
 //!
-//! A *replica set* is the replicas of a shard in one region. Its *generation* is the configuration version that started the last move
-//! of a set of several replicas in that region, or 0 if there was no such move.
+//! A *replica set* is the replicas of a shard in one region. Its *generation* is a configuration version that distinguishes it from the
+//! region's earlier sets. The generation is 0 at first. When a move changes a set of several replicas, the region's new sets get the
+//! version that started the move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -22,8 +24,8 @@ use crate::topology::{Keyspace, Topology};
 pub enum Stage {
     /// New replicas copy rows and logs. They do not count toward quorums.
     Learning,
-    /// A strong operation needs quorums of both the old and the new replicas. The new replicas copy the votes of the
-    /// old ones.
+    /// A strong operation needs quorums of both the old and the new replicas. The new replicas copy the Paxos votes (promises and accepted
+    /// values) of the old replicas.
     Joint,
     /// The new replicas vote and serve clients. They fetch the last entries of the old replicas.
     Moved,
@@ -32,7 +34,7 @@ pub enum Stage {
 impl Stage {
     const ALL: [Stage; 3] = [Stage::Learning, Stage::Joint, Stage::Moved];
 
-    /// The word used in status and docs.
+    /// The name of the stage in status output and in the documentation.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Learning => "learning",
@@ -121,7 +123,7 @@ pub enum MoveRefused {
     UnderWay,
     /// The move cannot be rolled back, because the new replicas already serve clients or nodes were force-removed.
     TooLateToGoBack,
-    /// The change both purges keyspaces and moves data.
+    /// The change both purges a keyspace (deletes its data) and moves data.
     Purges,
     /// The change adds a keyspace whose voting regions are all still joining.
     OnlyInNewRegions,
@@ -133,8 +135,8 @@ pub enum MoveRefused {
     MinorityLeft,
 }
 
-/// Whether both topologies have the same nodes in the same zones, and place their common keyspaces on the same nodes in
-/// the same roles. Keyspaces that `other` has purged are ignored.
+/// Whether both topologies have the same nodes in the same zones, and place their common keyspaces on the same nodes in the same roles.
+/// Keyspaces that have no regions in `other`, because they were purged, are ignored.
 pub fn same_places(one: &Topology, other: &Topology) -> bool {
     let same = |(id, (a, b)): (KeyspaceId, (&Keyspace, &Keyspace))| {
         let vote_alike = one.voting_regions(id).eq(other.voting_regions(id));
@@ -144,7 +146,8 @@ pub fn same_places(one: &Topology, other: &Topology) -> bool {
     one.regions == other.regions && (0..).map(KeyspaceId).zip(both).all(same)
 }
 
-/// Whether `next` purges a keyspace. A purge is not a move: each node deletes the shards when it learns of the change.
+/// Whether `next` *purges* a keyspace, which leaves it without regions and deletes its data. A purge is not a move: each node deletes the
+/// shards when it learns of the change.
 pub fn purges(before: &Topology, next: &Topology) -> bool {
     let mut both = before.keyspaces.iter().zip(&next.keyspaces);
     both.any(|(before, next)| next.regions.is_empty() && !before.regions.is_empty())
@@ -313,8 +316,8 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
         keyspace
             .regions
             .retain(|it| before.regions.contains_key(it));
-        // Until the move ends, limit the replication factor to the number of nodes that the keyspace's regions already have. Ignore
-        // regions that will still have too few nodes after the move, such as witnesses.
+        // Until the move ends, limit the replication factor to the number of nodes that the keyspace's regions already have. Ignore regions
+        // that will still have too few nodes after the move, such as a witness region, which only votes and serves no clients.
         let count = |topology: &Topology, region: &RegionId| {
             topology.regions.get(region).map_or(0, Vec::len)
         };
@@ -336,9 +339,11 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
     Ok(from)
 }
 
-/// The regions in which the change replaces, resizes or creates a set of several replicas. These regions switch from *rosters* to
-/// *seals* to decide where a failed replica's logs end (`docs/internals/glossary.md`), because a roster works only for a fixed set of
-/// nodes.
+/// The regions in which the change replaces, resizes or creates a set of several replicas.
+///
+/// A region must be able to decide where a failed replica's logs end. The older method is a *roster*, one list for the whole replica set,
+/// which works only while the set keeps its nodes. The returned regions therefore switch to *seals*, which are separate decisions for each
+/// writer.
 fn regions_to_seal(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
     let mut regions = BTreeSet::new();
     for (old, new) in before.keyspaces.iter().zip(&next.keyspaces) {

@@ -6,6 +6,8 @@
 //! | `joint` | old and new | old and new | a quorum of each | old |
 //! | `moved` | old and new | old and new | new | new |
 //!
+//! The *writers* are the replicas whose logs may contain writes to the shard.
+//!
 //! If a region has several replicas, the replicas that vote there also *commit* the region's log entries: an entry is committed once a
 //! majority of them has stored it.
 //!
@@ -85,7 +87,7 @@ impl RegionSets {
             Some(ReplicaSet { generation, nodes })
         });
         let stage = moves.under_way.as_ref().map(|it| it.stage);
-        // A set whose nodes are all force-removed takes no part in commits.
+        // If an operator has force-removed all nodes of a set, the set takes no part in commits.
         let is_gone = |set: &ReplicaSet| set.nodes.iter().all(|it| moves.gives_up(*it));
         let committing = match (&old, &new, stage) {
             (Some(old), Some(new), Some(Stage::Joint)) if !is_gone(old) => vec![old, new],
@@ -141,7 +143,7 @@ impl Placement {
         &self.both.all
     }
 
-    /// The replicas that count as writers: a session may have seen log entries that they wrote.
+    /// The replicas that count as writers. A client's session may depend on log entries from any of them.
     pub fn writers(&self) -> &Voters {
         match self.stage {
             Some(Stage::Learning) => &self.old.voting,
@@ -180,7 +182,7 @@ impl Placement {
         &self.new.all
     }
 
-    /// Whether a node must copy the votes of the other replicas in this stage.
+    /// Whether a node must copy the Paxos votes (promises and accepted values) of the other replicas in this stage.
     pub fn takes_votes(&self, node: NodeId) -> bool {
         self.voters().is_joint() && self.new.voting.contains(node)
     }

@@ -1,5 +1,8 @@
-//! Detects topology changes after which an evicted or recovering node could never vote again. A node does not propose
-//! such a change.
+//! Detects topology changes after which an evicted or recovering node could never vote again. A node does not propose such a change.
+//!
+//! An operator *evicts* a region that is down for a long time. Its nodes must replace their stores when they return. Like any node that has
+//! lost data, they then copy the Paxos votes of other nodes before they vote again. A *force-removed* node is permanently gone, so its
+//! votes cannot be copied.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +11,7 @@ use crate::key::NodeId;
 use crate::topology::Topology;
 
 impl Moves {
-    /// Whether a topology change would prevent evicted nodes from returning. `self` is the move state after the change.
+    /// Whether a topology change would prevent evicted nodes from returning. `self` is the rebalancing state after the change.
     ///
     /// To recover, an evicted node needs a quorum of non-evicted nodes among the configuration voters and in every
     /// shard. A change can break this condition by adding a keyspace or by force-removing nodes.

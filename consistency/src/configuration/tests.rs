@@ -28,7 +28,7 @@ fn topology(nodes: &[u16]) -> Topology {
     }
 }
 
-/// The same topology after a node has left.
+/// Returns the topology after `node` has left the cluster.
 fn without(mut topology: Topology, node: u16) -> Topology {
     let node = NodeId(node);
     topology
@@ -109,8 +109,8 @@ fn move_is_rejected_if_it_could_lose_data_or_another_is_in_progress() {
     );
     assert_eq!(meanwhile, Ok(with_more));
 
-    // A region with fewer nodes than replicas, such as a witness, does not lower a new keyspace's replication factor in
-    // other regions.
+    // A region with fewer nodes than replicas, such as a witness region that only votes, does not lower a new keyspace's replication factor
+    // in other regions.
     let mut wide = before.clone();
     wide.regions.values_mut().next().unwrap().push(NodeId(9));
     wide.keyspaces.push(Keyspace {

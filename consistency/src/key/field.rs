@@ -1,4 +1,4 @@
-//! The fields of a map. In a row's storage key, the field takes the place of the element:
+//! The fields of a map. In a row's storage key, the field takes the place that a set's element has, after the sort key:
 //!
 //! ```text
 //! name | 00 01 | type: r, c, s or f | element, if the field is a set

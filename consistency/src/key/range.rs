@@ -42,7 +42,7 @@ impl Order {
         })
     }
 
-    /// The position at which a scan continues with `key`. See [`KeyRange::remainder`].
+    /// The position to pass to [`KeyRange::remainder`] so that `key` is the next key that the scan reads.
     pub fn position_of(self, key: &[u8]) -> Bytes {
         match self {
             Order::Ascending => Bytes::copy_from_slice(key),
@@ -84,7 +84,8 @@ impl KeyRange {
             .within(bounds, |name| escaped_part(&base, name))
     }
 
-    /// The row `set` and its elements that are within the bounds. For a set field, `set` is the row of the empty element.
+    /// The row `set` and its elements that are within the bounds. If the set is a field of a map, `set` must be that field's row with an
+    /// empty element.
     pub fn elements(set: &Row, bounds: Bounds<'_>) -> KeyRange {
         let row = set.as_bytes();
         let (all, marker) = match set.has_element() {
@@ -105,7 +106,7 @@ impl KeyRange {
         KeyRange::new(prefix, end)
     }
 
-    /// Narrows the range. `equal_to` returns the keys of the rows that compare equal to a bound.
+    /// Narrows the range to the bounds. `equal_to` returns the keys of the rows that compare equal to a bound.
     fn within(self, bounds: Bounds<'_>, equal_to: impl Fn(&[u8]) -> KeyRange) -> KeyRange {
         let start = match bounds.0 {
             Bound::Unbounded => self.start,

@@ -1,4 +1,7 @@
 //! The limits that divide long work into steps and messages. A *step* is the handling of one event, and other events wait while it runs.
+//!
+//! A *vote* is a Paxos promise or acceptance. The *change history* is the log entries that a node retains for change streams. A *quota* is
+//! a counter that never goes below zero, of which each node may spend a *share*.
 
 use crate::limits;
 
@@ -28,13 +31,13 @@ pub struct BatchSizes {
     pub exchange_shards: usize,
     /// Log positions in one reply of anti-entropy.
     pub exchange_prefixes: usize,
-    /// Bytes of log entries in one reply to a pull (a request for missing entries), or in one message of a seal.
+    /// Bytes of log entries in one reply to a pull (a request for missing entries), or in one message of a seal (see `sealed_shards`).
     pub pull_bytes: usize,
     /// Bytes of log entries in one push, which is a message in which a writer sends its new entries to another replica.
     pub push_bytes: usize,
     /// Shards in one attempt to seal a writer's logs. A *seal* is a region's decision about where those logs end.
     pub sealed_shards: usize,
-    /// Shards whose votes or history a node requests concurrently.
+    /// Shards whose votes or change history a node requests from other replicas concurrently.
     pub transferred_shards: usize,
     /// Rows that a new voter proposes concurrently. It proposes a row if it could not adopt the votes that other replicas
     /// sent for that row.
@@ -47,11 +50,12 @@ pub struct BatchSizes {
     pub tombstone_search_bytes: usize,
     /// Tombstones that the replicas garbage-collect together in one round of the protocol.
     pub collected_rows: usize,
-    /// Deleted rows that one step of tombstone collection proposes, so that the strong register absorbs their deletion.
+    /// Deletions that one step of tombstone collection proposes through Paxos, so that the accepted values of those rows include them.
     pub absorbed_rows: usize,
     /// Rows that one step of repair reads.
     pub repair_rows: usize,
-    /// Records of the conflict log that one step checks, to drop those whose keyspace has left the region.
+    /// Records of the conflict log (the values that lost to concurrent writes) that one step checks, to drop those whose keyspace has left
+    /// the region.
     pub swept_conflicts: usize,
     /// Quota rows for which one step checks the shares and, if necessary, spreads them evenly across the regions.
     pub spread_rows: usize,
@@ -59,7 +63,8 @@ pub struct BatchSizes {
     pub spread_scan_bytes: usize,
     /// Shards that one step scans for quota rows.
     pub spread_scan_shards: usize,
-    /// Request IDs in one stored page of an accepted value, on average.
+    /// Request IDs in one page, on average. A row's accepted value records request IDs to detect retries, and a large table of IDs is
+    /// stored in pages.
     pub request_ids_per_page: usize,
     /// The caps on queues and tables, for tests. They are not part of the compatibility promise.
     #[doc(hidden)]

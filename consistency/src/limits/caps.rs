@@ -3,7 +3,10 @@
 //! Production reaches these caps only under heavy load, so the simulator lowers them. Each cap is local: nodes may use different
 //! values, and a lower value costs time or availability, but breaks no guarantee.
 //!
-//! The following caps stay constant. The tests of the core exceed them at their production values.
+//! A *batch* is the strong operations on one row that a node, their *coordinator*, proposes together. In a repair *comparison*, one replica
+//! leads and another follows. They find their differing rows by exchanging a *sketch*, a summary that consists of *symbols*.
+//!
+//! Tests cannot lower the following limits, so the tests of the core exceed their production values instead.
 //!
 //! | Constants | Reason |
 //! | --- | --- |
@@ -26,7 +29,7 @@ pub struct Caps {
     pub open_requests: usize,
     /// Strong operations that wait for one row. Further operations are rejected as overloaded.
     pub row_queue: usize,
-    /// Entries that wait for a majority of the region. Further writes are rejected as overloaded.
+    /// Log entries that wait for a majority of the region's replicas to store them. Further writes are rejected as overloaded.
     pub uncommitted_entries: usize,
     /// Bytes of the entries that wait for a majority of the region.
     pub uncommitted_bytes: usize,
@@ -34,8 +37,8 @@ pub struct Caps {
     pub served_forwards: usize,
     /// Remembered answers to eventual and session writes. A retry of an evicted request has an unknown outcome.
     pub recent_answers: usize,
-    /// Sessions for which this node still remembers the highest request number after evicting their answers. If such a session is evicted
-    /// too, retries of all requests that were issued earlier have an unknown outcome.
+    /// Sessions whose highest request number this node still remembers after their answers were evicted (see `recent_answers`). If such a
+    /// session is evicted too, retries of all requests that were issued earlier have an unknown outcome.
     pub recent_sessions: usize,
     /// Remembered request IDs from other nodes' entries. They reveal a repeated request that is not marked as a retry.
     pub foreign_request_ids: usize,
@@ -67,15 +70,17 @@ pub struct Caps {
     pub early_pushes: usize,
     /// Messages that wait until this node learns the configuration under which they were sent. Further messages are dropped.
     pub early_messages: usize,
-    /// Changed quota rows that wait for a check of their shares. If more rows change, a scan of all quota rows finds them.
+    /// Changed quota rows (bounded counters) that wait for a check of whether their amounts must be redistributed among the nodes. If more
+    /// rows change, a scan of all quota rows finds them.
     pub spread_queue: usize,
-    /// Bytes in the conflict log.
+    /// Bytes in the conflict log, which keeps the values that lost to concurrent writes.
     pub conflict_log_bytes: usize,
     /// Shards that one step of repair visits.
     pub repair_step_shards: usize,
     /// Bytes of rows that one step of repair reads, and that one of its messages carries.
     pub repair_step_bytes: usize,
-    /// Applied log entries in the shards that one repair comparison covers. This limits how many shards are compared together.
+    /// Log entries that one repair comparison covers. Adjacent shards are compared together as long as their applied entries total at most
+    /// this number.
     pub compared_entries: usize,
     /// Repair comparisons that a replica leads at once.
     pub led_comparisons: usize,

@@ -2,7 +2,7 @@
 //!
 //! A *vote* is a promise or an accepted value, and a *slot* holds a replica's votes on one row. A *roster* is the versioned list of a
 //! region's replicas that may write. A node's *store sequence* is a counter that increases as the node writes, which lets peers detect a
-//! disk that was emptied or rolled back.
+//! disk that was emptied or rolled back. A node is *readmitted* when it has recovered its votes and may vote again.
 
 use std::sync::Arc;
 
@@ -62,8 +62,8 @@ pub struct HandoverRest {
     pub acceptor: Option<Acceptor>,
     /// The newest roster that the voter knows to be chosen.
     pub roster: Option<Arc<Roster>>,
-    /// The upper bounds that replace the slots that the voter has garbage-collected.
+    /// Upper bounds on the ballots, versions and request IDs in the slots that the voter has garbage-collected.
     pub floor: Watermark,
-    /// The time up to which the voter has retired tombstones.
+    /// The time up to which the voter has *retired* tombstones, which means that it has marked them as ready for removal.
     pub retired: Hlc,
 }

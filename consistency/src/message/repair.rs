@@ -1,7 +1,8 @@
 //! Messages that compare and repair rows. See `replica/maintenance/repair.rs`.
 //!
-//! These messages are sent in the [stored encoding](crate::codec), like the sketch symbols and records that they
-//! contain.
+//! These messages are sent in the [stored encoding](crate::codec), like the sketch symbols and records that they contain.
+//!
+//! A replica *retires* a tombstone by marking it as ready for removal, after all replicas have agreed to garbage-collect it.
 
 use bytes::Bytes;
 
@@ -37,7 +38,7 @@ pub enum Repair {
         /// The number of the comparison.
         number: u64,
     },
-    /// Some consecutive symbols.
+    /// Consecutive symbols of the follower's sketch.
     Symbols {
         /// The number of the comparison.
         number: u64,

@@ -1,7 +1,7 @@
 //! Messages with which the replicas of a region seal one writer's logs. See `replica/membership/seal.rs`.
 //!
-//! A *seal* is a Paxos decision about where the writer's logs end. A *term* is a period in which the writer appends under
-//! one ballot, and a seal ends it.
+//! A *writer* is a replica that appends to its own replication logs. A *seal* is a Paxos decision about where the writer's logs end. A
+//! *term* is a period in which the writer appends under one ballot, and a seal ends it.
 
 use super::Run;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
@@ -17,7 +17,7 @@ pub struct Sealing {
     pub ballot: Ballot,
     /// The kind of message.
     pub step: SealStep,
-    /// The shards, each with the details that this step needs.
+    /// The state of the writer's logs in each shard that the message is about. The kind of message determines which fields are used.
     pub tails: Vec<Tail>,
 }
 

@@ -16,7 +16,7 @@ use crate::register::{StrongValue, Watermark};
 use crate::roster::{Acceptor, Roster};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
-/// The parts of a shard's votes that a request asks for.
+/// How much of each vote a request asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Votes {
     /// No votes.
@@ -44,7 +44,7 @@ pub enum Need {
 /// The parameters with which a node that has lost data resumes voting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejoin {
-    /// The epoch in which the sender will vote. The receiver adopts it before it responds.
+    /// The shard epoch in which the sender will vote. The receiver adopts it before it responds.
     pub epoch: ShardEpoch,
     /// A ballot of the sender. A receiver in the same region promises this ballot for the next roster of their replica set.
     pub ballot: Ballot,
@@ -52,7 +52,7 @@ pub struct Rejoin {
     pub logs: Vec<Prefix>,
 }
 
-/// A voter's knowledge of the logs and roster votes of a node that has lost its data.
+/// What a voter knows about a node that has lost its data: the state of that node's logs, and the roster that they share.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remains {
     /// The voter's positions in the node's logs. The position is 0 for a log that the voter has only heard of.
@@ -143,15 +143,16 @@ pub struct Page {
     pub next: Option<Bytes>,
     /// The position up to which the requester must apply each log to match the sender.
     pub logs: Vec<(Origin, Seq)>,
-    /// The upper bounds that replace the slots that the sender has garbage-collected.
+    /// Upper bounds on the ballots, versions and request IDs in the slots that the sender has garbage-collected.
     pub watermark: Watermark,
-    /// The time up to which the sender has retired tombstones.
+    /// The time up to which the sender has *retired* tombstones, which means that it has marked them as ready for removal.
     pub retired: Hlc,
-    /// The closed timestamp of each absent node: the time up to which the sender has all of that node's writes.
+    /// For each absent node, the time up to which the sender has all of that node's writes. An *absent* node is an unreachable node that a
+    /// rebalancing continues without.
     pub statements: Vec<Statement>,
-    /// The start numbers and store sequences that the sender has seen from absent nodes.
+    /// The start numbers and store sequences that the sender has seen from absent nodes (see `statements`).
     pub seen: Vec<(NodeId, Seen)>,
-    /// Present on the last page for [`Need::Votes`].
+    /// The sender's knowledge of the requester's logs. It is present only on the last page of a response to [`Need::Votes`].
     pub remains: Option<Box<Remains>>,
 }
 

@@ -1,4 +1,4 @@
-//! The wrong quorums that [mutants](crate::mutants) use.
+//! The wrong quorums that [mutants](crate::mutants) use. A mutant is a deliberate bug that the tests must detect.
 
 use std::sync::Arc;
 

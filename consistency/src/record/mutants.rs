@@ -1,4 +1,4 @@
-//! The wrong implementations of rows that [mutants](crate::mutants) use.
+//! The wrong implementations of rows that [mutants](crate::mutants) use. A mutant is a deliberate bug that the tests must detect.
 
 use super::{Change, Entry, Record};
 use crate::key::RegionId;

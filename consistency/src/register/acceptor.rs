@@ -1,8 +1,8 @@
 //! The acceptor: the votes of one replica on one row, or on the next cluster configuration.
 //!
-//! An acceptor never promises or accepts a ballot below one that it has promised, even after a crash. The methods here
-//! change only memory. The caller of [`Acceptor::prepare`] or [`Acceptor::accept`] must store the change durably before
-//! it sends the response. For a promise, it is enough to have stored a higher ballot that a restart treats as promised.
+//! An acceptor never promises or accepts a ballot below one that it has promised, even after a crash. The methods here change only memory.
+//! The caller of [`Acceptor::prepare`] or [`Acceptor::accept`] must store the change durably before it sends the response. A promise may be
+//! sent earlier if a higher ballot is already durable, and the node would treat that higher ballot as promised after a restart.
 
 use std::sync::Arc;
 
@@ -38,7 +38,8 @@ impl<V> Default for Acceptor<V> {
 /// A rejection because of a ballot that was already promised or accepted. The acceptor is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Nack {
-    /// The conflicting ballot. Its origin identifies the proposer that currently wins the row, to which the rejected proposer should yield.
+    /// The conflicting ballot. Its `origin` field identifies the proposer that currently wins the row, to which the rejected proposer
+    /// should yield.
     pub promised: Ballot,
 }
 

@@ -1,4 +1,6 @@
 //! Suggests the next step after an error. Suggested commands work exactly as they are printed.
+//!
+//! The parameter `doing` is the *error context*: the text that names the failed operation in the error message, or an empty string.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -54,11 +56,11 @@ pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// The consequences of deleting a session file.
+/// The end of a hint to delete the session file. It explains the consequences.
 const ANEW: &str = "to start a new session; no data is lost, but the new session is not guaranteed to see what \
      the old session read and wrote";
 
-/// The next step when a different level would succeed.
+/// The next step when a different consistency level would succeed.
 fn of_level(reason: &str, hansa: &str) -> Option<String> {
     Some(match reason {
         "STRONG_ONLY" => {
@@ -176,7 +178,7 @@ fn fitting(doing: &str) -> Option<&'static str> {
 /// The next step after a write with an unknown outcome.
 fn after_unknown(error: &Error, doing: &str) -> String {
     match error.unfinished() {
-        // Suggest `--request-id` only if there is no error context. That excludes imports, which report an ID for each line.
+        // Suggest `--request-id` only if `doing` is empty. An import always sets `doing`, and reports a request ID for each line instead.
         Some(before) if doing.is_empty() => format!(
             "repeat the command with --request-id {} so that the write takes effect only \
                  once; or {}",

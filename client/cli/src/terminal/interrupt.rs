@@ -6,7 +6,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::exit::Failure;
 
-/// The signals that stop a command. While this exists, they do not terminate the process.
+/// The signals that stop a command. While this value exists, the signals do not terminate the process.
 pub(crate) struct Interrupt {
     /// A signal is `None` if it was ignored at startup, as a shell arranges for background jobs.
     signals: [Option<Signal>; 2],

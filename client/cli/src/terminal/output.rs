@@ -101,7 +101,8 @@ impl Output {
         self.rows(head, rows)
     }
 
-    /// Like [`Output::rows_under_head`], but wraps cells at the terminal's width. This is for Hansa's own reports.
+    /// Like [`Output::rows_under_head`], but wraps cells at the terminal's width. Use it for tables that Hansa generates, not for user
+    /// data, which must stay unwrapped.
     pub(crate) fn report(self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.plain_head(head)?;
         self.arranged(ContentArrangement::Dynamic, head, rows)
@@ -167,7 +168,7 @@ impl Output {
         self.explain(wanted, of_all);
     }
 
-    /// Prints the expiry time of a value to standard error.
+    /// If `wanted` is set, prints the time until a value expires to standard error.
     pub(crate) fn explain_expiry(self, wanted: bool, expires_at: Option<SystemTime>) {
         if let Some(at) = expires_at.filter(|_| wanted && !self.is_json()) {
             let left = at.duration_since(SystemTime::now()).unwrap_or_default();
@@ -175,7 +176,7 @@ impl Output {
         }
     }
 
-    /// Prints a reply's fencing number to standard error.
+    /// If `wanted` is set, prints a reply's fencing number, which rises with every strong write to the row, to standard error.
     pub(crate) fn explain_fence(self, wanted: bool, fence: Option<u64>) {
         if let Some(fence) = fence.filter(|_| wanted && !self.is_json()) {
             let _ = writeln!(io::stderr(), "fence      {fence}");
@@ -280,7 +281,7 @@ fn failure_json(failure: &Failure) -> Json {
     json!({"error": shown})
 }
 
-/// The row that a failed compare-and-set reports, with the fields of `hansa kv get`.
+/// The current row that a failed compare-and-set reports, as JSON with the same fields as the output of `hansa kv get`.
 fn current_json(error: &Error) -> Option<Json> {
     let mut object = Map::new();
     put_found(&mut object, error.current()?, error.current_fence());
@@ -325,7 +326,7 @@ fn current_text(error: &Error) -> String {
     text
 }
 
-/// The next step, if the user must do more than correct the command.
+/// The hint that tells the user what to do next. `None` if the error message is enough, as for a usage error.
 fn next(failure: &Failure) -> Option<String> {
     let step = match failure.cause() {
         Failure::Call(error, doing) => Some(next_step(error, doing)),
@@ -431,7 +432,7 @@ fn explanation(receipt: &Receipt) -> String {
     text
 }
 
-/// Describes which ranked preference was met, and why the earlier preferences were not.
+/// For a read with a ranked list of consistency levels, describes which preference was met, and why the earlier preferences were not.
 fn wish(receipt: &Receipt) -> String {
     match (receipt.wish, &receipt.missed_wishes[..]) {
         (None, _) => String::new(),

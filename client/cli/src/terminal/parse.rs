@@ -7,7 +7,7 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     hansa_node::settings::ttl_from(text).ok_or_else(|| advice.to_owned())
 }
 
-/// Parses a name. Trims it, because variables that were read from files often have surrounding whitespace.
+/// Parses a name. Trims it, because environment variables that were filled from files often have surrounding whitespace.
 pub(crate) fn word(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.trim().to_owned())
 }

@@ -1,4 +1,4 @@
-//! Runs the demo from start to stop as a user would, with real processes, ports and files.
+//! Runs `hansa demo`, a local cluster of three regions, from start to stop as a user would, with real processes, ports and files.
 //!
 //! The tests run one at a time, because a small machine cannot run two demos at once.
 
@@ -241,8 +241,8 @@ fn the_nodes_exit_when_the_demo_is_killed() {
     assert_gone(&running.directory);
 }
 
-/// Checks that a read with ranked preferences gets the best level that can be met. From us-east, the nearest region is 90 ms away
-/// and the farthest is 150 ms away.
+/// Checks that a read with a ranked list of consistency levels gets the best level that can be met. From us-east, the nearest region is 90
+/// ms away and the farthest is 150 ms away.
 fn reads_get_the_best_level_that_holds(endpoint: &str) {
     let put = ["kv", "put", "profiles", "wished", "for"];
     done(&[&put[..], &["--level", "strong", "--endpoint", endpoint]].concat());
@@ -537,7 +537,7 @@ struct Shown {
     answer: Vec<String>,
 }
 
-/// The commands in a document's console blocks that use a running demo.
+/// Extracts the commands from a document's `console` blocks. Returns only those that run against a started demo.
 fn shown_in(document: &str) -> Vec<Shown> {
     let (mut all, mut in_console) = (Vec::<Shown>::new(), false);
     for line in document.lines() {
@@ -634,7 +634,7 @@ fn documented_commands_print_the_documented_output() {
         ("docs/operate/monitoring.md", 7),
         ("docs/operate/backup.md", 3),
         ("docs/operate/import-export.md", 3),
-        // The README comes last, because its writes may arrive late and nothing may depend on them.
+        // The README comes last, because its writes may replicate late, which could change the output of a later document's commands.
         ("README.md", 11),
     ] {
         let shown = shown_in(&fs::read_to_string(root.join(name)).unwrap());
@@ -780,7 +780,7 @@ fn a_secure_demo_prints_the_credentials_to_use() {
     );
     let refused = hansa(&get);
     assert_eq!(refused.status.code(), Some(3), "{}", text(&refused.stderr));
-    // A context supplies the credentials.
+    // Save the credentials with `hansa context set`. Later commands then need no credential options.
     let contexts = running.directory.join("contexts.toml");
     let with_context = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));

@@ -118,7 +118,7 @@ fn a_backup_merges_into_a_cluster_with_a_different_topology() {
     let (_folder, backup) = place();
     let saved = home.json(&["backup", "create", &backup]);
     assert_eq!((&saved["shards"], &saved["kept"]), (&20.into(), &0.into()));
-    // The backup also contains deleted rows.
+    // The backup has every row in `ROWS`, including the deleted rows, and the row that `Cluster::start` writes.
     assert_eq!(saved["rows"], ROWS.len() + 1);
     assert_eq!(home.json(&["backup", "verify", &backup])["whole"], true);
 

@@ -98,7 +98,7 @@ fn only_clients_with_a_cluster_certificate_are_served() {
         let mut command = cluster.command(arguments);
         command.env_remove("HANSA_CERTS").output().unwrap()
     };
-    // The node also rejects status requests, and `status` then exits as if the node had not responded.
+    // The node rejects both the read and the status request. `status` then exits with code 5, as if the node had not responded.
     for (arguments, ends) in [(&["kv", "get", "locks", "ada"][..], 3), (&["status"], 5)] {
         let refused = plain(arguments);
         assert_eq!(code(&refused), ends, "{arguments:?}: {}", err(&refused));
@@ -223,7 +223,7 @@ fn a_tls_client_reports_that_the_cluster_uses_plaintext() {
 }
 
 impl Cluster {
-    /// Performs a rolling restart with changed settings. After each restart, waits until all nodes serve.
+    /// Performs a rolling restart with changed settings. After each restart, waits until all nodes vote and reach each other.
     fn roll(&mut self, change: impl Fn(&mut Settings)) {
         for number in 0..self.nodes.len() {
             change(&mut self.settings[number]);
@@ -231,8 +231,8 @@ impl Cluster {
         }
     }
 
-    /// Restarts a node, and simulates a slow startup: the node listens but does not respond for the duration `takes`. Then waits
-    /// until all nodes serve.
+    /// Restarts a node, and simulates a slow startup: the node listens but does not respond for the duration `takes`. Then waits until all
+    /// nodes vote and reach each other.
     fn restart(&mut self, number: usize, takes: Duration) {
         self.stop(number..=number);
         let settings = self.settings[number].clone();

@@ -83,7 +83,8 @@ fn the_error_for_an_invalid_setting_names_file_line_and_field() {
     assert_eq!(serve.status.code(), Some(2));
 }
 
-/// Checks `new/node.toml` with these variables. Returns the exit code and the output of both streams.
+/// Runs `config check` on `new/node.toml` with these environment variables. Returns the exit code, and standard output followed by standard
+/// error.
 fn checked(folder: &Path, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
     command.env_clear().envs(variables.iter().copied());
@@ -108,7 +109,7 @@ fn config_check_rejects_misspelled_environment_variables() {
             "{said}"
         );
     }
-    // Client variables, similar names of other programs, Kubernetes service variables and padded values are accepted.
+    // Client variables, similar names of other programs, Kubernetes service variables and values with surrounding whitespace are accepted.
     let fine = [
         ("HANSA_ENDPOINTS", "a:1"),
         ("HANSA_LEVEL", "strong"),
@@ -223,7 +224,7 @@ fn config_show_reports_the_source_of_each_value() {
 }
 
 #[test]
-fn every_command_that_does_something_shows_an_example() {
+fn help_texts_show_examples_and_exit_codes() {
     let folder = tempfile::tempdir().unwrap();
     for command in [
         "serve",
@@ -341,7 +342,7 @@ fn only_a_build_with_mutants_reads_the_mutant_variable() {
 }
 
 #[test]
-fn a_context_supplies_endpoints_unless_the_command_overrides_them() {
+fn a_saved_context_supplies_endpoints_unless_the_command_overrides_them() {
     let folder = tempfile::tempdir().unwrap();
     let asked = |arguments: &[&str], endpoints: Option<&str>| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));

@@ -24,7 +24,7 @@ fn ranges_are_listed_counted_and_forwarded() {
         let cell = |line: &str| line.split('\t').nth(index).unwrap().to_owned();
         kv(words).lines().map(cell).collect::<Vec<_>>()
     };
-    // This scan succeeds once the nodes have agreed on a stored format that supports range queries.
+    // This scan succeeds once the nodes have agreed on a format version that supports range queries.
     let descending = command("scan remote ada --descending");
     cluster.until(&descending.split(' ').collect::<Vec<_>>(), 0);
 

@@ -204,7 +204,7 @@ fn the_fields_of_a_map_have_types_of_their_own() {
 #[test]
 fn a_quota_is_never_overdrawn() {
     let cluster = Cluster::start(THREE);
-    // An export fails for a type that cannot be recreated from writes.
+    // The export fails, because `visitors` holds estimated distinct counts, which cannot be recreated from writes.
     let refused = cluster.hansa(&["kv", "export", "tickets", "visitors"]);
     assert_eq!((code(&refused), refused.stdout.len()), (2, 0));
     assert!(err(&refused).contains("an estimate"), "{}", err(&refused));

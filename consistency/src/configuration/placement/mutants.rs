@@ -17,7 +17,8 @@ impl Placement {
         placement
     }
 
-    /// The same placement, but with only the old or only the new quorums.
+    /// The same placement, but in the `joint` stage one quorum is enough: that of the old replicas if `old` is set, and otherwise that of
+    /// the new replicas.
     pub(crate) fn with_one_quorum(&self, old: bool) -> Placement {
         let one = if old { &self.old } else { &self.new };
         let mut placement = self.clone();

@@ -341,7 +341,8 @@ fn the_first_access_rules_are_rejected_if_a_node_is_down_or_no_administrator_wou
     bank.apply(rules);
     bank.ends("kv get profiles a", 3, "UNAUTHENTICATED");
 
-    // A node with an empty disk and no majority trusts its only peer's report that rules exist.
+    // `us` starts with an empty disk and can reach only `de`. It cannot load the rules, but trusts the report of `de` that rules exist, and
+    // rejects the request.
     bank.kill(FR);
     bank.kill(US);
     fs::remove_dir_all(bank.path("us")).unwrap();
@@ -410,7 +411,7 @@ fn ca_replacement_takes_three_steps_and_adjacent_steps_trust_each_other() {
 }
 
 #[test]
-fn a_node_that_denies_the_user_before_and_after_a_change_has_not_confirmed_it() {
+fn an_access_change_is_not_confirmed_by_a_node_that_denies_the_caller_before_and_after_it() {
     let bank = Bank::secured();
     bank.apply("roles.admin = [{ may = [\"access\"], from = [\"de\", \"us\"] }, { may = [\"status\"] }]\nusers.shop.roles = [\"admin\"]");
     bank.ends("access token shop --user shop @de", 6, "fr: ACCESS_DENIED");

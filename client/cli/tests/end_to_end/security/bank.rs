@@ -21,7 +21,7 @@ pub(crate) const DE: usize = 0;
 pub(crate) const FR: usize = 1;
 pub(crate) const US: usize = 2;
 
-/// How long anything may take on a machine that is busy with other tests.
+/// The timeout of every wait. It is long, because the machine may be busy with other tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const KEYSPACES: &str = r#"keyspaces = [
@@ -36,7 +36,7 @@ const KEYSPACES: &str = r#"keyspaces = [
   { name = "audiences", type = "set", shards = 2 },
 ]"#;
 
-/// The cluster runs until this is dropped. The nodes in the home regions encrypt their stores.
+/// A test cluster, which runs until this value is dropped. The nodes in the home regions encrypt their stores.
 pub(crate) struct Bank {
     dir: TempDir,
     /// A random loopback address that only this cluster uses, so that no other test takes a node's ports while the node restarts.
@@ -247,7 +247,7 @@ impl Bank {
     }
 
     pub(crate) fn stop(&mut self, node: usize) {
-        // Waiting closes the node's standard input first, which makes it stop.
+        // `wait` first closes the node's standard input, which makes a node with `--parent-pipe` stop.
         assert!(self.nodes[node].take().unwrap().wait().unwrap().success());
     }
 
@@ -258,7 +258,8 @@ impl Bank {
         }
     }
 
-    /// Runs a command line, and returns its exit code and all output. `HANSA_X=y` sets a variable, and `@de` selects only that node.
+    /// Runs a command line, and returns its exit code and all output. In the line, a word such as `HANSA_X=y` sets an environment variable,
+    /// and a word such as `@de` sends the command only to that node.
     pub(crate) fn run(&self, line: &str) -> (i32, String) {
         let output = self.command(line).output().unwrap();
         (

@@ -1,5 +1,6 @@
-//! Named consumers and overlap queries follow the access, residency and encryption rules. An *overlap query* counts the elements that
-//! two sets have in common. A consumer also survives the loss of a region.
+//! Named consumers and overlap queries follow the access, residency and encryption rules. A *consumer* reads a change stream, and the
+//! cluster stores its position. A *dead letter* is a change that a consumer has set aside after its last failed attempt. An *overlap query*
+//! counts the elements that two sets have in common. A consumer also survives the loss of a region.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ fn call(bank: &Bank, node: usize, token: Option<&str>, name: &str, request: &Jso
     serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
-/// The next delivery of the consumer `mails`.
+/// Pulls from the consumer `mails` until it delivers a change, and returns that delivery.
 fn pull(bank: &Bank, node: usize, keyspace: &str) -> Json {
     let request = json!({"keyspace": keyspace, "consumer": "mails", "wait_ms": 1000});
     let begun = Instant::now();

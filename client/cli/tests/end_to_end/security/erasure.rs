@@ -1,4 +1,7 @@
 //! Values that are encrypted with per-subject keys, and their erasure.
+//!
+//! A *subject* is a partition key, such as a person, whose values share one encryption key. Erasing the subject destroys that key. The
+//! *home regions*, `de` and `fr`, store the keys.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -132,7 +135,7 @@ fn an_isolated_home_region_serves_the_subjects_that_it_knows() {
 }
 
 #[test]
-fn a_receipt_is_incomplete_until_every_home_region_has_confirmed() {
+fn an_erasure_receipt_is_incomplete_until_every_home_region_has_confirmed() {
     let bank = Bank::secured();
     bank.ok("kv put patients ada Lyon");
     // A node that cannot write its audit log still votes, but does not confirm an erasure.

@@ -214,7 +214,7 @@ fn a_region_is_added_after_a_rollback_and_a_dead_region_is_force_removed() {
 }
 
 #[test]
-fn a_waiting_apply_reports_that_its_change_was_rolled_back() {
+fn topology_apply_with_wait_reports_that_its_change_was_rolled_back() {
     let bank = Bank::plain("operators");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     // The waiting command must not exit with code 0, because an operator would then stop the old node permanently. The new node is
@@ -489,7 +489,7 @@ fn a_node_joins_by_url_and_is_added_and_removed_by_node_count() {
     );
     bank.ends(grow, 3, "it has 1, with 0 more waiting to join");
 
-    // Only the joining node itself may announce its addresses.
+    // Once access control is on, a request to join must come with the certificate of the node that it names.
     bank.apply("");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let certs = bank.path("certs");
@@ -603,7 +603,7 @@ fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
         3,
         "read-only",
     );
-    // The witness completes the majority for keyspaces in which all regions vote.
+    // `fr` is a witness: it votes but serves no clients. With `us`, it forms a majority for the keyspaces in which all regions vote.
     bank.ok("kv put profiles ada there --level strong @us");
 
     bank.start(DE);

@@ -1,10 +1,12 @@
-//! Checks that restricted data never appears outside its home regions.
+//! Checks that restricted data never appears outside its *home regions*, the regions that are allowed to store it (`de` and `fr`). A *part*
+//! is a keyspace that stores those keys of another keyspace that start with a given prefix.
 
 use std::fs;
 
 use super::bank::{Bank, DE, FR, US, contents};
 
-/// `CANARY` marks data that must not leave the home regions. `DECOY` marks data that does, which proves that the search works.
+/// `CANARY` marks data that must not leave the home regions. `DECOY` marks unrestricted data. Finding it in `us` proves that the search
+/// would also find `CANARY`.
 const CANARY: &str = "Qx7canaryZp2";
 const DECOY: &str = "Wk4decoyJ8v";
 

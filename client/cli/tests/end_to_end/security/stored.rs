@@ -1,8 +1,8 @@
-//! Checks that everything stored by the first version with encryption is still readable: data keys, records, subjects' values,
-//! access rules and a backup.
+//! Checks that everything stored by the first version with encryption is still readable: data keys, records, values with per-subject
+//! encryption keys, access rules and a backup.
 //!
-//! `stored.tar.gz` represents users' existing data, so never regenerate it to make this test pass. It was generated with
-//! `HANSA_STORED_INTO` set to its path.
+//! `stored.tar.gz` represents users' existing data, so never regenerate it to make this test pass. This test generated it, in a run with
+//! `HANSA_STORED_INTO` set to the archive's path.
 
 use std::process::Command;
 

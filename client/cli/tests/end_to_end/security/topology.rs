@@ -63,7 +63,7 @@ fn plan_predicts_how_nodes_treat_a_topology_file() {
 
 const CARTS: &str = "--set keyspaces.carts.type=register --set keyspaces.carts.shards=2";
 
-/// Applies a change, retrying until all nodes know each other's stored formats.
+/// Applies a topology change. Retries, because the change is rejected until the nodes know which on-disk formats their peers support.
 fn apply(bank: &Bank, what: &str) {
     bank.until(&format!("topology apply {what} --wait 30s"), 0, "epoch");
 }

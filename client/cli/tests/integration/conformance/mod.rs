@@ -37,7 +37,7 @@ fn suite() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../conformance")
 }
 
-/// The suite's nodes, as processes that run until this is dropped.
+/// The cluster that the suite runs against. Its node processes run until this value is dropped.
 struct Cluster {
     directory: TempDir,
     /// The client URL of each region's node, in the order of [`REGIONS`].

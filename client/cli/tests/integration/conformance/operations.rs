@@ -1,4 +1,4 @@
-//! Makes the suite's calls through the SDK's public API, and converts the replies to JSON.
+//! Makes the conformance suite's calls through the SDK's public API, and converts the replies to JSON.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) enum Target {
     Session(Session),
     /// A stream and its last page. The page holds only the changes that no step has consumed yet.
     Stream(Rc<Mutex<(Changes, ChangePage)>>),
-    /// A worker and the deliveries of its last pull.
+    /// A worker of a change stream consumer, and the changes that its last `pull` call received.
     Worker(Rc<Mutex<(Consumer, Vec<Delivery>)>>),
     /// `None` if the lock was not acquired or has been released.
     Lock(Rc<Mutex<Option<Lock>>>),

@@ -1,4 +1,5 @@
-//! The suite's values, arguments and patterns. Results are JSON, in which bytes are `{"$hex": ...}`.
+//! The conformance suite's values, its arguments, and the patterns that results must match. Results are JSON, in which bytes are `{"$hex":
+//! ...}`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,7 +81,7 @@ impl Arguments {
         Arguments(serde_json::from_value(object).unwrap())
     }
 
-    /// Treats `null` like an absent member.
+    /// Removes and returns a member. Returns `None` if the member is absent or `null`.
     pub(super) fn take(&mut self, name: &str) -> Option<Json> {
         self.0.remove(name).filter(|it| !it.is_null())
     }

@@ -87,7 +87,7 @@ fn a_table_imports_identically_from_every_csv_dialect_and_encoding() {
         utf16(tabs),
         format!("Customers,,,\n\"March, 2024\"\n\n{TABLE}").into_bytes(),
         "name, id, price, note\nAnna, 1, 12.5, \"a, b\"\n\"say \"\"hi\"\"\", 2, 7, \n".into(),
-        // An empty column, empty rows, and the same header again, as after `cat a.csv b.csv`.
+        // The next three files have an empty column, empty rows, and a repeated header (as after `cat a.csv b.csv`).
         TABLE.replace('\n', ",\n").into_bytes(),
         TABLE.replace("2,", "\n,,,\n2,").into_bytes(),
         TABLE.replace("2,", "id,name,price,note\n2,").into_bytes(),

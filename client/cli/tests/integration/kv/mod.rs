@@ -408,7 +408,8 @@ fn a_session_resumes_from_a_file_and_never_reuses_a_request_number() {
     let (first, second) = (seen[0].request_id.unwrap(), seen[2].request_id.unwrap());
     assert_eq!((first.0, first.1 + 1), (second.0, second.1));
 
-    // Kill the command after its write. The file has already reserved the request number.
+    // Kill the command after the node has received its write. The command has already recorded the request number in the session file, so
+    // the next command must use a higher number.
     world.cluster.nodes[1].fault(Fault::Silence);
     let mut killed = world.command(&put).spawn().unwrap();
     world.wait_for(4, &mut killed);
@@ -710,13 +711,13 @@ fn a_write_counts_as_applied_even_if_printing_its_result_fails() {
     let get = ["kv", "get", "profiles", "k"];
     let unread = world.command(&get).stdout(full()).output().unwrap();
     assert_eq!(code(&unread), 2, "{}", err(&unread));
-    // The command does not panic, and the exit code reports the result that could not be printed.
+    // If standard error is full, the command does not panic, and its exit code still reports that the key was not found.
     let gone = ["kv", "get", "profiles", "gone"];
     let missing = world.command(&gone).stderr(full()).output().unwrap();
     assert_eq!(code(&missing), 1);
 }
 
-/// Runs a write whose session can be stored before the write but not after it. Once the node has received the write, a file size
+/// Runs a write command that can save its session file before the write but not after it. Once the node has received the write, a file size
 /// limit keeps the command's files from growing.
 fn run_without_storing(world: &World, fault: Fault, arguments: &[&str]) -> Output {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};

@@ -1,4 +1,4 @@
-//! Clusters of real nodes in this process, driven by the binary.
+//! Test clusters whose nodes run in the test process. Tests send requests to them by running the `hansa` binary.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// How long anything may take on a machine that is busy with other tests.
+/// The timeout of every wait. It is long, because the machine may be busy with other tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The regions and keyspaces of a test cluster.
@@ -26,7 +26,7 @@ pub(crate) struct Shape {
     /// The number of regions. Each has one node.
     pub(crate) regions: usize,
     pub(crate) shards: u16,
-    /// The name, value type and `mixing` setting of each keyspace.
+    /// The name, value type and `mixing` setting of each keyspace. `mixing` decides whether the keyspace accepts only strong writes.
     pub(crate) keyspaces: &'static [(&'static str, &'static str, &'static str)],
 }
 

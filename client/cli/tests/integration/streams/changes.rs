@@ -1,4 +1,5 @@
-//! Change streams of real nodes in this process, read through the binary and the SDK.
+//! Change streams of real nodes in this process, read through the binary and the SDK. A *watch* is a change stream that starts with the
+//! existing rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -117,7 +118,7 @@ fn a_watch_shows_writes_of_every_region_and_level_and_their_expiry() {
 }
 
 #[test]
-fn a_value_expires_on_a_single_idle_node() {
+fn a_change_stream_reports_an_expiry_on_a_single_idle_node() {
     let cluster = Cluster::start(Shape {
         regions: 1,
         ..SHAPE
@@ -228,8 +229,8 @@ fn a_cursor_older_than_the_history_gets_recovery_advice() {
             file.to_str().unwrap(),
         ])
     };
-    // Get the cursor at a different level than the polls use. Otherwise the node would keep the later changes in memory for the
-    // polls, and the cursor would never become too old.
+    // Get the cursor at level `stable`, which the loop below does not use. At the same level, the node would keep the later changes in
+    // memory for the loop's reads, and the cursor would never become too old.
     let begin = "changes orders --no-follow --level stable --cursor-file";
     run(&cluster, &format!("{begin} {}", first.display()));
     run(&cluster, "kv put orders ada Lyon --ack-regions 2");
@@ -256,7 +257,7 @@ fn a_cursor_older_than_the_history_gets_recovery_advice() {
 }
 
 #[test]
-fn slices_partition_the_changes_of_a_keyspace_in_another_region() {
+fn a_stream_split_in_two_delivers_all_changes_of_a_keyspace_in_another_region() {
     let cluster = Cluster::start(SHAPE);
     let client = cluster.client(0);
     for number in 0..40 {
@@ -356,7 +357,7 @@ fn a_cache_never_exceeds_the_requested_staleness() {
             writer.put("orders", "ada", value).await.unwrap();
             written.push(Instant::now());
             let asked = Instant::now();
-            // On a busy machine, no node may be known to be this fresh.
+            // On a busy machine, the read can fail because no node is known to meet the staleness bound.
             let Ok(got) = cache.get("ada", within).await else {
                 continue;
             };

@@ -1,4 +1,8 @@
-//! Named consumers of real nodes in this process.
+//! Named consumers, tested against real nodes in this process.
+//!
+//! A *consumer* reads a change stream, and the cluster stores its position. *Workers* pull its changes and acknowledge them. A consumer
+//! divides the keyspace's shards into *slices*, each of which one node serves at a time. A change that keeps failing is *parked*: it is
+//! copied out of the log and retried. If the consumer limits its attempts, the change is finally set aside as a *dead letter*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

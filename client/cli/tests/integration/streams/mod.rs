@@ -15,7 +15,7 @@ fn run(cluster: &Cluster, line: &str) -> String {
 }
 
 impl Cluster {
-    /// An SDK client with this home region.
+    /// An SDK client that knows all nodes, and prefers the region with the number `home`.
     fn client(&self, home: usize) -> hansa_client::Client {
         let mut builder = hansa_client::Client::builder()
             .region(format!("region-{home}"))

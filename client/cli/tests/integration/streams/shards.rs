@@ -1,4 +1,5 @@
-//! A region with more nodes than replicas. No node holds a whole keyspace, but each node serves all of its changes.
+//! Change streams in a region with more nodes than replicas. No node holds a whole keyspace, but each node can stream all changes of the
+//! keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
@@ -48,7 +49,7 @@ fn put(cluster: &Cluster, client: &Client, keys: std::ops::Range<usize>) {
     }
 }
 
-/// The keys of the next changes, at least `count` of them.
+/// Reads the stream until it has delivered at least `count` changes, and returns their keys.
 fn told(cluster: &Cluster, stream: &mut Changes, count: usize) -> Vec<Bytes> {
     let (mut keys, mut quiet) = (Vec::new(), 0);
     while keys.len() < count {

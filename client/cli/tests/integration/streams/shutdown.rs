@@ -1,4 +1,4 @@
-//! Requests that are in flight on client streams (`Pipe`) and peer connections when a node shuts down.
+//! Requests that are in flight on client connections and peer connections when a node shuts down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,7 @@ async fn count(client: Client, key: String, done: Arc<AtomicBool>) -> (String, i
 #[test]
 fn a_graceful_stop_neither_fails_nor_loses_direct_or_forwarded_writes() {
     let mut topology = topology(SHAPE);
-    // The first node has no counters, so it forwards their requests.
+    // The first node does not store the keyspace `views`, so it forwards the requests for it.
     topology.keyspaces[1].regions.remove(0);
     let mut cluster = Cluster::start_of(&topology, |_| {});
     let (forwarding, begun) = (cluster.client(0), Instant::now());
