@@ -1,6 +1,7 @@
 //! Identifiers of writers and writes, and the order that decides which write wins.
 //!
-//! * An [`Origin`] is a node in one *incarnation*, which lasts until the node may have lost data. It is the only writer of its logs.
+//! * An [`Origin`] is a node in one *incarnation*, which lasts until the node may have lost data. Each origin has one replication log
+//!   per shard, and is the only writer of that log.
 //! * A [`Dot`] identifies a log entry within a shard by its origin and sequence number (Almeida et al., 2014).
 //! * A [`Ballot`] identifies one attempt to choose a strong value (CASPaxos, Rystsov 2018).
 //! * A [`Stamp`] orders the writes to a register. It compares the number of strong writes seen before it compares
@@ -33,7 +34,7 @@ pub struct Dot {
     pub seq: Seq,
 }
 
-/// The ID of one attempt on a row's strong register. Ballots are ordered by `n`, and then by proposer.
+/// The ID of one Paxos attempt to choose the next strong value of a row. Ballots are ordered by `n`, and then by proposer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Ballot {
     /// The ballot number, which increases with every attempt. It is 0 only in [`Ballot::ZERO`].
@@ -52,8 +53,8 @@ impl Ballot {
         },
     };
 
-    /// The same proposer's next ballot. Ballot numbers are clock values, and a proposer takes two consecutive values for each new ballot,
-    /// so it never issues this number for another attempt.
+    /// The same proposer's next ballot, with the number `n + 1`. Ballot numbers come from the proposer's clock, and the proposer reserves
+    /// both `n` and `n + 1` when it creates a ballot. No other attempt therefore gets the returned number.
     pub fn following(self) -> Ballot {
         Ballot {
             n: self.n + 1,
@@ -64,7 +65,7 @@ impl Ballot {
 
 /// The source of a write: an operation in a strong batch, or a log entry.
 ///
-/// The order of the variants matters: with equal versions and timestamps, a ballot sorts below a dot.
+/// The order of the variants matters: if two stamps have the same `strong_version` and timestamp, `Strong` sorts below `Entry`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Tag {
     /// The operation at this index in the batch that was chosen under this ballot.
@@ -124,7 +125,7 @@ impl Stamp {
 /// Length of [`Stamp::ordered_bytes`].
 pub const STAMP_BYTES: usize = 29;
 
-/// The epoch of a shard's voters: votes of different epochs never count together.
+/// The version of a shard's set of voting replicas. Votes from different epochs never count toward the same quorum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Default)]
 pub struct ShardEpoch {
     /// The epoch number, which increases with every change of voters.
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn at_equal_version_and_clock_a_ballot_sorts_below_a_dot() {
+    fn strong_write_sorts_below_a_log_entry_with_the_same_version_and_timestamp() {
         let origin = Origin {
             node: NodeId(9),
             incarnation: 9,

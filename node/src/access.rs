@@ -5,10 +5,10 @@
 //! each request, the node resolves the caller's credentials to an `Asker`, and checks every `Need` of the request
 //! against the caller's grants. Grants only allow: a request that no grant covers is rejected.
 //!
-//! The cluster stores the rules in a strong register, and every node keeps a copy in its data directory. Authorization
-//! uses that copy, so it does not depend on other nodes, even after a restart in a region that is cut off. This file
-//! holds the copy. `service/security/rules.rs` keeps it current, and `service/request/gate.rs` enforces it. See
-//! `docs/operate/security.md` for the operator's view.
+//! The cluster stores the rules in one linearizable row, and every node keeps a copy in its data directory. Authorization uses that copy,
+//! so it does not depend on other nodes, even after a restart in a region that is cut off. This file holds the copy.
+//! `service/security/rules.rs` keeps it current, and `service/request/gate.rs` enforces it. See `docs/operate/security.md` for the
+//! operator's view.
 //!
 //! # Reading order
 //!
@@ -49,7 +49,7 @@ pub(crate) struct Access {
     node: NodeId,
     path: PathBuf,
     known: watch::Sender<KnownRules>,
-    /// When the last read that confirmed the rules with a majority began, on the driver's monotonic clock.
+    /// The start time of the last read in which a majority of regions confirmed that the rules are current, on the monotonic clock.
     confirmed: RwLock<Option<Duration>>,
     /// The version of the rules that is saved on disk. The lock is held while new rules are applied.
     on_disk: Mutex<Option<u64>>,
@@ -115,8 +115,8 @@ impl Access {
         self.users().map(|it| it.rules.version)
     }
 
-    /// Whether this node must reject callers because it lacks the rules. A node that has no certificates, and has not learned that
-    /// rules exist, accepts all callers.
+    /// Whether this node must reject callers because it lacks the rules. A node that runs without TLS certificates, and has not learned
+    /// that rules exist, accepts all callers.
     pub(crate) fn are_missing(&self, has_certs: bool) -> bool {
         match *self.known.borrow() {
             KnownRules::Nothing => has_certs,

@@ -57,7 +57,8 @@ pub(crate) struct Audit {
     names: LiveNames,
     metrics: Arc<Metrics>,
     folder: PathBuf,
-    /// The counts of calls that are not written yet. Calls that exceed the map's capacity are counted under `None`.
+    /// The counts of calls that are not written yet. Once the map has `AUDIT_COUNTS_MAX` entries, further kinds of call are counted under
+    /// `None`.
     counts: Mutex<HashMap<Option<Call>, u64>>,
     files: Mutex<Files>,
     /// The number and hash of the newest durable line. It has its own lock, so that reading it never waits for the disk.
@@ -140,7 +141,7 @@ impl Audit {
         }
     }
 
-    /// The newest durable line.
+    /// The number and hash of the newest durable line.
     pub(crate) fn head(&self) -> Head {
         lock(&self.head).clone()
     }

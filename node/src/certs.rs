@@ -86,7 +86,8 @@ impl Certs {
         })))
     }
 
-    /// Returns a copy that keeps the loaded certificates, but looks up nodes in `names`. It is for a node that restarts within its process.
+    /// Returns a copy that keeps the loaded certificates, but looks up nodes in `names`. Use it when the node restarts without ending its
+    /// process.
     pub(crate) fn reused_with(&self, names: &LiveNames) -> Arc<Certs> {
         Arc::new(Certs {
             dir: self.dir.clone(),

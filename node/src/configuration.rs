@@ -3,9 +3,9 @@
 //! The *configuration* is the versioned metadata that all nodes agree on. After the first `hansa topology apply`, its
 //! topology replaces the node's topology file, which then only supplies possible addresses of peers.
 //!
-//! The core decides each version and saves it in the store. The data directory also holds a copy, because the node
-//! needs the topology before it opens the store, and because a damaged or outdated store may be replaced by an empty
-//! store:
+//! The *core*, the replication state machine, agrees on each version with the other nodes and saves it in the store. The data directory
+//! also holds a copy, because the node needs the topology before it opens the store, and because a damaged or outdated store may be
+//! replaced by an empty store:
 //!
 //! ```text
 //! DATA/configuration    xxh3-64 of the rest, LE | the configuration in the core's encoding
@@ -132,9 +132,9 @@ pub(crate) fn holds_nothing(store: &dyn Store) -> io::Result<bool> {
     Ok(is_empty)
 }
 
-/// Makes the next startup of a stopped node use a new store and `configuration`, which numbers the regions, nodes or keyspaces
-/// differently from the node's topology file. If the node has already stored data under the file's numbers, returns `false` and
-/// changes nothing.
+/// Makes the next startup of a stopped node use a new store and `configuration`, which assigns different numeric IDs to the regions, nodes
+/// or keyspaces than the node's topology file. If the node has already stored data under the file's IDs, returns `false` and changes
+/// nothing.
 pub(crate) fn begin_anew(
     dir: &Path,
     store: &dyn Store,
@@ -146,7 +146,8 @@ pub(crate) fn begin_anew(
     let Some(identity) = identity.filter(|_| is_empty) else {
         return Ok(false);
     };
-    // Write the identity first, so that a crash between the two writes leaves a directory that still fits the topology file.
+    // Write the `identity` file before the configuration, so that after a crash between the two writes, the node can still start with its
+    // topology file.
     let unused = Identity {
         layout: Vec::new(),
         ..identity.for_new_store()
@@ -156,7 +157,7 @@ pub(crate) fn begin_anew(
     Ok(true)
 }
 
-/// Applies each new configuration to a running node. No other task publishes to the node's `LiveNames`.
+/// Applies each new configuration to a running node. No other task updates `LiveNames`, the shared handle to the node's current topology.
 pub(crate) struct ConfigurationFollower {
     pub(crate) settings: Settings,
     /// The contents of the node's topology file.
@@ -173,7 +174,7 @@ pub(crate) struct ConfigurationFollower {
 
 impl ConfigurationFollower {
     /// Applies the configuration from the store, which may be newer than the copy in the data directory, and then applies each new
-    /// configuration until the driver ends.
+    /// configuration until the driver, the thread that runs the core, ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.report_drift(names);
         if let Some(kept) = names.configuration() {
@@ -231,7 +232,7 @@ impl ConfigurationFollower {
         }
     }
 
-    /// Creates data keys for new keyspaces, and writes the copy of the configuration to the data directory.
+    /// Creates encryption keys for new keyspaces, and writes the copy of the configuration to the data directory.
     async fn keep(&self, newest: &Arc<Configuration>) -> io::Result<()> {
         let (dir, keys, newest) = (
             self.settings.data_dir.clone(),
@@ -247,7 +248,8 @@ impl ConfigurationFollower {
         tokio::task::spawn_blocking(keep).await?
     }
 
-    /// Prepares the metrics and the stored format for a new topology, and then publishes the topology.
+    /// Updates the metrics for a new topology, selects the stored format (the on-disk and protocol version) that all of its nodes read, and
+    /// then publishes the topology.
     fn step_time(&self, names: &Arc<Names>) {
         self.report_drift(names);
         self.greeting.negotiate_format(names);
@@ -286,7 +288,7 @@ mod tests {
     use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
 
     #[test]
-    fn startup_uses_the_saved_configuration_with_local_restrictions_unless_it_is_damaged() {
+    fn startup_uses_an_intact_saved_configuration_and_keeps_the_local_residency_settings() {
         let dir = tempfile::tempdir().unwrap();
         let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         let (node, first) = (

@@ -1,9 +1,8 @@
 //! Default consistency levels, which apply to requests that specify no level.
 //!
-//! A keyspace's default comes from the topology file until an operator sets another level. The operator's choices are a
-//! field of the configuration, which this module encodes as JSON. Every node keeps the newest version in its data
-//! directory. The defaults therefore apply from the first request after startup, even if the store is new or no peer is
-//! reachable.
+//! A keyspace's default comes from the topology file until an operator sets another level. The operator's choices are a field of the
+//! cluster's replicated configuration. This module encodes that field as JSON. Every node keeps the newest version in its data directory.
+//! The defaults therefore apply from the first request after startup, even if the store is new or no peer is reachable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -94,8 +93,8 @@ impl Chosen {
 struct KeyspaceLevel {
     /// The level's position in [`LEVELS`].
     level: AtomicU8,
-    /// The time at which this node adopted the level or started, whichever is later, plus the maximum clock skew. If a client has seen
-    /// a later clock value on any node, the level was therefore in effect here before the client's next request arrived.
+    /// The time at which this node adopted the level or started, whichever is later, plus the maximum clock skew. Because of that margin, a
+    /// clock value above `since` from any node proves that this node had already adopted the level when the value was read.
     since: AtomicU64,
 }
 
@@ -207,7 +206,8 @@ impl DefaultLevels {
                 .unwrap_or(keyspace.default_level);
             let level = LEVELS.iter().position(|it| *it == level).unwrap_or(0) as u8;
             if current.level.load(Ordering::Relaxed) != level {
-                // Raise `since` first, so that a thread that sees the new level never sees the old `since`.
+                // Set `since` to its maximum before changing the level, so that a thread that sees the new level never sees the old
+                // `since`.
                 current.since.store(u64::MAX, Ordering::Release);
                 current.level.store(level, Ordering::Release);
                 current

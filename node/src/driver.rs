@@ -50,8 +50,8 @@
 //!   peer's log entries and heartbeats also keep their order.
 //! - A waiting request counts against the limits of its caller. It can be cancelled, and it fails with `applied NO` at
 //!   its deadline, at shutdown and after a disk failure.
-//! - Scans, pulls, shard transfers, repair and the search for tombstones load one page at a time in the same way. Change
-//!   streams, backups and digests read snapshots on other threads.
+//! - Scans, peers' requests for log entries, shard transfers, repair and the search for tombstones load one page at a
+//!   time in the same way. Change streams, backups and digests read snapshots on other threads.
 //! - While reads take less time than a handoff to the pool, the driver thread itself makes the reads for requests and
 //!   votes.
 //! - A step also reads any record that was not predicted or that the pool failed to read. Predictions therefore affect
@@ -59,7 +59,8 @@
 //!
 //! # Disk failures
 //!
-//! - While free space is below the reserve, the node rejects the writes that add data (`driver/shortage.rs`).
+//! - While free space is below the *reserve*, the space that the node tries to keep free, the node rejects the writes
+//!   that add data (`driver/shortage.rs`).
 //! - A batch that is rejected for lack of space, or any failed sync, ends the replica's *life*: the period since the
 //!   replica was last opened from the store. The replica in memory is ahead of the store, so the driver discards it
 //!   together with all pending writes. Waiting writes fail with `applied NO` if no part of them can have reached the
@@ -68,7 +69,8 @@
 //! - Eventual reads continue from the store. They add nothing to a session token, because the values that they return
 //!   may not survive.
 //! - The driver probes a full disk every [`DISK_FULL_RETRY`](crate::limits::DISK_FULL_RETRY). When there is space, it
-//!   opens a new replica from the store under a new start number, as after a restart.
+//!   opens a new replica from the store under a new *start number*, a number that increases with every startup, as
+//!   after a restart.
 //! - A failed read also ends the life, and no effect of its step is executed. The core treats such a failure as damaged
 //!   data, so those effects could make the node stop voting. If the system was only short of file descriptors or
 //!   memory, the driver retries as for a full disk.
@@ -198,7 +200,8 @@ pub enum Condition {
     /// The disk failed. The node serves only eventual reads until it is restarted. If the cause is a shortage of file descriptors or
     /// memory, the node recovers when the shortage ends.
     DiskFailed(Arc<str>),
-    /// The region was evicted, so the store is outdated. The node is about to restart with an empty store.
+    /// The node's region was *evicted*: the cluster has continued to collect tombstones without it, so the store is outdated. The node is
+    /// about to restart with an empty store.
     Outdated(Eviction),
 }
 
@@ -211,13 +214,14 @@ pub(crate) struct DriverParts {
     pub(crate) replica: Replica,
     /// The replica's configuration, used to reopen the replica after a full disk.
     pub(crate) config: Config,
-    /// The incarnation, start number and data loss flag (see `identity.rs`) with which the replica was opened.
+    /// The values from the identity file (`identity.rs`) with which the replica was opened: the start number, the data loss flag, and the
+    /// *incarnation*, which identifies the node as a writer until it loses data.
     pub(crate) opened: Opened,
     /// The replica's store. All of its contents must be durable.
     pub(crate) store: Arc<dyn Store>,
     /// The file that holds the store sequence. It must not be ahead of the store.
     pub(crate) sequence: SequenceFile,
-    /// Called before the replica is reopened.
+    /// Supplies the new start number when the replica is reopened after a disk failure.
     pub(crate) next_start: NextStart,
     /// Sends the messages to peers.
     pub(crate) outbound: Arc<dyn PeerSender>,
@@ -367,7 +371,7 @@ impl<'a> RequestGuard<'a> {
     /// Returns `None` if the caller already has too many open requests.
     fn open(handle: &'a DriverHandle, caller: Caller) -> Option<RequestGuard<'a>> {
         let granted = handle.shares().take(caller, 1);
-        // Create the guard only after a grant, because dropping the guard releases the share.
+        // Create the guard only if the request was counted, because dropping the guard decrements the caller's count.
         granted.then(|| RequestGuard {
             handle,
             caller,
@@ -386,7 +390,7 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl DriverHandle {
-    /// Poisoning is harmless: the counts are valid at every moment.
+    /// Locks the counts of open requests. A poisoned lock is ignored, because the counts are valid at every moment.
     fn shares(&self) -> MutexGuard<'_, Shares> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -441,13 +445,13 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::LinkDown(node)));
     }
 
-    /// Makes the replica reject requests that peers forward from now on.
+    /// From now on, makes the replica reject the client requests that peers forward to it.
     pub(crate) fn begin_shutdown(&self) {
         self.mailbox.put(Mail::Event(Event::BeginShutdown));
     }
 
-    /// Waits until the driver has handled all earlier events and peer messages, has sent the resulting replies and messages, and
-    /// has published its status. Returns `false` if the driver ended or the disk failed first. The caller bounds the time.
+    /// Waits until the driver has handled all earlier events and peer messages, has sent the resulting replies and messages, and has
+    /// published its status. Returns `false` if the driver ended or the disk failed first. This call has no timeout of its own.
     pub(crate) async fn flush(&self) -> bool {
         let (done, flushed) = oneshot::channel();
         self.mailbox.put(Mail::Flush(done));
@@ -464,22 +468,25 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::DamagedRow(row)));
     }
 
-    /// Asks the core to evict a region that will not return soon. Nothing happens if the core rejects the eviction.
+    /// Asks the core to evict a region that will not return soon, so that tombstone collection continues without that region. Nothing
+    /// happens if the core rejects the eviction.
     pub fn evict(&self, region: RegionId) {
         self.mailbox.put(Mail::Event(Event::Evict(region)));
     }
 
-    /// Reports that the node has merged all late writes from its old stores (`late.rs`).
+    /// Reports that the node has merged all *late writes* (`late.rs`): the writes that remained only in its old stores when its region was
+    /// evicted.
     pub fn late_merged(&self) {
         self.mailbox.put(Mail::Event(Event::LateMerged));
     }
 
-    /// Reports that every node can read this stored format.
+    /// Reports that every node can read this *stored format*, a version of the on-disk records and the peer protocol.
     pub(crate) fn format(&self, format: u8) {
         self.mailbox.put(Mail::Event(Event::Format(format)));
     }
 
-    /// Proposes the next configuration. The status shows which configuration was decided.
+    /// Proposes the next version of the *configuration*, the cluster metadata that all nodes agree on. The status shows which configuration
+    /// was decided.
     pub(crate) fn propose(&self, proposal: Proposal) {
         self.mailbox.put(Mail::Event(Event::Propose(proposal)));
     }
@@ -497,8 +504,8 @@ impl DriverHandle {
         tips
     }
 
-    /// Steps the replica so that it reads its clock, which an idle replica would not do. This lets the timestamps up to which change
-    /// streams may read advance. Call this when a change stream waits for a time that has now passed, such as the expiry of a row.
+    /// Makes the replica read its clock, which an idle replica would not do. The replica can then advance the timestamps up to which change
+    /// streams may read. Call this when a change stream waits for a time that has now passed, such as the expiry of a row.
     pub(crate) fn resolve_now(&self) {
         self.mailbox.put(Mail::Event(Event::Listening(true)));
     }
@@ -541,7 +548,7 @@ impl DriverHandle {
         self.status.changed().await.is_ok()
     }
 
-    /// Whether the state of the disk allows the node to accept writes.
+    /// The node's current condition, which shows whether its disk allows it to accept writes.
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }

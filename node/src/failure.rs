@@ -1,8 +1,10 @@
 //! Errors as clients see them. This is the only file that maps errors to gRPC codes.
 //!
-//! Every error has a stable reason, states whether the request may have been applied, and suggests a fix. A unary call
-//! returns this information in its status and `google.rpc` details. A Pipe (a stream that carries many requests)
-//! returns it in an `Error` message. See `docs/reference/errors.md`.
+//! Every error has a stable reason, states whether the request may have been applied, and suggests a fix. A unary call returns this
+//! information in its status and `google.rpc` details. A Pipe (a stream that carries many requests) returns it in an `Error` message. See
+//! `docs/reference/errors.md`.
+//!
+//! Errors come either from the request handlers or from the *core*, the replication state machine, which the *driver* thread runs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -79,7 +81,7 @@ pub struct Failure {
     pub field: &'static str,
     /// For a failed condition: the row's version.
     pub etag: Box<[u8]>,
-    /// A session token that covers the writes that this error reveals.
+    /// A session token that covers the writes that the client learns of through this error, such as the write that failed its condition.
     pub session_token: Box<[u8]>,
     /// The time to wait before a retry, if a retry can succeed.
     pub retry_after: Option<Duration>,
@@ -127,7 +129,7 @@ impl Failure {
         Failure::rejected(Reason::LevelNotSupported, message).at("options.level")
     }
 
-    /// A majority of regions cannot be reached within the time limit of a consistency preference.
+    /// A majority of regions cannot be reached within the time limit that a read set for one of its ranked consistency levels (`wishes`).
     pub fn too_far(within: Duration, quorum: Duration) -> Failure {
         let message = format!(
             "reaching a majority of regions takes {} ms, but the request allows only {} ms; \
@@ -138,7 +140,7 @@ impl Failure {
         Failure::new(Code::Unavailable, "TOO_FAR", message).at("options.wishes")
     }
 
-    /// The client expects another topology epoch.
+    /// The request names a topology epoch (the version number of the topology) that differs from this node's epoch.
     pub fn epoch_differs(theirs: u64, ours: u64) -> Failure {
         let message = format!(
             "the request expects topology epoch {theirs}, but this node is at epoch {ours}; \
@@ -178,7 +180,7 @@ impl Failure {
         Failure::new(Code::InvalidArgument, "PAGE_TOKEN_INVALID", message).at("page_token")
     }
 
-    /// The cursor is not valid.
+    /// The cursor of a change stream is not valid.
     pub fn cursor(error: &CursorError) -> Failure {
         let why = match error {
             CursorError::Token(TokenError::FromFuture(ahead)) => {
@@ -238,7 +240,7 @@ impl Failure {
         }
     }
 
-    /// No consumer has this name, or it follows another keyspace.
+    /// No *consumer* (a named reader of a change stream) has this name, or the consumer follows another keyspace.
     pub fn unknown_consumer() -> Failure {
         let message = "no such consumer, or the consumer follows a different keyspace; run \
                        `hansa consumer list` to see all consumers";
@@ -278,7 +280,8 @@ impl Failure {
         Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("keys")
     }
 
-    /// A single bundle exceeds the size of a reply, because each of its registers repeats its key.
+    /// A single *bundle* (the registers of one partition key, stored as one object) does not fit into a reply, because the reply repeats
+    /// the partition key for each register.
     pub fn bundle_too_large() -> Failure {
         let message = "the registers of this bundle do not fit into one reply, because each \
                        register repeats the bundle's key; set `sort_prefix`, or read the \
@@ -356,7 +359,7 @@ impl Failure {
         Failure::rejected(Reason::ShuttingDown, message)
     }
 
-    /// The node is drained.
+    /// The node is drained: an operator has told it to stop serving clients.
     pub fn drained() -> Failure {
         Failure::closed("drained")
     }
@@ -517,7 +520,7 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
         Reason::AwaitingReadmission | Reason::BacklogFull => (Code::Unavailable, after(5000)),
         Reason::StoreFailed | Reason::ShuttingDown => (Code::Unavailable, after(1000)),
         Reason::DeadlineExceeded => (Code::DeadlineExceeded, None),
-        // Not ABORTED, which tells a client that it is safe to read and try again.
+        // Do not use ABORTED here. That code tells a client that it is safe to read and try again, but this write may have been applied.
         Reason::UnknownOutcome => (Code::Unknown, None),
         Reason::Overloaded => (Code::ResourceExhausted, after(100)),
         Reason::Damaged | Reason::KeyspaceLost | Reason::SessionLost => (Code::DataLoss, None),

@@ -1,10 +1,10 @@
 //! Feeds: shared readers for change streams, so that each log entry is read and decoded once for all waiting calls.
 //!
-//! A keyspace has a feed while calls wait for its changes. The feed receives [tips](crate::driver::Tip) from the
-//! driver, which are the positions up to which changes may be read. It reads from one tip to the next and caches the
-//! latest pages. The core decides what to read and what a call can take from the cache ([`Tail`]), so the simulator
-//! tests that logic. This file adds the tasks, locks and wakeups. A call that cannot use the cache reads the store
-//! itself, so a slow reader does not delay other readers.
+//! A keyspace has a feed while calls wait for its changes. The feed receives [tips](crate::driver::Tip) from the driver, which are the
+//! positions up to which changes may be read. It reads from one tip to the next and caches the latest pages. The logic that decides what to
+//! read, and what a call can take from the cache, is in the `hansa-consistency` crate ([`Tail`]), so that the simulator tests it. This file
+//! adds the tasks, locks and wakeups. A call that cannot use the cache reads the store itself, so a slow reader does not delay other
+//! readers.
 //!
 //! Calls that request expiry events (*ends*) use a separate feed, which tracks the rows that have a time to live.
 
@@ -33,13 +33,14 @@ pub(crate) struct Feeds(Arc<Mutex<BTreeMap<FeedKey, Arc<Feed>>>>);
 /// The changes of one keyspace at one level.
 pub(crate) struct Feed {
     state: Mutex<FeedState>,
-    /// The pending expirations, if this feed reports them. They are up to date at least to the newest cached tip.
+    /// The pending expirations, if this feed reports them. They reflect at least all changes up to the newest cached tip.
     ends: Option<RwLock<Ends>>,
     /// Whether a call has used the feed since the last tip.
     was_asked: AtomicBool,
     /// Notified at every tip.
     pub(crate) moved: Notify,
-    /// Notified on changes. The first element covers all changes, and each other element covers one hash bucket of partition keys.
+    /// Wakes the calls that wait for changes. The first element is notified for any change, and each other element for changes in one hash
+    /// bucket of partition keys.
     bells: Vec<Notify>,
 }
 
@@ -161,15 +162,16 @@ impl Feed {
         lock(&self.state).tail.position(&tip.resolved)
     }
 
-    /// Whether a value has expired by the wall clock, but not yet by the tip's resolved timestamps.
+    /// Whether some value's expiry time has passed on the wall clock, but is still later than the timestamps up to which `tip` allows
+    /// reading.
     fn awaits_expiry(&self, tip: &Tip, wall_ms: u64) -> bool {
         let ends = self.ends();
         let next = ends.and_then(|it| it.next_after(tip.resolved.times.newest()));
         next.is_some_and(|it| it.ms() < wall_ms)
     }
 
-    /// Reads from the last tip to this one. If that is not possible, the feed restarts at this tip, and calls with older cursors read
-    /// the store themselves.
+    /// Reads and caches the changes between the previous tip and `tip`. If that is not possible, the feed restarts at `tip`, and calls with
+    /// older cursors read the store themselves.
     async fn go_to(self: &Arc<Feed>, tip: Arc<Tip>, driver: &DriverHandle) -> Result<(), Refusal> {
         if self.awaits_expiry(&tip, driver.now().wall_ms) {
             driver.resolve_now();

@@ -14,7 +14,7 @@
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;
 
-/// The format of this version.
+/// The newest format of this version of Hansa.
 pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_4;
 
 /// The environment variable that makes a development build act as the next version, for upgrade tests. The build then also reads and writes

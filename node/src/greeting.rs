@@ -1,8 +1,9 @@
-//! The handshake between nodes, in which each node states its identity and the stored formats that it writes and reads.
+//! The handshake between nodes, in which each node states its identity and the stored formats that it writes and reads. A *stored format*
+//! is a version of the on-disk records and the peer protocol. The *core* is the replication state machine.
 //!
-//! A node writes the newest format that every node of the topology reads, so two versions can work together during an
-//! upgrade. When the last node is upgraded, all nodes start to write the next format, and an older version rejects that
-//! data with an error that names the format. To keep a rollback possible, set `format_max` before the upgrade.
+//! A node writes the newest format that every node of the topology reads, so two versions can work together during an upgrade. When the
+//! last node is upgraded, all nodes start to write the next format, and an older version rejects that data with an error that names the
+//! format. To keep a rollback possible, set `format_max`, the newest format that a node may write, before the upgrade.
 //!
 //! After startup, a node writes records in the oldest format until it has heard from all other nodes. From format 3 on,
 //! the agreement is permanent, because rows and messages in that format may exist anywhere in the cluster:
@@ -102,7 +103,8 @@ impl Greeting {
         }
     }
 
-    /// Records the stored formats and the topology epoch from a peer's handshake, and selects the format to write again.
+    /// Records the stored formats and the topology epoch (the topology's version number) from a peer's handshake, and selects the format to
+    /// write again.
     pub fn heard(&self, peer: NodeId, theirs: &PeerHello) {
         let newest = u8::try_from(theirs.newest_format);
         if !theirs.configuration.is_empty() {
@@ -150,7 +152,7 @@ struct FormatState {
     newest: BTreeMap<NodeId, u8>,
     /// The epoch of this node's topology, from which `others` was counted.
     epoch: u64,
-    /// The highest epoch of a peer's configuration.
+    /// The highest topology epoch that any peer has reported together with a cluster configuration.
     peer_epoch: u64,
 }
 
@@ -202,7 +204,7 @@ impl Formats {
         });
     }
 
-    /// Attaches the driver, so that the core is notified of the format that all nodes read.
+    /// Attaches the driver, which runs the core, so that the core is notified of the format that all nodes read.
     pub(crate) fn telling(mut self, driver: DriverHandle) -> Formats {
         self.driver = Some(driver);
         self.decide(|_| {});
@@ -236,8 +238,9 @@ impl Formats {
         learn(&mut heard);
         let all = heard.newest.len() >= heard.others;
         let common = heard.newest.values().copied().min();
-        // An outdated topology, such as the file of a node with a new disk, may lack nodes that cannot read format 3. The switch to
-        // that format is permanent, so stay below it while a peer has a newer topology.
+        // This node's topology may be outdated, for example if the node has a new disk and knows only its topology file. The cluster may
+        // then have further nodes that cannot read format 3. The switch to that format is permanent, so stay below it while a peer has a
+        // newer topology.
         let most = match heard.epoch < heard.peer_epoch {
             true => self.most.min(FORMAT_3 - 1),
             false => self.most,
@@ -259,8 +262,8 @@ impl Formats {
         }
         self.store.write_format(written);
         self.metrics.writes_format(written);
-        // Notify the core after the store. The core then writes its record of the format in the new format, which older versions
-        // cannot open.
+        // Notify the core only after the store has switched formats. The record in which the core saves the agreed format is then itself
+        // written in the new format, so older versions cannot open the store.
         if let Some(driver) = self.driver.as_ref().filter(|_| written > FORMAT) {
             driver.format(written);
         }
@@ -363,7 +366,7 @@ mod tests {
     /// The node itself reads formats up to `most`.
     fn written(others: usize, most: u8, told: &[(u16, u8)]) -> Vec<u8> {
         let mut formats = started(None, others, None);
-        // Set directly, so that the test does not depend on the formats that this build reads.
+        // Set the field directly instead of through `Formats::new`, so that the test does not depend on the formats that this build reads.
         formats.most = most;
         let told = told.iter().map(|(node, newest)| {
             formats.reads(NodeId(*node), *newest);

@@ -5,7 +5,11 @@
 //! result reflects only what the queried nodes know. `hansa check` and `Cluster.Check`, which the web console shows, both
 //! use this module.
 //!
-//! Read `health/membership.rs` first. It determines which nodes are members and which of them count toward quorums.
+//! Read `health/membership.rs` first. It determines which nodes are members, and which members are *voters*, the nodes that count toward
+//! quorums.
+//!
+//! A rebalancing has three stages. In `learning`, only the old voters count. In `joint`, requests need a quorum of both the old and the new
+//! voters. In `moved`, only the new voters count.
 
 mod membership;
 
@@ -57,12 +61,12 @@ pub struct Health {
     pub regions: usize,
     /// The number of regions in which a majority of the voters is up.
     pub regions_up: usize,
-    /// Of the keyspaces that have read-only regions, and so vote in only some regions, the one that tolerates the fewest region
-    /// failures. Holds its name, the number of its voting regions, and the number of those regions that are up.
+    /// The keyspace that tolerates the fewest region failures, among the keyspaces for which some regions are read-only and do not vote.
+    /// Holds the keyspace's name, the number of its voting regions, and the number of those regions that are up.
     narrowest: Option<(String, usize, usize)>,
     /// The number of voters.
     pub nodes: usize,
-    /// The number of voters that vote and reach a majority of regions.
+    /// The number of voters that are up: they are currently able to vote, and reach a majority of regions.
     pub nodes_up: usize,
 }
 
@@ -191,7 +195,8 @@ fn spare_of(voters: &NodesByName<'_>) -> Option<usize> {
     spare(all, up)
 }
 
-/// Returns the warning that node numbers are running out. It concerns the whole cluster, so one reply is enough.
+/// Returns the warning that few numeric IDs are left for new nodes, if the reply has it. The warning concerns the whole cluster, so one
+/// reply is enough.
 fn number_shortage(reply: &StatusReply) -> Option<(Severity, String)> {
     let trouble = &reply.node_numbers_trouble;
     (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
@@ -213,8 +218,8 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     if !reply.strong_available {
         wrong.push(format!("{node} cannot reach a majority of regions"));
     }
-    // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is
-    // reported in that case, unless `awaiting` gives a separate reason.
+    // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is reported
+    // in that case, unless `awaiting` reports that the node is also recovering lost data.
     if reply.standing() != Standing::Voting
         && (reply.disk_trouble.is_empty() || !reply.awaiting.is_empty())
     {
@@ -341,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_keyspace_is_critical_although_its_node_votes() {
+    fn an_unrecoverable_keyspace_is_critical_even_if_all_nodes_are_up() {
         let (url, reply) = says(0, &[1, 2]);
         let mut reply = reply.unwrap();
         let message = "keyspace drafts is lost".to_owned();
@@ -401,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joining_node_counts_from_the_joint_stage_on() {
+    fn a_joining_node_counts_as_a_voter_from_the_joint_stage_on() {
         for region in ["region-0", "region-3"] {
             let learning = Health::of(&[adding("learning", region)], STALE);
             assert_eq!((learning.regions, learning.regions_up), (3, 2));
@@ -414,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaving_node_counts_until_the_joint_stage_ends() {
+    fn a_leaving_node_counts_as_a_voter_until_the_joint_stage_ends() {
         for (stage, regions) in [("learning", 3), ("joint", 3), ("moved", 2)] {
             let (url, reply) = says(0, &[1]);
             let mut reply = reply.unwrap();
@@ -425,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_does_not_count_even_if_it_missed_its_removal() {
+    fn a_removed_node_does_not_count_as_a_voter_even_if_it_is_unaware_of_its_removal() {
         let mut member = says(0, &[1]).1.unwrap();
         member.peers.truncate(1);
         member.epoch = 2;

@@ -2,7 +2,8 @@
 //!
 //! An item's hash selects one of [`PLACES`] buckets, called *places*. The item's *rank* is the position of the first 1 in the remaining
 //! bits of the hash. Higher ranks are rarer, and each place keeps its highest rank. An item therefore counts once, no matter how often or
-//! where it is added. States merge by taking the maximum in each place. An add is a state with one place, so its log entry is small.
+//! where it is added. States merge by taking the maximum in each place. Adding an item merges a state that has only that item's place, so
+//! the log entry of an add is small.
 //!
 //! The estimator is Ertl's (2017), which needs no corrections for small or large counts. Its standard error is 1.04 /
 //! sqrt([`PLACES`]), or 1.6%.
@@ -18,7 +19,7 @@ const PLACE_BITS: u32 = 12;
 /// every strong add sends the whole state.
 const PLACES: u16 = 1 << PLACE_BITS;
 
-/// The highest rank: all other bits of the hash are zero.
+/// The highest possible rank. An item has this rank if all bits of its hash after the place bits are zero.
 const RANK_MAX: u8 = (u64::BITS - PLACE_BITS + 1) as u8;
 
 /// A state with at least this many used places has the dense encoding, which lists the ranks of all places in order. At that size it is

@@ -11,7 +11,7 @@
 //! | `expiring/counter.rs` | Updates that expired before a later update began are not counted. |
 //! | `expiring/element.rs` | A write removes all adds that had expired when it was made. |
 //!
-//! These states require stored format 3.
+//! States with an expiry time require version 3 of the stored format, which covers the on-disk records and the peer protocol.
 
 mod counter;
 mod element;
@@ -32,13 +32,13 @@ pub(crate) enum Update {
     Increment(i64),
     /// Deletes a counter.
     Reset,
-    /// Adds an element. The value contains only the new add.
+    /// Adds an element to a set. The `Element` records only this add, and no earlier adds or removes.
     Add(Element),
     /// Removes an element.
     Remove,
 }
 
-/// The actor, time and settings with which an [`Update`] is made.
+/// The *actor* (the writer's ID), the time and the settings with which an [`Update`] is made.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Writer {
     pub(crate) actor: Actor,
@@ -50,7 +50,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Whether a write to a row in this state must use [`Update::change`].
+    /// Whether the keyspace has a time to live, or the row's `state` was written with one. A write must then use [`Update::change`].
     pub(crate) fn involves_expiry(&self, state: Option<&State>) -> bool {
         self.ttl.is_some() || state.is_some_and(State::has_expiry)
     }
@@ -62,7 +62,8 @@ impl Writer {
 }
 
 impl Update {
-    /// The state that the update merges into its row. `observed` must include all earlier writes of the same actor.
+    /// The state that the update merges into its row. `observed` is the row's state as the writer sees it, and must include all earlier
+    /// writes of the same actor.
     pub(crate) fn change(
         self,
         observed: Option<&State>,

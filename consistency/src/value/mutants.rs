@@ -1,4 +1,4 @@
-//! The wrong implementations of set elements that [mutants](crate::mutants) use.
+//! Deliberately wrong operations on set elements. [Mutants](crate::mutants), the bugs that tests enable on purpose, use them.
 
 use crdts::VClock;
 

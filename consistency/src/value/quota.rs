@@ -2,9 +2,12 @@
 //! counter* of Balegas et al., "Extending Eventually Consistent Cloud Databases for Enforcing Numeric Invariants"
 //! (2015).
 //!
-//! The amount that a node adds becomes its *share*, which it can spend without contacting other nodes. A node can also transfer part of
-//! its share to another node. The shares add up to the quota's value, so no two nodes can spend the same unit. As in a counter, each
-//! *origin* (one incarnation of a node) has totals that only it writes, and states merge by taking the maximum.
+//! The amount that a node adds becomes its *share*, which it can spend without contacting other nodes. A node can also transfer part of its
+//! share to another node. The shares add up to the quota's value, so no two nodes can spend the same unit.
+//!
+//! An *origin* is a writer ID: a node and its *incarnation*, a number that changes when the node may have lost data. Each origin has totals
+//! that only it writes, and states merge by taking the maximum of each total. A *change* is a partial state that a write merges into the
+//! quota.
 
 use std::collections::BTreeSet;
 
@@ -61,8 +64,8 @@ impl Quota {
         Ok(change)
     }
 
-    /// The change with which `heir` transfers the shares of other nodes to itself, on their behalf. `stands_in` selects
-    /// those nodes, which must have stopped writing.
+    /// The change with which the node of `heir` takes over the shares of the nodes that `stands_in` selects. The change records each
+    /// transfer as if the selected node had made it, so those nodes must have stopped writing.
     ///
     /// # Errors
     /// [`Overflow`] if the total of these transfers would overflow.
@@ -106,7 +109,8 @@ impl Quota {
         whole(added - gone)
     }
 
-    /// The share that a node can safely spend if it may be missing entries from all origins except `origin`.
+    /// The amount that `origin` has added, minus the amounts that it has spent or transferred. A node can safely spend this share even if
+    /// it lacks log entries from other origins.
     pub fn share_of(&self, origin: Origin) -> u64 {
         let own = |other: &Origin| *other == origin;
         let gone = sum(&self.taken, own) + sum(&self.given, |gift| own(&gift.by));
@@ -126,7 +130,7 @@ fn sum<A: Ord>(totals: &VClock<A>, which: impl Fn(&A) -> bool) -> i128 {
     totals.map(|(_, total)| i128::from(*total)).sum()
 }
 
-/// Clamps a share to the range of `u64`. It can be negative while entries are missing.
+/// Clamps a share to the range of `u64`. The computed share can be negative while this replica lacks some log entries.
 fn whole(share: i128) -> u64 {
     u64::try_from(share.max(0)).unwrap_or(u64::MAX)
 }

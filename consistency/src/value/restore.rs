@@ -1,7 +1,8 @@
 //! The states that a point-in-time restore and an undo merge into a row.
 //!
-//! An archived state cannot be merged as it is. In its own keyspace, it loses to everything that was written later. In another
-//! keyspace, the logs start again at position 1, so its removed adds and replaced siblings would cancel future writes.
+//! An archived state cannot be merged as it is. In its own keyspace, it loses to everything that was written later. In another keyspace, it
+//! could cancel future writes: the state identifies removed set elements and replaced siblings (concurrent values) by their log positions,
+//! and the logs of the other keyspace start again at position 1.
 //!
 //! A [`Restorer`] therefore writes the archived *value* again, under an *origin* (a writer ID) that no node uses. The origin depends only
 //! on the *window*, the time range whose changes are undone, so a repeated restore or undo produces the same states, and merging them
@@ -14,9 +15,9 @@
 //!
 //! | Type | State of the undo | Result of a write after the window |
 //! | --- | --- | --- |
-//! | Register | The old value, with a stamp at the end of the window | The write has a higher stamp, and wins. |
-//! | Counter | A reset of the totals at the end of the window, and the old total | An increment is added to the old total. |
-//! | Set element | A removal of the adds at the end of the window, and a new add if the element was present | An add survives. |
+//! | Register | The old value, with a timestamp at the end of the window | The write is newer, and wins. |
+//! | Counter | A delete of all increments up to the end of the window, plus the old total | An increment is added to the old total. |
+//! | Set element | A removal of all adds up to the end of the window, and a new add if the element was present | An add survives. |
 //! | Siblings | The old values, which replace those at the end of the window | The written value remains as a sibling. |
 
 use std::time::Duration;
@@ -85,8 +86,8 @@ impl Restorer {
 
     /// The state that turns a row from `after` back into `before`, which is `None` if the row held no value.
     ///
-    /// `is_collected` means that `after` held no value and that the row was since garbage-collected. Returns `None` if no merge can
-    /// make the change: a distinct count only grows, and taking from a quota needs the shares of its nodes.
+    /// `is_collected` means that `after` held no value and that the row was since garbage-collected. Returns `None` if no merge can make
+    /// the change: a distinct count only grows, and a quota can be lowered only by the nodes that own its remaining amount.
     pub fn revert(
         self,
         after: &State,

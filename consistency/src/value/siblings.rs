@@ -3,9 +3,9 @@
 //! A write replaces only the values that its client had read. Concurrent writes therefore remain as *siblings*, until a
 //! client reads them and writes a value that resolves them.
 //!
-//! Each value has an ID: its writer, and a number that increases with that writer's writes to the row. For an eventual write, the number
-//! is the position of its log entry. For a strong write, it is the count of the row's strong writes including this one, which is unique
-//! among the row's chosen values.
+//! Each value has an ID: its writer, and a number that increases with that writer's writes to the row. For an eventual write, the number is
+//! the position of its log entry. All strong writes share one writer ID, and the number of a strong write is the count of the row's strong
+//! writes including itself. No two strong writes that a quorum has chosen have the same number.
 //!
 //! A replica that has a value has also applied all earlier writes to the row by the same writer. The highest number per writer therefore
 //! describes exactly what a reader has seen ([`Seen`]), and the row does not need a list of replaced values. A read returns these numbers
@@ -178,14 +178,15 @@ impl Siblings {
         etag.get(..VERSION_BYTES) == Some(&self.version()[..])
     }
 
-    /// Changes the ID of a value whose entry moved to another log before any replica applied it.
+    /// Changes the ID of a value. This is needed when the value's log entry is appended again at a new position before any replica has
+    /// applied it, because the ID contains the position.
     pub(crate) fn rename(&mut self, from: SiblingId, to: SiblingId) {
         if let Some(value) = self.values.remove(&from) {
             self.values.insert(to, value);
         }
     }
 
-    /// The same siblings with their actors renamed.
+    /// The same siblings, with each writer ID replaced by the result of `renamed`.
     pub(super) fn with_actors(self, renamed: impl Fn(Actor) -> Actor) -> Siblings {
         let mut replaced = VClock::default();
         for (actor, number) in self.replaced.dots {

@@ -1,6 +1,7 @@
 //! Tests of a single replica, driven event by event. They cover situations that the whole-cluster scripts cannot produce.
 //!
-//! A row is *unsettled* if it has an accepted value that is not known to be chosen.
+//! A row is *unsettled* if it has a value that was accepted in Paxos but is not known to be chosen. A strong operation *absorbs* an
+//! eventual write by merging it into the next chosen value.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,7 +32,8 @@ use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 
 const ME: NodeId = NodeId(0);
-/// A node in the other region. Its only message is the response to the startup check.
+/// A node in the other region. It is not a real replica: the tests create its messages, such as its confirmation at startup that the tested
+/// node has not lost data.
 const FAR: NodeId = NodeId(1);
 const WIDE_REGISTERS: u16 = 0;
 const REGISTERS: u16 = 1;
@@ -193,7 +195,7 @@ impl Alone {
         self.begin();
     }
 
-    /// Runs one step. Messages to the node itself stay queued.
+    /// Passes one event to the replica, and executes the effects. Messages to the node itself stay queued in `to_self`.
     fn feed(&mut self, event: Event) {
         let mut effects = Vec::new();
         for event in [event, Event::EndBatch] {
@@ -320,7 +322,7 @@ fn the_tombstone_search_visits_empty_shards_in_small_steps_after_a_restart() {
     );
 }
 
-/// The event for a strong-register message about `row` that this node sends to itself.
+/// The event in which this node receives a Paxos message about `row` from itself.
 fn to_me(row: &Row, round: u64, message: impl Fn(Vote) -> Message) -> Event {
     let vote = Vote {
         row: row.clone(),
@@ -355,8 +357,8 @@ fn a_damaged_row_fails_strong_requests_and_its_acceptor_does_not_respond() {
     let have = Ballot::ZERO;
     alone.feed(to_me(&cart, 9, |vote| Message::Read { vote, have }));
     assert_eq!(alone.to_self, []);
-    // A write succeeds once the damage is gone. This shows that the acceptor did not promise the maximum ballot above, and that the node
-    // still votes.
+    // A write succeeds once the damage is gone. This shows that the acceptor ignored the `Prepare` with the maximum ballot, and that the
+    // node still votes.
     alone.disk.damaged.remove(&damaged);
     let write = alone.ask(Level::Strong, put("plums"));
     assert!(alone.outcome(write).is_ok());

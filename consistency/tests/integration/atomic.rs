@@ -1,5 +1,5 @@
-//! Money moves between rows of one partition key while links fail, nodes crash and logs are truncated. A client that reads the rows in one
-//! page always finds the same sum.
+//! Tests atomic writes. Money moves between rows of one partition key while links fail, nodes crash and logs are truncated. A client that
+//! reads the rows in one page always finds the same sum.
 
 use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ fn name(node: usize) -> char {
     ['a', 'b', 'c'][node]
 }
 
-/// The script commands for a step.
+/// The commands of the test cluster (`support/play.rs`) that carry out a step.
 fn commands(step: &Step) -> Vec<String> {
     match step {
         Step::Move(node, cash) => {
@@ -80,7 +80,7 @@ fn commands(step: &Step) -> Vec<String> {
     }
 }
 
-/// The numbers in a page.
+/// Extracts the values of the rows from the printed output of a `rows` command.
 fn numbers(page: &str) -> Vec<i64> {
     let (rows, _) = page
         .split_once(" | ")

@@ -1,6 +1,7 @@
-//! Tests tombstone collection under partitions, crashes, lost disks, rolled-back disks and evictions. A *story* is a generated sequence
-//! of writes and faults. A *canary* is a row that a story writes at most once and may then delete, so its expected state is known. A row
-//! that was deleted by a client that had seen it never comes back, and no other row is lost.
+//! Tests tombstone collection under partitions, crashes, lost disks, rolled-back disks and evictions. An *eviction* lets tombstone
+//! collection continue without an unreachable region. A *story* is a generated sequence of writes and faults. A *canary* is a row that a
+//! story writes at most once and may then delete, so its expected state is known. A row that was deleted by a client that had seen it never
+//! comes back, and no other row is lost.
 //!
 //! `HANSA_CANARIES=100000 cargo test -p hansa-consistency --test integration canaries` runs that many generated stories.
 
@@ -28,7 +29,7 @@ enum Step {
     Heal,
     Restart(usize),
     Copy(usize),
-    /// Restores the store from the copy, after all later writes have been replicated.
+    /// Waits until all writes are replicated, and then rolls the node's store back to the copy that an earlier `Copy` step took.
     Rewind(usize),
     /// Destroys the disk, after all writes have been replicated.
     Destroy(usize),
@@ -169,8 +170,9 @@ impl Story {
     }
 }
 
-/// Runs a story and checks the final state. From step `configured` on, nodes propose the cluster's first configuration until one is
-/// chosen. This covers evictions both without and with a configuration.
+/// Runs a story and checks the final state. The cluster starts without a *configuration*, the versioned metadata that all nodes agree on.
+/// From step `configured` on, nodes propose a first configuration until one is chosen, so evictions are tested both without and with a
+/// configuration.
 fn wrong(rules: Rules, steps: &[Step], configured: usize) -> Result<(), String> {
     let mut story = Story::new(rules);
     for (at, step) in steps.iter().enumerate() {
@@ -214,7 +216,7 @@ fn deleted_rows_stay_deleted_and_no_other_row_is_lost() {
     played.unwrap();
 }
 
-/// Checks that a fixed set of stories detects each of these mutants.
+/// Checks that a fixed set of stories detects two *mutants*, which are deliberate bugs in tombstone collection and eviction.
 #[cfg(feature = "mutants")]
 #[test]
 fn canaries_notice_that_a_rule_is_broken() {

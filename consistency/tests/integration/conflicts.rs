@@ -1,5 +1,6 @@
-//! Compares the conflict log with the real history of generated writes and partitions. Some node must record every value that a
-//! concurrent write overwrote, and no node may record any other value.
+//! Tests the *conflict log*, in which a node records the register values that lost to concurrent writes. The test generates writes and
+//! network partitions, and tracks which value each write replaced. Some node must record every value that a concurrent write overwrote, and
+//! no node may record any other value.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,7 @@ fn shown(play: &mut Play, node: &str, key: &str) -> Option<String> {
     value.split(' ').next().map(str::to_owned)
 }
 
-/// For each value, the value that it overwrote. Every value starts with its key.
+/// For each value, the value that it overwrote. The first letter of each value is the key to which it was written.
 type Over = BTreeMap<String, Option<String>>;
 
 fn follows(over: &Over, later: &str, earlier: &str) -> bool {
@@ -77,8 +78,8 @@ fn play(steps: &[Step]) -> (Play, Over) {
             Step::Restart(node) => {
                 play.run(&format!("crash {}", NODES[*node]));
                 play.run(&format!("start {}", NODES[*node]));
-                // Let the startup check finish. Otherwise the next write would wait for it, and could overwrite a value that arrived
-                // after this test read the row.
+                // Wait until the peers have confirmed that the restarted node has not lost data. Otherwise the next write would wait for
+                // that check, and could overwrite a value that arrived after this test read the row.
                 play.run("tick 2s");
             }
         }

@@ -1,9 +1,13 @@
 //! Tests that the Paxos messages of strong operations leave a node before its next disk sync, unless they depend on a write that is not
 //! synced.
 //!
-//! A *frozen* node does not sync its disk. A node's *clock bound* is a stored upper limit for its clock, and must be synced above a
-//! ballot before that ballot is sent. A *delegation* asks another region to execute a write for the proposer. A *reserved ballot* was
-//! promised during the proposer's previous write, so that its next write can skip the prepare phase.
+//! A *frozen* node does not sync its disk. A node's *clock bound* is a stored upper limit for its clock, and must be synced above a ballot
+//! before that ballot is sent. A *delegation* asks another region to execute a write for the proposer. A *reserved ballot* was promised
+//! during the proposer's previous write, so that its next write can skip the prepare phase. A proposal *absorbs* an eventual write by
+//! merging it into the proposed value.
+//!
+//! A *format* is a version of the on-disk records and the peer protocol. Promises may be sent before their sync only from format 3 on. A
+//! *shard epoch* is the version of a shard's set of voters.
 
 use std::time::Duration;
 
@@ -59,7 +63,8 @@ fn path(cluster: &Cluster, id: OpId) -> Option<Path> {
     result.as_ref().unwrap().receipt.path
 }
 
-/// Gives a node a fresh clock bound, and then stops its syncs while it has an unrelated write pending.
+/// Freezes a node. The first write makes the node sync a new clock bound. The second write stays unsynced, so the node has a pending write
+/// that is unrelated to the tested row.
 fn freeze(cluster: &mut Cluster, node: NodeId) {
     put(cluster, node, "other", Level::Eventual);
     cluster.machines.get_mut(&node).unwrap().frozen = true;
@@ -90,7 +95,7 @@ fn leaves_before_sync(cluster: &mut Cluster, kind: &str, expected: usize) -> boo
     has_left
 }
 
-/// Five regions, in which A is frozen and has a reserved ballot for the row.
+/// A cluster of five regions, in which node A is frozen and has a reserved ballot for the row.
 fn cluster_with_reserved_ballot(rules: Rules) -> Cluster {
     let mut cluster = cluster_with(rules, FORMAT, 5, 1);
     put(&mut cluster, A, "key", Level::Strong);
@@ -189,7 +194,7 @@ fn a_write_with_a_prepare_phase_waits_only_for_its_acceptances_and_its_log_entry
     wait(cluster, 10);
     assert!(cluster.post.held.is_empty());
 
-    // Two other regions and the proposer are a quorum, but the proposer's own acceptance counts only after the first sync below.
+    // Two other regions and the proposer are a quorum, but the proposer's own acceptance counts only after the first `sync(A)` below.
     cluster.post.release(cluster.now);
     thaw(cluster, NodeId(3));
     thaw(cluster, NodeId(4));

@@ -1,4 +1,5 @@
-//! A node that receives an outdated message from a non-member replies with its configuration only if the sender is a former member.
+//! Tests messages from a node that is not a cluster member and has an outdated *configuration*, the versioned metadata that includes the
+//! topology. The receiver replies with its current configuration only if the sender is a former member.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ mod scaling {
 
     const THREE: &str = "a1,a2,a3,b1,b2,b3,c1,c2,c3";
     const FIVE: &str = "a1,a2,a3,a4,a5,b1,b2,b3,b4,b5,c1,c2,c3,c4,c5";
-    /// The nodes that stay, to which clients send their requests.
+    /// The IDs of the nodes in `THREE`. They are never removed, so clients send all requests to them.
     const ASKED: [u16; 9] = [0, 1, 2, 5, 6, 7, 10, 11, 12];
     const COUNTERS: KeyspaceId = KeyspaceId(1);
     const SHARDS: u16 = 8;
@@ -33,7 +33,7 @@ mod scaling {
     struct Times(Vec<(Duration, usize)>);
 
     impl Times {
-        /// The median, the 99th percentile and the longest.
+        /// The median, the 99th percentile and the maximum of the latencies.
         fn figures(&self) -> [Duration; 3] {
             [50, 99, 100].map(|percent| self.0[(self.0.len() - 1) * percent / 100].0)
         }
@@ -202,7 +202,8 @@ mod copying {
         }
     }
 
-    /// Adds nodes behind a link that fails `breaks` times, and returns the bytes that the link carried.
+    /// Adds the nodes `new` to the cluster. All data for them passes through one link, which fails `breaks` times. Returns the bytes that
+    /// the link carried.
     fn grow(
         play: &mut Play,
         nodes: &str,

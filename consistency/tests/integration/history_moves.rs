@@ -1,4 +1,5 @@
-//! Tests that copy a long change history, which takes many pages, to a new replica during rebalancing.
+//! Tests that copy a long change history, which takes many pages, to a new replica during rebalancing. The *change history* consists of the
+//! log entries that a node retains for change streams.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +11,8 @@ use crate::support::Play;
 
 const WRITES: usize = 600;
 
-/// A single node with one row that was written many times, and a reader that has not seen any of the writes.
+/// A single node with one row that was written many times, and two readers of its change stream. The reader `first` starts before all
+/// writes, and the reader `recent` starts before the last ten.
 fn node_with_history(settings: &str) -> Play {
     let mut play = Play::new(Rules::default());
     play.run(&format!("cluster regions=1 nodes=2 history=60m {settings}"));
@@ -53,7 +55,7 @@ fn a_history_copy_obeys_the_rate_limit_and_resumes_after_a_restart() {
 }
 
 #[test]
-fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_moves() {
+fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_is_copied_to_a_new_node() {
     let mut play = node_with_history("history_bytes=8000");
     for command in [
         "move a1 a2",
@@ -72,7 +74,7 @@ fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_moves() {
 #[test]
 fn a_new_replica_obeys_its_history_limit_while_rebalancing_is_stalled() {
     let mut play = Play::new(Rules::default());
-    // The rebalancing stalls in its `learning` stage, because b2 never starts.
+    // The rebalancing stalls in its first stage, `learning`, in which new replicas copy data, because the new node b2 never starts.
     for command in [
         "cluster regions=2 nodes=2 keep=1 history=60m history_bytes=2000",
         "found a1,b1 keyspaces=1 shards=1",

@@ -1,4 +1,6 @@
-//! Tests the *reach* of a node's change history: how far back in time the history goes, as the node's status reports it.
+//! Tests the *reach* of a node's change history: how far back in time the history goes, as the node's status reports it. The *change
+//! history* consists of the log entries that a node retains for change streams. The node discards the oldest entries in *segments*, each of
+//! which can span several logs.
 
 use std::ops::ControlFlow;
 
@@ -19,7 +21,7 @@ fn history_reach_covers_only_retained_changes_and_survives_a_restart() {
     let mut play = Play::new(Rules::default());
     play.run("cluster history=60m history_bytes=400");
     play.run("tick 60s");
-    // A new cluster has no changes from before its first startup.
+    // The history of a new cluster starts at its first startup, so the reach is about 60 s although the age limit is 60 minutes.
     assert!((60..80).contains(&reach_seconds(&play)));
 
     for _ in 0..3 {
@@ -41,7 +43,7 @@ fn history_reach_follows_the_shard_with_the_shortest_history() {
     let mut play = Play::new(Rules::default());
     play.run("cluster history=60m keep=1");
     play.run("tick 60s");
-    // Node a misses more writes to one keyspace than the logs retain. It copies that keyspace's rows instead of the log entries, so its
+    // Node `a` misses more writes to one keyspace than the logs retain. It copies that keyspace's rows instead of the log entries, so its
     // history of that shard starts again.
     play.run("isolate a");
     for _ in 0..3 {

@@ -1,8 +1,10 @@
-//! Laws of values, entries and encodings, over generated cases.
+//! Property tests of the algebraic laws of row states, log entries and their encodings.
 //!
-//! Merging is a join (idempotent, commutative and associative), and equal states have one encoding. Encodings round-trip, and random
-//! bytes are rejected without a panic. The delivery order of entries does not affect the result. The `crdts` crate, an independent
+//! Merging is a join (idempotent, commutative and associative), and equal states have one encoding. Encodings round-trip, and random bytes
+//! are rejected without a panic. The delivery order of entries does not affect the result. The `crdts` crate, an independent
 //! implementation, agrees on every value.
+//!
+//! A *stamp* is the version that orders the writes to a register. A value is *chosen* if a quorum has accepted it in a strong operation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -144,7 +146,7 @@ fn quotas() -> impl Strategy<Value = State> {
     })
 }
 
-/// Distinct counts over few different items, so that hashes coincide often enough.
+/// States of distinct counts (`HyperLogLog`). Most are built from a small range of items, so that two states often share items.
 fn distincts() -> impl Strategy<Value = State> {
     let few = vec(any::<u8>(), 0..30);
     let many = (0..3000u32, 2000..6000u32).prop_map(|(from, count)| (from, from + count));
@@ -163,7 +165,8 @@ fn distincts() -> impl Strategy<Value = State> {
     ]
 }
 
-/// States of a multi row, built from writes and deletes that are blind or replace the observed values. Each value is a function of its ID.
+/// States of a multi-value register, built from writes and deletes that either replace the current values or are blind and replace none.
+/// Each value is a function of its ID.
 fn siblings() -> impl Strategy<Value = State> {
     vec((0..=NODES, 1u64..6, any::<bool>(), any::<bool>()), 0..8).prop_map(|writes| {
         let mut siblings = Siblings::default();
@@ -270,7 +273,7 @@ fn records() -> impl Strategy<Value = Record> {
     })
 }
 
-/// Strong values built from batches of increments, some with request IDs.
+/// Paxos values of a row, built from batches of increments, some with request IDs.
 fn strong_values() -> impl Strategy<Value = StrongValue> {
     let operation = (
         any::<i32>(),
@@ -482,7 +485,7 @@ impl View {
     }
 }
 
-/// The entries of one origin.
+/// The log entries of one writer.
 type Log = Vec<Entry>;
 
 /// Three regions write and receive each other's entries in the order of `steps`, which are (node, action, number).
@@ -684,7 +687,7 @@ fn hear_next(nodes: &mut [SetNode], at: usize, from: usize) -> bool {
     made.is_some()
 }
 
-/// An operation on a set: the element, our change, the oracle's operation.
+/// An operation on a set: the element, Hansa's change to the element's row, and the same operation for the oracle (the `crdts` crate).
 type Made = (u8, State, crdts::orswot::Op<u8, u16>);
 
 /// One node's set, both as Hansa rows and in the oracle.

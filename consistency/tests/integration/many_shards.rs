@@ -1,5 +1,5 @@
-//! Tests with many shards. They cover records and digests that span a group of shards, and deletions that take many steps. Every store
-//! must end up complete and free of stray records.
+//! Tests with many shards. Some stored records and digests cover a *group* of 16 shards, and the tests check them. The tests also check the
+//! deletion of a node's shards, which takes many steps. Every store must end up complete and free of stray records.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +12,7 @@ use crate::support::Play;
 
 /// Four full groups of 16 shards, and one more shard.
 const SHARDS: u16 = 65;
-/// The node `c1`.
+/// The node `c1`, which deletes its shards when its region stops storing the keyspace `registers`.
 const LEAVER: NodeId = NodeId(4);
 
 /// A cluster of the nodes `a1`, `b1` and `c1`, with two strong writes in every shard of `registers`.

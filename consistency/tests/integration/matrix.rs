@@ -1,7 +1,9 @@
 //! Tests every pair of write level and read level: its guarantee and, where there is one, a permitted anomaly.
 //!
-//! The table in `docs/reference/guarantees.md` names these tests. `support/play.rs` documents the commands. Region a is 45 ms from b and 75
-//! ms from c.
+//! The table in `docs/reference/guarantees.md` names these tests. `support/play.rs` documents the commands. The one-way latency from region
+//! a is 45 ms to b and 75 ms to c.
+//!
+//! In the comment of each test, "Promised" introduces the guarantee, and "Permitted" introduces the anomaly that the test demonstrates.
 
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::Level;
@@ -23,8 +25,8 @@ fn play(story: &[(&str, &str)]) {
     }
 }
 
-/// Promised: an acknowledged write is durable and visible in its region, and eventually visible everywhere. All views converge. Permitted:
-/// another region returns stale data meanwhile.
+/// Promised: an acknowledged write is durable and visible in its region, and eventually visible everywhere. All replicas converge.
+/// Permitted: another region returns stale data meanwhile.
 #[test]
 fn eventual_write_eventual_read() {
     play(&[
@@ -71,8 +73,8 @@ fn eventual_write_strong_read() {
     ]);
 }
 
-/// Promised: as for eventual writes. Permitted: a reader without a session sees an effect before its
-/// cause.
+/// Promised: an acknowledged write is durable and visible in its region, and eventually visible everywhere. Permitted: a reader without a
+/// session sees an effect before its cause.
 #[test]
 fn session_write_eventual_read() {
     play(&[
@@ -124,9 +126,9 @@ fn session_write_session_read() {
     ]);
 }
 
-/// Promised: a session's strong reads always show its writes. Such a read waits until its replica has the writes in the session token,
-/// and then merges them into the chosen value. Permitted: a strong read without the token misses the write if no replica in its quorum
-/// has the write.
+/// Promised: a session's strong reads always show its writes. Such a read waits until its replica has the writes in the session token, and
+/// then merges them into the value that the quorum agrees on. Permitted: a strong read without the token misses the write if no replica in
+/// its quorum has the write.
 #[test]
 fn session_write_strong_read() {
     play(&[
@@ -196,8 +198,8 @@ fn strong_put_strong_read() {
     ]);
 }
 
-/// Promised: as for a strong put. Permitted: an acknowledged eventual write that the condition could
-/// not see is overwritten, on all replicas alike.
+/// Promised: an acknowledged compare-and-set is visible in the writer's region, and eventually everywhere. Permitted: it overwrites an
+/// acknowledged eventual write that its condition could not see. All replicas then lose that eventual write.
 #[test]
 fn strong_cas_eventual_read() {
     play(&[
@@ -249,8 +251,8 @@ fn strong_cas_strong_read() {
         ("c get registers/k level=strong", "value v2"),
         ("c cas registers/k etag:f v3 level=strong", "written"),
         ("b get registers/k level=strong", "value v3"),
-        // An eventual write that the quorum knows is merged into the chosen value before the condition is checked, so the condition
-        // fails.
+        // A replica in the quorum has the eventual write of v4. The compare-and-set merges that write into the row before it checks its
+        // condition, so the condition on v3 fails.
         ("a put registers/k v4 level=eventual", "written"),
         (
             "a cas registers/k value:v3 v5 level=strong",

@@ -1,5 +1,7 @@
-//! A strong write costs the same number of bytes however many request IDs its row remembers, and a retry finds its ID wherever the
-//! row's votes have been stored or copied.
+//! Tests the table of *request IDs* that each row keeps in its Paxos state, so that a retried strong write is not applied twice.
+//!
+//! A strong write costs about the same number of bytes however large the table is, because the table is stored in pages and links send only
+//! its changes. A retry still finds its ID after the Paxos state was read back from disk or copied to another node.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -89,12 +91,13 @@ fn slots(play: &Play, node: NodeId) -> Vec<Bytes> {
     records
 }
 
-/// Both ends of every link.
+/// The encoder and the decoder of request IDs for each pair of sender and receiver.
 #[derive(Default)]
 struct Links(BTreeMap<(NodeId, NodeId), (RequestIdEncoder, RequestIdDecoder)>);
 
 impl Links {
-    /// Passes messages through their links, and returns the bytes of their strong values.
+    /// Passes each message through the encoder and decoder of its link. Returns the bytes that the links send for Paxos values and their
+    /// request IDs.
     fn carry(&mut self, mails: Vec<Mail>) -> usize {
         let mut bytes = 0;
         for Mail { to, envelope } in mails {
@@ -139,7 +142,7 @@ fn cost_of_a_put(options: &str, writers: [NodeId; 3], remembered: u64) -> (usize
         machines.map(|it| it.disk.written_bytes).sum()
     };
     let mut cost = (0, 0);
-    // The first pass gives each link and each acceptor the whole table.
+    // Measure only the second pass, because in the first pass each link and each acceptor receives the whole table of request IDs.
     for first in [remembered + 1, remembered + 1 + PUTS] {
         play.cluster.post.recorded = Some(Vec::new());
         let before = stored(&play);
@@ -178,7 +181,7 @@ fn restart(play: &mut Play, node: &str, loses_disk: bool) {
     play.run("tick 15s");
 }
 
-/// Whether retries get their first answers after every node has restarted.
+/// Whether retried puts get the same answers as the original puts, after every node has restarted.
 fn retries_are_recognized_after_restarts(rules: Rules, options: &str, loses_disks: bool) -> bool {
     let mut play = cluster(rules, options);
     let mut first = put_all(&mut play, A, 1..41);
@@ -200,7 +203,8 @@ fn request_ids_survive_restarts_and_the_loss_of_every_disk_in_turn() {
     }
 }
 
-/// Whether a node that knows only format 2 could read the accepted value of a row with many request IDs.
+/// Whether node A stores the row's accepted value as in version 2 of the stored format: with its request IDs inline, and without separate
+/// pages.
 fn is_stored_in_format_2(play: &Play) -> bool {
     let key = layout::slot(&row(), layout::ACCEPTED);
     let record = play.cluster.machines[&A].disk.get(Family::Slot, &key);

@@ -1,8 +1,10 @@
-//! Runs the scenario scripts in `scripts/SUBSYSTEM/*.txt`. Each file tests one claim, and is named after that claim. A script is
-//! identified by its name alone, so the name must be unique across all folders.
+//! Runs the scenario scripts in `scripts/SUBSYSTEM/*.txt`. Each file tests one statement about the cluster's behavior, and is named after
+//! that statement. A script is identified by its name alone, so the name must be unique across all folders.
 //!
-//! A comment (`# ...`) explains the scenario, a command follows `> `, and its expected output is on the next lines.
-//! `support/play.rs` lists the commands. These environment variables affect `every_script_shows_what_it_claims`:
+//! A comment (`# ...`) explains the scenario, a command follows `> `, and its expected output is on the next lines. `support/play.rs` lists
+//! the commands. A *mutant* is a deliberate bug that disables one protocol rule, to check that a test detects it.
+//!
+//! These environment variables affect `every_script_shows_what_it_claims`:
 //!
 //! | Variable | Effect |
 //! | --- | --- |
@@ -20,7 +22,8 @@ use hansa_consistency::rules::Rules;
 use crate::support::Play;
 
 fn folder() -> PathBuf {
-    // The value at run time takes precedence, so that a test program can run on another copy of the scripts.
+    // Prefer the run-time value of `CARGO_MANIFEST_DIR` to its compile-time value, so that a test program can run on another copy of the
+    // scripts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR");
     let package = package.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     Path::new(&package).join("tests/scripts")
@@ -30,7 +33,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var_os(name).map(|it| it.to_string_lossy().into_owned())
 }
 
-/// The rules with the mutant of this name enabled.
+/// The protocol rules, with the mutant of this name enabled.
 #[cfg(feature = "mutants")]
 fn rules_without(name: &str) -> Rules {
     let mut mutants = hansa_consistency::rules::Mutant::ALL.into_iter();

@@ -1,4 +1,6 @@
-//! Tests the values of a `multi` row over generated histories of three nodes and their clients.
+//! Tests a `multi` row (a multi-value register) over generated histories of three nodes and their clients. The row keeps concurrent values
+//! as *siblings*. The etag of a read contains a *context*, which identifies the siblings that the read returned. A write with that context
+//! replaces those siblings, and a *blind* write, which has no context, replaces none.
 //!
 //! Each node receives another node's writes in order, at any time.
 
@@ -127,7 +129,7 @@ impl History {
         true
     }
 
-    /// The values that must remain at a node: those that no other write applied at that node had seen.
+    /// The values that must remain at a node. A value remains unless the node has applied a write whose client had seen that value.
     fn expected(&self, at: usize) -> BTreeSet<Bytes> {
         let applied = &self.nodes[at].applied;
         let known = |id: &Id| applied.iter().any(|it| self.writes[*it].knows.contains(id));

@@ -1,4 +1,5 @@
-//! Properties of sketches: for any two sets, few symbols reveal exactly their difference, and random bytes are rejected.
+//! Tests the sketches with which two replicas find their differing rows. For any two sets, a small number of symbols reveals exactly the
+//! items that differ, and damaged input never gives a wrong result.
 //!
 //! An *item* is the hash of one row in one state. A *sketch* summarizes a set as a sequence of *symbols*, each of which is the sum of
 //! some items.
@@ -43,8 +44,9 @@ mod sketches {
         symbols
     }
 
-    /// Decodes like a replica: first from the symbols that a replica updates with every write, and then from further symbols that need
-    /// another pass over all items. Also returns the number of symbols used.
+    /// Finds the difference of two sets in the same way as a replica. It starts with the first symbols, which a replica keeps up to date on
+    /// every write. If they are not enough, it computes further symbols in another pass over all items. Also returns the number of symbols
+    /// used.
     fn reconcile(
         here: &BTreeSet<Item>,
         there: &BTreeSet<Item>,
@@ -136,7 +138,7 @@ mod sketches {
             let part = symbols(&items, range.clone());
             prop_assert_eq!(&whole.part(range), &part);
             prop_assert_eq!(Symbols::from_record(&part.to_record()), Ok(part.clone()));
-            // A difference omits the symbols that only one side has.
+            // `minus` returns only the symbols whose indexes are in the ranges of both operands.
             let shorter = whole.part(first + cut..4000);
             prop_assert_eq!(part.minus(&shorter).range(), (first + cut).min(first + length)..first + length);
         }
@@ -214,7 +216,7 @@ mod sketches {
     /// Flips these bits in the first symbol's sum.
     fn damaged(symbols: &Symbols, bits: &[u8]) -> Symbols {
         let mut record = symbols.to_record().to_vec();
-        // The symbols follow the format, the first index, the length and the total.
+        // The record ends with the symbols, which have 17 bytes each. Skip the header that precedes them.
         let behind = record.len() - symbols.range().len() * 17;
         for (byte, bits) in record[behind..].iter_mut().zip(bits) {
             *byte ^= bits;

@@ -1,4 +1,5 @@
-//! Properties of replica placement in a region with zones, on topologies that are generated from fixed seeds.
+//! Tests replica placement in a region with availability zones, on topologies that are generated from fixed seeds. The *configuration
+//! voters* are the nodes that vote on changes to the cluster's metadata.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +130,7 @@ fn a_region_without_zones_has_the_placement_of_plain_rendezvous_hashing() {
     }
 }
 
-/// In reverse, this test also shows that adding a node moves replicas only to the new node.
+/// Adding a node is the inverse of removing it, so this test also shows that adding a node moves replicas only to the new node.
 #[test]
 fn removing_a_node_from_a_zone_moves_only_its_own_replicas() {
     for seed in 0..SEEDS {

@@ -1,5 +1,5 @@
-//! Encrypted backups. One random key encrypts all pages. A key provider wraps that key. The wrapped key is stored in the *plan*, the file
-//! that describes what is backed up.
+//! Encrypted backups. One random key encrypts all pages. A *key provider*, which is a key file or an external command, wraps (encrypts)
+//! that key. The wrapped key is stored in the *plan*, the file that describes what is backed up.
 //!
 //! Checksums cover the encrypted bytes, so `verify` does not need the key. A page's authentication tag also covers the
 //! name of its file.
@@ -17,7 +17,7 @@ use crate::provider::Provider;
 #[derive(Debug, Default)]
 pub struct Key(Option<Cipher>);
 
-/// Creates a key, and returns it wrapped for a plan.
+/// Generates a key, and returns it in the form that a plan stores: wrapped by the provider and encoded in base64.
 ///
 /// # Errors
 /// If the provider fails.
@@ -32,7 +32,7 @@ impl Key {
     /// Unwraps a key that [`wrapped`] has returned.
     ///
     /// # Errors
-    /// If the provider fails or has another key.
+    /// If the provider fails, or is not the provider that wrapped the key.
     pub fn unwrapped(key: &str, provider: &Provider) -> Result<Key, String> {
         let wrapped = BASE64.decode(key).map_err(|it| it.to_string())?;
         let secret = provider.unwrap(&wrapped).map_err(|it| it.to_string())?;
@@ -42,7 +42,8 @@ impl Key {
     /// Unwraps the key of a plan. `option` is the name of the flag or setting that selects the provider, for use in error messages.
     ///
     /// # Errors
-    /// If the provider is missing, is not needed, fails or has another key.
+    /// If the backup is encrypted and `provider` is `None`, or is not encrypted and `provider` is set. Also if the provider fails, or is
+    /// not the provider that wrapped the key.
     pub fn of(plan: &Plan, provider: Option<&Provider>, option: &str) -> Result<Key, String> {
         match (&plan.key, provider) {
             (None, None) => Ok(Key(None)),

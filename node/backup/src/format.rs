@@ -15,7 +15,7 @@
 //! 0 u32 | pages u32 | staleness ms u64 | check u64     trailer; the checksum covers everything before it
 //! ```
 //!
-//! The checksums are 64-bit XXH3. This module treats the contents of a page as opaque.
+//! The checksums are 64-bit XXH3. A *page* is a batch of rows that a node has encoded. This module treats its contents as opaque.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -28,8 +28,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 /// The version of every file in a backup.
 const FORMAT: u32 = 1;
 
-/// The version of `plan` and `manifest` if the backup contains encrypted or restricted data. A reader of version 1 would ignore
-/// these protections.
+/// The version of `plan` and `manifest` if the backup contains data that is encrypted, or restricted to certain regions. A reader of
+/// version 1 would ignore these protections.
 const FORMAT_PROTECTED: u32 = 2;
 
 const MAGIC: &[u8; 8] = b"HansaRow";
@@ -38,7 +38,7 @@ const MAGIC: &[u8; 8] = b"HansaRow";
 /// a large allocation.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Encodes a staleness that is not known.
+/// The value that a trailer stores if `Note::staleness_ms` is unknown.
 const UNKNOWN: u64 = u64::MAX;
 
 /// The file that is written first.
@@ -55,17 +55,17 @@ pub struct Plan {
     pub id: u64,
     /// The ID of the source cluster.
     pub cluster_id: String,
-    /// The nodes that responded, with their incarnations. An *incarnation* is a random number that changes when a node loses its data.
-    /// The incarnations distinguish this cluster from another cluster with the same ID.
+    /// The nodes that responded when the backup started, with their incarnations. An *incarnation* is a random number that changes when a
+    /// node loses its data. The incarnations distinguish this cluster from another cluster with the same ID.
     pub nodes: BTreeMap<String, u32>,
-    /// Set only in a salvaged backup, which has no `nodes`: the incarnations found in the damaged store. A restore recognizes the
-    /// original cluster by them.
+    /// The incarnations found in a damaged store, if `hansa salvage` made this backup from that store. Such a backup has no `nodes`, so a
+    /// restore recognizes the original cluster by these incarnations. Empty in all other backups.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub incarnations: BTreeSet<u32>,
     /// The keyspaces in the backup.
     pub keyspaces: Vec<Keyspace>,
-    /// Whether each shard was read from all remaining replicas, instead of from one replica. Such a backup includes strong writes that
-    /// were accepted but are not known to be chosen.
+    /// Whether each shard was read from all remaining replicas, instead of from one replica. Such a backup includes strong writes that a
+    /// replica had accepted, but that are not known to have reached a quorum.
     #[serde(default)]
     pub recovered: bool,
     /// If the pages are encrypted, their key as the provider wrapped it, in base64.
@@ -87,10 +87,11 @@ pub struct Keyspace {
     /// The keyspace's regions if residency restricts its data to them, and otherwise empty.
     #[serde(default)]
     pub restricted_to: Vec<String>,
-    /// The parent keyspace if this keyspace is a part, and otherwise empty.
+    /// The parent keyspace if this keyspace is a *part*, which stores the parent's keys that have a given prefix. Otherwise empty.
     #[serde(default)]
     pub part_of: String,
-    /// The keyspace that holds the keys of data subjects. Empty if the values are not encrypted per subject.
+    /// The keyspace that holds the encryption keys of this keyspace's *data subjects*: partition keys whose values are each encrypted with
+    /// their own key. Empty if the values are not encrypted per subject.
     #[serde(default)]
     pub encrypted_by: String,
 }
@@ -107,7 +108,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Creates the manifest for a plan and the notes of its shards.
+    /// Creates the manifest from a plan and the descriptions of its shard files.
     pub fn new(plan: Plan, files: Vec<Note>) -> Manifest {
         Manifest { plan, files }
     }
@@ -122,7 +123,7 @@ impl Manifest {
         self.files.iter().map(|note| note.bytes).sum()
     }
 
-    /// Whether the manifest lists exactly the files of its shards.
+    /// Whether `files` lists exactly one file for each shard of the plan, in order.
     pub fn lists_its_shards(&self) -> bool {
         let named = self.files.iter().map(|note| note.file.clone());
         named.eq(self.plan.shards().iter().map(Shard::file))
@@ -356,7 +357,7 @@ impl<W: Write> ShardEncoder<W> {
         Ok(())
     }
 
-    /// Writes the trailer, and returns the output and the file's note.
+    /// Writes the trailer, and returns the output and the file's description for the manifest.
     ///
     /// # Errors
     /// If the output fails.
@@ -397,7 +398,7 @@ impl From<ShardPage> for StoredPage {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Header,
-    /// The numbers before a page, or the beginning of the trailer.
+    /// The length, row count and checksum that precede a page, or the first 16 bytes of the trailer.
     Frame,
     Page {
         length: usize,
@@ -457,7 +458,7 @@ impl ShardDecoder {
         self.next == Part::Finished
     }
 
-    /// Describes the file. The note is complete once the decoder is finished.
+    /// The file's description, as a manifest lists it. It is complete once the decoder is finished.
     pub fn note(&self) -> &Note {
         &self.note
     }

@@ -12,7 +12,8 @@
 //! 5. [`provider`] and [`cipher`]: key providers and the cipher. A node also encrypts its store with them.
 //! 6. [`undecided`]: strong writes that replicas have accepted, when a shard is read from all of its replicas.
 //! 7. [`selection`]: the keyspaces that a backup contains.
-//! 8. [`subjects`]: copying the keys of data subjects, which no backup contains.
+//! 8. [`subjects`]: copying the encryption keys of data subjects (partition keys that are each encrypted with their own key).
+//!    No backup contains these keys.
 
 pub mod cipher;
 pub mod encryption;

@@ -1,6 +1,6 @@
 //! Pages of logged changes, as `Admin.ReadLog` returns them.
 //!
-//! A page is a record in the core's encoding. It holds the format version, the cluster, and then a list of
+//! A page is a record in the encoding of `hansa_consistency::codec`. It holds the format version, the cluster's ID, and then a list of
 //! [`LoggedChange`] values in timestamp order. [`RowState`] replays them.
 
 use bytes::Bytes;

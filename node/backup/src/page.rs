@@ -1,8 +1,9 @@
 //! Pages of rows.
 //!
-//! A page is a record in the core's encoding. It holds the format version, the cluster, and then rows until its end.
-//! Each row has a partition key, a sort key, an element and a state. A page contains no storage keys, because they
-//! identify the keyspace and shard by number, and the numbers can differ in the cluster that restores the backup.
+//! A page is a record in the encoding of `hansa_consistency::codec`. It holds the format version, the cluster's ID, and then rows until its
+//! end. Each row has a partition key, a sort key, an optional set element or map field, and the row's CRDT state. A page contains no
+//! storage keys, because they identify the keyspace and shard by number, and the numbers can differ in the cluster that restores the
+//! backup.
 
 use std::collections::BTreeMap;
 

@@ -14,13 +14,13 @@ use rustix::io::Errno;
 
 use crate::cipher::{Cipher, Secret};
 
-/// The timeout of a provider's command. A cloud's key service responds much sooner, even with retries.
+/// The timeout of a provider's command. It is much longer than a call to a cloud key management service takes, even with retries.
 pub const PROVIDER_WITHIN: Duration = Duration::from_secs(30);
 
 /// The maximum size of a provider's output in bytes. A wrapped key has a few hundred bytes.
 pub const WRAPPED_BYTES_MAX: u64 = 64 << 10;
 
-/// The associated data of a key that a file provider wraps.
+/// The associated data that the cipher authenticates when a key file wraps a key.
 const PLACE: &[u8] = b"hansa key";
 
 /// The interval at which a running command is polled. The standard library cannot wait for a process with a timeout.

@@ -1,4 +1,8 @@
 //! Decides which keyspaces a backup contains, and from which regions they may be read.
+//!
+//! A *part* is a keyspace that stores those keys of a parent keyspace that have a given prefix. A *data subject* is a partition key whose
+//! values are encrypted with their own key, so that deleting that key erases them. *Residency* restricts a keyspace's data to the
+//! keyspace's regions.
 
 use hansa_proto::v1::KeyspaceInfo;
 
@@ -7,7 +11,7 @@ use crate::format::Keyspace;
 /// The type of a keyspace that holds the encryption keys of data subjects.
 pub const KEYS_TYPE: &str = "keys";
 
-/// Why a keyspace of type [`KEYS_TYPE`] is never backed up, for error messages.
+/// The text with which error messages explain why a keyspace of type [`KEYS_TYPE`] is never backed up.
 pub const KEYS_ARE_EXCLUDED: &str = "it holds the encryption keys of data subjects, and a backup \
                                      of those keys would make later erasures reversible";
 
@@ -33,7 +37,8 @@ pub fn is_selected(info: &KeyspaceInfo, names: &[String], without: &[String]) ->
     info.r#type != KEYS_TYPE && keyspace.is_among(names) && !is_excluded
 }
 
-/// Whether residency allows a process to read the keyspace's rows. `near` lists the regions of the process's endpoints.
+/// Whether residency allows a process to read the keyspace's rows. `near` lists the regions of the nodes to which the process is configured
+/// to connect.
 pub fn is_readable_from(info: &KeyspaceInfo, near: &[String]) -> bool {
     !info.restricted || near.iter().any(|region| info.regions.contains(region))
 }

@@ -1,4 +1,6 @@
-//! The rules for copying the encryption keys of data subjects between running clusters. Backups never contain these keys.
+//! The rules for copying the encryption keys of data subjects between running clusters. A *data subject* is a partition key whose values
+//! are encrypted with their own key, and an *erasure* deletes that key. Backups never contain these keys. The *home regions* are the
+//! regions that store the keys.
 
 use hansa_consistency::codec::DecodeError;
 use hansa_proto::v1::{KeyspaceInfo, RegionInfo, ShardPage};
@@ -7,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::page::joined;
 use crate::undecided::Accepted;
 
-/// Whether a majority of the keyspace's regions respond with all of their nodes. Only such a majority has every key and every erasure.
+/// Whether all nodes respond in a majority of the keyspace's regions. Only such a set of nodes is certain to have every key and to know of
+/// every erasure.
 pub fn majority_responds(
     keyspace: &KeyspaceInfo,
     regions: &[RegionInfo],

@@ -1,5 +1,5 @@
-//! Chooses among the undecided strong writes that several replicas of a shard report. A write is *undecided* if a replica has accepted
-//! it, but does not know whether it was chosen.
+//! Chooses among the undecided strong writes that several replicas of a shard report. A write is *undecided* if a replica has accepted it,
+//! but does not know whether a Paxos quorum has chosen it.
 
 use std::collections::BTreeMap;
 

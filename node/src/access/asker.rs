@@ -36,7 +36,7 @@ pub(crate) enum Denial {
     NotGranted(String),
     /// This node does not know the rules.
     Unknown,
-    /// This node has not confirmed the rules within the user's `offline` limit.
+    /// The user's `offline` setting limits how long ago a majority of regions last confirmed this node's rules, and the limit is exceeded.
     Unconfirmed,
     /// The rules place the user in a region that this node's topology does not have. Holds the region's name.
     UnknownRegion(String),
@@ -44,7 +44,7 @@ pub(crate) enum Denial {
     Limited(Duration),
 }
 
-/// The rules, with indexes for looking up users.
+/// The rules, with indexes that find a user by the name in a certificate or by a token.
 pub(super) struct Users {
     pub(super) rules: Rules,
     pub(super) shortest_offline: Option<Duration>,
@@ -138,7 +138,8 @@ impl Users {
     }
 }
 
-/// A node counts as root, because the holder of a node's key could forge that node's messages anyway.
+/// Whether the caller is `root`, the user with all permissions. A node also counts as `root`, because the holder of a node's key could
+/// forge that node's messages anyway.
 fn is_root(who: &Who) -> bool {
     matches!(who, Who::Node(_)) || matches!(who, Who::User(name) if **name == *ROOT)
 }
@@ -157,7 +158,7 @@ enum Rights {
 pub(crate) struct Asker {
     /// The caller's name in the audit log.
     pub(crate) name: Arc<str>,
-    /// The region in which the caller is considered to be.
+    /// The caller's region: the user's configured region, or else the region of this node. If the caller is a node, its own region.
     pub(crate) region: RegionId,
     /// Selects the queue in which the caller's requests wait.
     pub(crate) caller: Caller,
@@ -245,8 +246,8 @@ impl Asker {
         }
     }
 
-    /// The smallest number of elements shared by two sets that an overlap query may report to the caller, according to the caller's most
-    /// permissive grant.
+    /// The smallest count that an *overlap* query, which counts the elements that two sets share, may reveal to the caller. The caller's
+    /// most permissive grant applies.
     pub(crate) fn min_overlap(&self, names: &Names, need: Need<'_>) -> u32 {
         let Rights::Of(users, at) = &self.rights else {
             return OVERLAP_LEAST;

@@ -21,7 +21,7 @@ pub(crate) enum Who {
     Anybody,
     /// The caller presented no certificate that identifies a user or node of this cluster.
     Nobody,
-    /// A user of the cluster, by the label in its certificate (`hansa_certs::names::label`).
+    /// A user of the cluster. Holds the user's name as the certificate encodes it, which is a DNS label (`hansa_certs::names::label`).
     User(Arc<str>),
     /// A node of the cluster.
     Node(NodeId),
@@ -69,13 +69,13 @@ impl Credentials {
             .is_some_and(|it| it.contains(&wanted))
     }
 
-    /// Whether the connection was identified as a node whose number now belongs to a node with another name. A connection can outlive
-    /// the removal of its node.
+    /// Whether the connection belongs to a removed node whose `NodeId` has since been reused for a node with another name. This can happen
+    /// because a connection can outlive the removal of its node.
     pub(super) fn is_of_former_holder(&self, names: &Names) -> bool {
         matches!(self.who, Who::Node(node) if !self.proves_node(names.node_name(node), names.cluster_id()))
     }
 
-    /// Returns these credentials, but removes the node identity if another node now has that node's number.
+    /// Returns these credentials, but without the node identity if that node was removed and another node has reused its `NodeId`.
     pub(crate) fn current(mut self, names: &Names) -> Credentials {
         if self.is_of_former_holder(names) {
             self.who = Who::Nobody;
@@ -91,8 +91,8 @@ impl Credentials {
         }
     }
 
-    /// The credentials of a gRPC or HTTP request. A request that did not arrive through a node's listener comes from the embedding
-    /// program.
+    /// The credentials of a gRPC or HTTP request. A request that did not arrive through a node's listener comes from the program that
+    /// embeds the node as a library.
     pub(crate) fn of(extensions: &Extensions, headers: &HeaderMap) -> Credentials {
         let over_http = || extensions.get().map(|ConnectInfo(it)| it);
         let own = || Credentials {
@@ -120,7 +120,7 @@ mod tests {
     use crate::residency::tests::names;
 
     #[test]
-    fn node_identity_requires_the_certificate_of_the_node_that_now_has_the_number() {
+    fn certificate_of_a_removed_node_does_not_identify_the_node_that_reuses_its_id() {
         let who = |name: &str| {
             let shown = Credentials {
                 certified: Some(vec![dns_name(Kind::Node, name, "c")].into()),

@@ -1,5 +1,7 @@
-//! A grant and the requests that it covers. Grants only allow: a request is rejected unless one of the user's grants
-//! covers it.
+//! A grant and the requests that it covers. Grants only allow: a request is rejected unless one of the user's grants covers it.
+//!
+//! A *part* is a keyspace that stores those keys of a parent keyspace that have a given prefix. A *data subject* is a partition key whose
+//! values are encrypted with their own key, so that they can be erased together.
 
 use std::fmt;
 use std::str::FromStr;
@@ -38,11 +40,11 @@ pub enum Verb {
     Metrics,
     /// Drain nodes, evict regions, start repairs, rotate keys and set default levels.
     Operate,
-    /// Read whole shards, and merge pages into them.
+    /// Read whole shards for a backup, and merge the pages of a backup into shards.
     Backup,
     /// Erase data subjects.
     Erase,
-    /// Read audit logs and residency statements.
+    /// Read audit logs, and the nodes' statements about data residency.
     Audit,
     /// Read and change the access rules. A user with this permission can grant itself any other.
     Access,
@@ -87,8 +89,8 @@ impl FromStr for Verb {
     }
 }
 
-/// The consistency levels that grants distinguish. `bounded` counts as `eventual`, and a read with ranked preferences needs the
-/// level of each preference.
+/// The consistency levels that grants distinguish. A read with bounded staleness counts as `eventual`. A read that lists several acceptable
+/// levels in order of preference needs a grant for each of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GrantLevel {
@@ -136,7 +138,7 @@ pub struct Grant {
     /// Only in keyspaces that are stored in no regions other than these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
-    /// The smallest number of elements shared by two sets that `Kv.Overlap` reports. Overrides
+    /// The smallest count that `Kv.Overlap`, which counts the elements that two sets share, reveals to the user. Overrides
     /// [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
@@ -164,7 +166,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Whether the call accesses values as clients see them, as opposed to their stored form.
+    /// Whether the call accesses values as clients see them. Backups and erasures instead work on rows as they are stored.
     pub(crate) fn is_of_values(self) -> bool {
         !matches!(self.verb, Verb::Backup | Verb::Erase)
     }

@@ -25,7 +25,7 @@ pub const ROOT: &str = "root";
 /// The user for callers without credentials.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// The format that is written, and the only one that is read.
+/// The version of the JSON encoding. This build writes and reads only this version.
 const FORMAT: u32 = 1;
 
 /// The access rules: users, roles and grants.
@@ -55,7 +55,8 @@ pub struct User {
     /// The maximum number of data requests per second, on each node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
-    /// A duration such as `24h`. A node that could not confirm the rules for this long rejects the user.
+    /// A duration such as `24h`. A node rejects the user if, for this long, it could not confirm with a majority of regions that its copy
+    /// of the rules is current.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offline: Option<String>,
     /// The user's tokens. They cannot be set in `access.toml`.

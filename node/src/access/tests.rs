@@ -203,7 +203,7 @@ fn rate_limit_reports_the_exact_wait_and_is_shared_by_all_connections() {
 }
 
 #[test]
-fn offline_limit_is_measured_from_the_last_confirmation() {
+fn user_with_an_offline_limit_is_denied_if_the_rules_were_not_confirmed_within_it() {
     let access = applying(&rules(GET, r#"offline = "1h""#));
     assert_eq!(gets(&access, &user(), 0), Err(Denial::Unconfirmed));
     access.confirm(at(10).monotonic);
@@ -318,7 +318,7 @@ fn rules_that_name_a_dropped_keyspace_can_be_stored_again() {
 }
 
 #[test]
-fn rules_can_reach_each_limit_but_not_exceed_it() {
+fn rules_can_reach_each_size_limit_but_not_exceed_it() {
     let base = rules(GET, "");
     let holds = |(roles, grants, users, tokens)| {
         let (mut rules, mut user) = (base.clone(), base.users["a_b"].clone());

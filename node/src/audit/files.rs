@@ -17,7 +17,8 @@ pub(super) struct Files {
     node: String,
     /// A new file is started when the newest file exceeds this size.
     file_bytes: u64,
-    /// The end of the log. It is `None` until the files have been read, and after a failed write, which leaves the end unknown.
+    /// The number and hash of the log's last line. It is `None` until the files have been read, and after a failed write, which leaves the
+    /// end unknown.
     head: Option<Head>,
 }
 

@@ -13,7 +13,7 @@ const HASH: &str = ",\"hash\":\"";
 /// that is kept.
 pub(super) const DROPPED: &str = "drop_files";
 
-/// The end of a log.
+/// The *head* of a log: the number and hash of its last line.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     /// The number of the last line, or 0 if the log is empty.

@@ -85,7 +85,7 @@ fn rotation_deletes_old_files_and_logs_the_deletion() {
 }
 
 #[test]
-fn counts_are_bounded_and_survive_a_disk_failure() {
+fn request_counts_are_bounded_and_survive_a_disk_failure() {
     let dir = tempfile::tempdir().unwrap();
     let audit = Audit::new(
         dir.path(),

@@ -36,9 +36,9 @@ impl Caller {
 
 /// Divides a limited capacity among callers.
 ///
-/// A caller gets more only if it would then hold no more than is currently free (a dynamic threshold; Choudhury and Hahne, 1998). A
-/// single caller can therefore take half of the capacity. Several callers each converge on the amount that remains free, so a new
-/// caller still finds capacity.
+/// A request for capacity is granted only if the caller's new total would not exceed the capacity that is currently free (a dynamic
+/// threshold; Choudhury and Hahne, 1998). A single caller can therefore take half of the capacity. Several callers each converge on the
+/// amount that remains free, so a new caller still finds capacity.
 #[derive(Debug)]
 pub(super) struct Shares {
     all: usize,

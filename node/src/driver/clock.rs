@@ -1,12 +1,11 @@
-//! Reads the system's clocks. This is the only source of the time that the core sees.
+//! Reads the system's clocks. The core, the replication state machine, has no clock of its own and gets all of its time from here.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hansa_consistency::clock::Now;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Reads the time for a step: the wall clock, and `CLOCK_BOOTTIME`, which is monotonic and includes suspended
-/// time.
+/// Reads the current time: the wall clock, and `CLOCK_BOOTTIME`, which is monotonic and includes suspended time.
 ///
 /// The wall clock is read through the C library, so that tools such as `faketime` can change it for one process.
 /// The monotonic clock is read directly from the kernel, so that those tools do not affect it.

@@ -1,4 +1,5 @@
-//! The errors that open requests receive when a group cannot be made durable.
+//! The errors that unanswered requests receive when a group cannot be made durable. A *group* is one batch of writes that share a disk sync
+//! (group commit). Groups are numbered in order.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 /// later groups of that life fail together, because each group builds on the previous group.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
-    /// The life of the replica that the failure ends.
+    /// The number of the life that this failure ends.
     pub(super) life: u64,
     /// The first group that is known not to have reached the store, if any. No later group has reached the store either.
     pub(super) unapplied_from: Option<u64>,
@@ -70,7 +71,7 @@ impl Failure {
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub(super) reply_to: ReplySender,
-    /// The group in which the request was first stepped.
+    /// The number of the group that was collecting writes when the replica received the request.
     pub(super) group: u64,
     /// Whether the request only reads.
     pub(super) read: bool,
@@ -82,8 +83,8 @@ impl OpenRequest {
         let _ = self.reply_to.send(result);
     }
 
-    /// Fails the request, and reports whether it may have been applied. `leaked` is the newest group whose writes may have been
-    /// sent to a peer before they were durable.
+    /// Sends the caller an error that states whether the request may have been applied. `leaked` is the newest group whose writes may have
+    /// been sent to a peer before they were durable.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
         let untouched = failure
             .unapplied_from
@@ -144,7 +145,7 @@ mod tests {
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn the_mutant_reports_a_write_that_reached_a_peer_as_not_applied() {
+    fn a_write_that_reached_a_peer_is_misreported_as_not_applied_if_the_mutant_is_enabled() {
         use crate::mutant::breaking;
         let mutant = DiskMutant::FailureSaysNotApplied;
         let said = breaking(mutant, || applied(None, 7, 8, false));

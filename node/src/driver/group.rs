@@ -1,4 +1,8 @@
-//! A group: the writes of one atomic batch, and the replies and messages that wait until the batch is durable.
+//! A *group* is the unit of group commit: the writes of one atomic batch, and the replies and messages that wait until the batch is
+//! durable.
+//!
+//! The driver fills a group with the effects of consecutive *steps*, each of which passes one event to the replica. It then hands the group
+//! to the *pipeline* (`pipeline.rs`), which syncs the writes and releases the replies and messages.
 
 use std::sync::Arc;
 
@@ -49,9 +53,10 @@ pub(super) fn bytes_of(writes: &[Write]) -> usize {
 pub(super) struct Group {
     /// Increases by one with each group of a driver.
     pub(super) number: u64,
-    /// The life of the replica that produced the group; see [`Failure`].
+    /// The number of the replica's *life* in which the group was produced. A disk failure ends a life (see [`Failure`]).
     pub(super) life: u64,
-    /// The number of writes that the group's steps made. The driver holds the writes themselves as pending writes.
+    /// The number of writes that the group's steps made. The writes themselves are in the driver's buffer of writes that are not yet
+    /// durable.
     writes: usize,
     /// The group's last write to each key. It is set when the group is handed to the pipeline, and the commit stage takes it.
     pub(super) batch: Option<Arc<Vec<Write>>>,
@@ -59,7 +64,7 @@ pub(super) struct Group {
     pub(super) outputs: Vec<Output>,
     /// The number of steps that added a write or an output.
     pub(super) events: usize,
-    /// Bytes of the keys and values that its steps wrote.
+    /// The total size of the keys and values that the group's steps wrote.
     bytes: usize,
     /// Set if this group or an earlier one failed. The outputs are then not released.
     pub(super) failed: Option<Failure>,
@@ -157,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_full_by_events_or_bytes_and_never_when_empty() {
+    fn a_group_is_full_at_its_event_limit_or_byte_limit_unless_it_is_empty() {
         let write = |bytes: usize| Write {
             family: Family::Data,
             key: Bytes::from_static(b"key"),

@@ -1,14 +1,15 @@
-//! The queues in which events wait for the driver thread.
+//! The queues in which events wait for the *driver*, the thread that passes events to the replica one at a time. Each queued item is called
+//! *mail*.
 //!
-//! Each caller has its own queue of requests, and the driver serves the queues in turn. A caller may use at most half
-//! of the request capacity that the other callers leave free. Further requests are rejected immediately. One caller's
-//! backlog therefore neither delays other callers nor causes their requests to be rejected.
+//! Each *caller* (a user or a client connection) has its own queue of requests, and the driver serves the queues in turn. A caller may use
+//! at most half of the request capacity that the other callers leave free. Further requests are rejected immediately. One caller's backlog
+//! therefore neither delays other callers nor causes their requests to be rejected.
 //!
-//! Peer messages have a separate queue with its own byte limit. When it is full, the link waits, which slows the sender
-//! down. Other events need no limit, because their causes bound their number. For example, each request is cancelled at
-//! most once.
+//! Peer messages have a separate queue with its own byte limit. When it is full, the task that reads from the peer waits, which slows the
+//! sender down. Other events need no limit, because their causes bound their number. For example, each request is cancelled at most once.
 //!
-//! Requests and messages that wait for a prefetch count against the same limits.
+//! After the driver has taken a request or message, it may first have to load records from disk (a *prefetch*). The request or message
+//! counts against the same limits during that wait.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -44,7 +45,7 @@ pub(super) enum Mail {
         /// The mailbox capacity that the message occupies until the driver calls [`Mailbox::free_room`].
         room: u32,
     },
-    /// Any other event, which is passed to the core unchanged.
+    /// Any other event, which is passed to the replica unchanged.
     Event(Event),
     /// A subscription to the tips of a keyspace: the positions up to which its change streams may read (`tips.rs`).
     Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
@@ -110,7 +111,8 @@ pub(super) struct Mailbox {
 struct Inner {
     /// All mail other than client requests. It is taken first.
     mail: VecDeque<Mail>,
-    /// The waiting requests of each caller, by ID and therefore in order. They are boxed because a map moves its entries.
+    /// The waiting requests of each caller, by ID and therefore in order. The requests are large, so they are boxed to keep the map's moves
+    /// of its entries cheap.
     requests: BTreeMap<Caller, BTreeMap<OpId, (Box<Request>, ReplySender)>>,
     /// The callers that have waiting requests, in round-robin order.
     turns: VecDeque<Caller>,
@@ -189,7 +191,7 @@ impl Mailbox {
         }
     }
 
-    /// Poisoning is harmless: each change of the queue is a single call.
+    /// Locks the queues. A poisoned lock is ignored, because each change of a queue is a single call that a panic cannot leave half done.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -230,7 +232,7 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Counts a request that the driver has taken, but cannot step yet, against its caller's share.
+    /// Counts a request against its caller's capacity again, because the driver has taken the request but it must wait for a prefetch.
     pub(super) fn charge(&self, caller: Caller, request: &Request) {
         self.lock().shares.charge(caller, weight(request));
     }
@@ -252,8 +254,8 @@ impl Mailbox {
         }
     }
 
-    /// Queues a peer message of size `bytes`, waiting for capacity. A message that exceeds the total capacity takes all of
-    /// it.
+    /// Queues a peer message of size `bytes`, waiting for capacity. A message that is larger than the total capacity waits until all
+    /// capacity is free, and then occupies all of it.
     pub(super) async fn received(&self, envelope: Envelope, bytes: usize) {
         let bytes = bytes.saturating_add(MAILBOX_EVENT_BYTES);
         let room = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.room_max);
@@ -515,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_waits_for_a_prefetch_keeps_its_share() {
+    fn a_request_that_waits_for_a_prefetch_still_counts_against_its_callers_limit() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let half = ROOM / 2 - MAILBOX_EVENT_BYTES - 64;
         mailbox.charge(Caller::NODE, &put(half));

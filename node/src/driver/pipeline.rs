@@ -1,19 +1,22 @@
-//! The two commit threads, which make groups durable and then send their replies and messages.
+//! The two commit threads, which make groups durable and then send their replies and messages. A *group* is one batch of writes with one
+//! sync (group commit), together with the *outputs*, such as replies and messages, that wait for that sync.
 //!
 //! A group passes two *stages*. Each stage takes one group at a time, in order:
 //!
 //! ```text
-//! driver: step group 3 | commit: apply and sync group 2 | release: sequence file, sends, replies of group 1
+//! driver: fill group 3 | commit: apply and sync group 2 | release: sequence file, sends, replies of group 1
 //! ```
 //!
 //! Either thread runs either stage. The thread that has committed a group also releases it, unless the other thread is
 //! still releasing an earlier group. A reply therefore does not wait for a further thread to wake, and the second
 //! thread runs only while both stages have work.
 //!
-//! The *sequence file* holds a copy of the store sequence, a counter in the store that increases as the node writes.
-//! The file is written after the batch with that value is on stable storage, while the next batch is being synced. If
-//! the file were written concurrently with that batch, a power cut could keep the file and lose the batch. Every later
-//! startup would then treat the store as truncated, although no vote had left the node.
+//! The *sequence file* holds a copy of the store sequence, a counter in the store that increases as the node writes. A startup that finds
+//! the store's counter below the copy concludes that the store was truncated. The file must be written before a Paxos vote leaves the node.
+//!
+//! The file is written after the batch with that value is on stable storage, while the next batch is being synced. If the file were written
+//! concurrently with that batch, a power cut could keep the file and lose the batch. Every later startup would then treat the store as
+//! truncated, although it had lost nothing on which a vote depended.
 
 use std::collections::VecDeque;
 use std::io;
@@ -46,7 +49,7 @@ pub(super) struct GroupProgress {
     pub(super) durable: AtomicU64,
     /// The newest group whose outputs have all been sent or failed.
     pub(super) released: AtomicU64,
-    /// The store sequence in the sequence file.
+    /// The value that was last written to the sequence file.
     pub(super) sequence: AtomicU64,
     /// The newest group whose writes may have been sent to a peer before they were durable.
     pub(super) leaked: AtomicU64,
@@ -54,9 +57,9 @@ pub(super) struct GroupProgress {
     pub(super) abandoned: AtomicBool,
     /// Set when a commit thread has panicked or the driver was abandoned. No further group is handled.
     pub(super) broken: AtomicBool,
-    /// The replica's unrecoverable shards, updated just before each status.
+    /// The shards that the replica could not recover after a data loss. The driver updates them just before it publishes each status.
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
-    /// The time ranges in which the replica may have lost writes, updated at the same time.
+    /// The time ranges in which the replica may have lost writes. The driver updates them together with `unrecoverable`.
     pub(super) gaps: Mutex<Vec<Gap>>,
     /// The most recent failure that ended a *life* of the replica: the period from opening the replica until a disk failure.
     failure: Mutex<Option<Failure>>,
@@ -297,7 +300,7 @@ impl Stages {
     }
 }
 
-/// The commit stage: one batch and one sync.
+/// The commit stage: applies the group's batch to the store, and syncs the store.
 fn commit(shared: &PipelineShared, mut group: Group) -> Committed {
     let progress = &shared.progress;
     group.failed = progress.failure_of(group.life);
@@ -375,7 +378,7 @@ struct Releaser {
     file: SequenceFile,
     /// The newest store sequence that is durable in the store.
     newest: u64,
-    /// When the sequence file is written even if no vote needs it. `None` while the file is up to date.
+    /// The time at which the sequence file will be written, even if no vote needs it. `None` while the file is up to date.
     write_at: Option<Instant>,
 }
 
@@ -430,8 +433,8 @@ impl Releaser {
             .progress
             .released
             .store(number, Ordering::Release);
-        // Deliver the node's messages to itself only now that the driver counts the group as durable. If they were stepped
-        // earlier, their replies would have to wait for another group.
+        // Deliver the node's messages to itself only now that the driver counts the group as durable. If the driver handled them earlier,
+        // their replies would have to wait for another group.
         for envelope in to_self {
             self.shared
                 .mailbox

@@ -1,4 +1,8 @@
-//! Prefetching: an event waits here, outside the core, until the records that its step reads are in memory.
+//! Prefetching: an event waits here until the records that its step reads are in memory. A *step* passes one event to the *core*, the
+//! replication state machine, on the driver thread. A *pool* of other threads reads the records, so that the step does not wait for the
+//! disk.
+//!
+//! A *forwarded* request is a client request that another node has passed to this node.
 //!
 //! Events that must be stepped in the order of their arrival, such as the requests for one key, share a *lane*. The
 //! core predicts the reads of each event. If the cache holds all of them, and no earlier event of the same lane is
@@ -83,9 +87,10 @@ struct Waiting {
     work: Work,
     since: Duration,
     lane: Option<Lane>,
-    /// A second lane in which the event waits for earlier events. The event leaves this lane as soon as it reaches the front.
+    /// A second lane, in which the event only waits for earlier events. The event leaves this lane as soon as it reaches the front, so it
+    /// does not delay the later events of this lane.
     gate: Option<Lane>,
-    /// The position of a forwarded request among all forwarded requests.
+    /// If the event is a forwarded request, its position in the arrival order of all forwarded requests.
     forward: Option<u64>,
     /// The reads that have not started, and the queue in which the event waits to start them.
     reads: VecDeque<Read>,
@@ -119,7 +124,8 @@ pub(super) struct Prefetch {
     lanes: BTreeMap<Lane, BTreeSet<Ticket>>,
     requests: BTreeMap<OpId, Ticket>,
     deadlines: BTreeSet<(Duration, Ticket)>,
-    /// The number of forwarded requests that have arrived, and the waiting ones by position.
+    /// The number of forwarded requests that have arrived. `forwards` holds those that are still waiting, by their position in the arrival
+    /// order.
     forward_count: u64,
     forwards: BTreeMap<u64, Ticket>,
     queues: BTreeMap<Source, BTreeSet<Ticket>>,
@@ -177,7 +183,7 @@ impl Prefetch {
             }
             let is_behind = lane.as_ref().is_some_and(|it| self.lanes.contains_key(it));
             if is_behind && matches!(work, Work::Task(_)) {
-                // The same task is already waiting, and will do this work.
+                // The same background task is already waiting, so drop this duplicate.
                 return None;
             }
             is_first = !is_behind && gate.is_none() && self.may_overtake(forward);
@@ -240,7 +246,8 @@ impl Prefetch {
                 self.advance(ticket);
                 continue;
             }
-            // A forwarded request carries its remaining time, so subtract the time that it has waited.
+            // The `deadline` of a forwarded request is the remaining duration and not a point in time, so subtract the time that it has
+            // waited.
             if let Work::Message { envelope, .. } = &mut waiting.work
                 && let Message::Forward { request, .. } = &mut envelope.message
             {
@@ -320,7 +327,8 @@ impl Prefetch {
         })
     }
 
-    /// Whether a forwarded request may be stepped before the oldest waiting forwarded request.
+    /// Whether the forwarded request at this position may be stepped now. It must be fewer than `FORWARDS_OVERTAKING_MAX` positions after
+    /// the oldest waiting forwarded request. Always `true` for other events.
     fn may_overtake(&self, forward: Option<u64>) -> bool {
         let positions = forward.zip(self.forwards.keys().next());
         positions.is_none_or(|(position, oldest)| position < oldest + FORWARDS_OVERTAKING_MAX)
@@ -375,7 +383,7 @@ impl Prefetch {
 
 /// Starting and completing the reads of waiting events.
 impl Prefetch {
-    /// Puts an event in its queue if it has reads to start, or among the candidates if all of its reads have ended.
+    /// Puts an event in its queue if it has reads to start, or in `candidates` if all of its reads have ended.
     fn advance(&mut self, ticket: Ticket) {
         let Some(waiting) = self.waiting.get_mut(&ticket) else {
             return;
@@ -385,8 +393,8 @@ impl Prefetch {
                 self.candidates.push_back(ticket);
             }
         } else if waiting.queue.is_none() {
-            // Only a limited number of events may hold pages (loaded key ranges). An event that already holds some uses the `Node`
-            // queue, which is exempt from that limit. Otherwise it could queue behind an event that waits for it to release its pages.
+            // Only a limited number of events may hold pages (loaded key ranges). An event that already holds some uses the `Node` queue,
+            // which is exempt from that limit. Otherwise it could deadlock behind an event that is waiting for those pages to be released.
             let source = match self.cache.has_pages(ticket) {
                 true => Source::Node,
                 false => waiting.work.source(),
@@ -398,9 +406,8 @@ impl Prefetch {
 
     /// Starts as many queued reads as the pool has threads for.
     ///
-    /// While the driver cannot step, no event releases its records, so loading pauses at a memory limit. Loading pauses only if
-    /// an event may be ready. That event makes the driver take another turn, and so resume loading, as soon as it can step
-    /// again.
+    /// While the driver cannot step, no event releases its records, so loading pauses at a memory limit. Loading pauses only if some event
+    /// may be ready, because that event guarantees that the driver calls this function again as soon as it can step.
     pub(super) fn dispatch(&mut self, can_step: bool) {
         if !can_step && self.bytes >= PREFETCH_AHEAD_BYTES_MAX && self.may_be_ready() {
             return;
@@ -492,12 +499,12 @@ impl Prefetch {
         }
     }
 
-    /// Records a write that the store has applied and that is no longer pending.
+    /// Updates the cache with a write that the store has applied, and that the driver has dropped from its buffer of pending writes.
     pub(super) fn written(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
         self.cache.written(family, key, value);
     }
 
-    /// The store as the next step reads it.
+    /// Returns the view through which the next step reads: the cache first, and then `store`.
     pub(super) fn view<'a>(&'a mut self, store: &'a dyn View) -> CachedView<'a> {
         self.cache.view(store, &mut self.meter, self.current)
     }

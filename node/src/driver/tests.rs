@@ -1,6 +1,10 @@
-//! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover the
-//! commit threads, messages to peers, prefetching, the positions up to which change streams may read (tips), and
-//! deliberate bugs in disk handling (mutants).
+//! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover the commit threads,
+//! messages to peers, prefetching, the positions up to which change streams may read (tips), and deliberate bugs in disk handling
+//! (mutants).
+//!
+//! A *group* is a batch of writes that share one sync, and the *open* group is the one that still collects writes. The *store sequence* is
+//! a counter in the store that increases as the node writes. The *sequence file* holds a copy of it, from which a startup detects a store
+//! that has lost its newest writes.
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -29,7 +33,7 @@ use crate::store::{self, Engine, Options, Stats, StoreError, View, VisitEach};
 enum Disk {
     Works,
     Hangs,
-    /// This many bytes are free in addition to the reserve.
+    /// The disk is nearly full: writes may use only this many bytes.
     Full(u64),
     FailsToSync,
     /// Reads fail with this error number.
@@ -732,7 +736,7 @@ async fn the_digest_of_a_shard_changes_with_its_rows_only() {
 }
 
 #[tokio::test]
-async fn a_view_shows_only_durable_writes() {
+async fn durable_view_waits_until_the_writes_in_its_snapshot_are_synced() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();

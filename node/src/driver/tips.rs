@@ -3,10 +3,10 @@
 //! A *tip* holds a keyspace's resolved timestamps, up to which the node has all writes of each region, and a store
 //! snapshot in which those writes are durable.
 //!
-//! While a keyspace has listeners, the driver thread adds the timestamps to each group that it hands over. The commit
-//! stage takes the snapshot after that group's sync and before the next batch. The release stage publishes both with
-//! the group's replies. A stream therefore never reports a change that a crash could undo, and the driver thread does
-//! no reads for it.
+//! A *listener* subscribes to the tips of one keyspace. While there are listeners, the driver thread adds the timestamps to each *group*, a
+//! batch of writes that share one sync. A commit thread takes the snapshot after that group's sync and before the next batch. The
+//! timestamps and the snapshot are published when the group's replies are sent. A stream therefore never reports a change that a crash
+//! could undo, and the driver thread does no reads for it.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -127,7 +127,8 @@ impl PendingTip {
 struct Listener {
     source: ChangeSource,
     to: watch::Sender<NewestTip>,
-    /// The timestamps that were last sent. At `idle_until`, a new tip is sent even if it covers no new entry.
+    /// The timestamps of the last tip that was sent to this listener. Until `idle_until`, a new tip is sent only if it covers new log
+    /// entries. From then on, a tip is sent in any case.
     told: Context,
     idle_until: Duration,
 }
@@ -136,7 +137,7 @@ struct Listener {
 #[derive(Default)]
 pub(super) struct Listeners {
     all: Vec<Listener>,
-    /// Whether a step may have advanced the resolved timestamps since the last check.
+    /// Whether the replica has handled an event that may have advanced the resolved timestamps since the last call of `due`.
     pub(super) may_have_moved: bool,
 }
 
@@ -154,13 +155,13 @@ impl Listeners {
         self.all.is_empty()
     }
 
-    /// Whether any listener uses a level other than `stable`. The driver asks the core for faster heartbeats only for such listeners,
-    /// because they do not help level `stable`.
+    /// Whether any listener uses a level other than `stable`, the level that reports a change only once every replica has it. The driver
+    /// asks the replica for faster heartbeats only in that case, because faster heartbeats do not help at level `stable`.
     pub(super) fn are_eager(&self) -> bool {
         self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)
     }
 
-    /// Returns the tips that are due. They must be published with the group that contains the latest step.
+    /// Returns the tips that are due. They must be published with the group that contains the replica's latest writes.
     pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<PendingTip> {
         self.all.retain(|it| !it.to.is_closed());
         let may_have_moved = std::mem::take(&mut self.may_have_moved);

@@ -1,6 +1,13 @@
-//! The loop of the driver thread. Each *turn* takes events from the mailbox, steps the core, and either executes each
-//! effect immediately or adds it to the *open group*, which collects the writes and outputs of the next group commit.
-//! An event whose records are not in memory is stepped in a later turn (`prefetch.rs`).
+//! The loop of the driver thread. Each *turn* takes events from the mailbox, steps the core, and either executes each effect immediately or
+//! adds it to the *open group*, which collects the writes and outputs of the next group commit. An event whose records are not in memory is
+//! stepped in a later turn (`prefetch.rs`).
+//!
+//! The *core* is the replica's state machine, and a *step* passes one event to it. The driver *hands over* each group to the *pipeline*
+//! (`pipeline.rs`), which syncs the group's writes and then *releases* the group by sending its replies and messages.
+//!
+//! The *store sequence* is a counter in the store that increases as the node writes. The *sequence file* holds a copy of it outside the
+//! store, from which a startup detects lost writes. A *life* of the replica lasts from opening it until a disk failure. The *reserve* is
+//! the disk space that the node tries to keep free.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +45,8 @@ use crate::store::{StoreError, untouchable};
 /// The longest time without a step, regardless of the wake-up time that the core requested.
 const TICK_AT_LEAST: Duration = Duration::from_secs(1);
 
-/// How often to check whether the pipeline has drained, while deferred reads wait for that.
+/// The interval at which the driver checks whether the pipeline has drained, while reads in `Turns::deferred` wait for the replica to be
+/// reopened.
 const DEFERRED_PATIENCE: Duration = Duration::from_millis(1);
 
 /// A key that never holds a record. Deleting it tests whether the store accepts writes.
@@ -69,9 +77,10 @@ pub(super) struct Turns {
     prefetch: Prefetch,
     /// The replica's background tasks that have become due in this turn.
     tasks: Vec<BackgroundTask>,
-    /// Pending calls of `DriverHandle::flush`. Each waits until no event with an earlier ticket is waiting for a prefetch.
+    /// Pending calls of `DriverHandle::flush`. Each has a ticket that marks its place in the arrival order, and waits until no earlier
+    /// event is waiting for a prefetch.
     flushes: VecDeque<(Ticket, oneshot::Sender<()>)>,
-    /// The mailbox capacity of the peer messages that were handled in this turn.
+    /// The bytes of mailbox capacity to free at the end of this turn, for the peer messages that were handled in it.
     freed_room: usize,
     /// The group that collects the effects of new steps.
     open: Group,
@@ -86,7 +95,7 @@ pub(super) struct Turns {
     configuration: Option<Arc<Configuration>>,
     /// Messages from the node to itself that did not have to wait for a sync.
     to_self: VecDeque<Envelope>,
-    /// Set while writes are rejected.
+    /// The current disk failure, if any. While it is set, the node rejects writes.
     failure: Option<Failure>,
     /// Reads that arrived after a failure and wait for the replica to be reopened, which takes some milliseconds.
     deferred: Vec<(OpId, Request, OpenRequest)>,
@@ -160,8 +169,8 @@ impl Turns {
                 .take(&mut mail, room, Some(self.patience()));
             let progress = &self.shared.progress;
             let durable = progress.durable.load(Ordering::Acquire);
-            // Writes stay pending until their group is released, not only durable. A vote that depends on them also needs the sequence
-            // file, which the release stage writes.
+            // Keep writes in `pending` until their group is released, and not only until it is durable. A Paxos vote that depends on them
+            // must also wait for the sequence file, which is written when the group is released.
             let released = progress.released.load(Ordering::Acquire);
             let prefetch = &mut self.prefetch;
             let stored = |family, key: &[u8], value| prefetch.written(family, key, value);
@@ -615,14 +624,15 @@ impl DiskProgress for Turns {
     }
 
     fn synced_sequence(&self) -> u64 {
-        // The sequence file is never ahead of the synced store.
+        // Use the value in the sequence file. The file is written only after the store has synced that value, so all writes up to it are
+        // durable.
         self.shared.progress.sequence.load(Ordering::Acquire)
     }
 }
 
 /// Disk failures and recovery.
 impl Turns {
-    /// Ends the replica's *life*, the period since it was last opened: discards the replica and all effects that are not yet durable.
+    /// Ends the replica's life after a disk failure: discards the replica and all effects that are not yet durable.
     fn on_failed(&mut self, failure: Failure) {
         if failure.life != self.open.life || self.failure.is_some() {
             return;
@@ -655,8 +665,8 @@ impl Turns {
         }
     }
 
-    /// The failure for a step that could not read. The open group has not been handed over, so none of its writes is applied.
-    /// Earlier groups are not affected.
+    /// Builds the failure for a step whose read from the store failed. The open group has not been handed over, so none of its writes is
+    /// applied. Earlier groups are not affected.
     fn unreadable(&self, error: &StoreError) -> Failure {
         Failure {
             life: self.open.life,
@@ -816,7 +826,7 @@ impl Turns {
     fn probe(&self) -> Result<(), StoreError> {
         let store = &self.shared.store;
         match store.room_for(GROUP_BYTES_MAX as u64) {
-            // Half of the reserve is enough, because the node can then delete data.
+            // Resume even below the reserve if half of the reserve plus one full group is free, because the node can then delete data.
             Err(StoreError::Full { .. })
                 if store.shortage().is_some_and(|(free, reserve)| {
                     free >= untouchable(reserve) + GROUP_BYTES_MAX as u64

@@ -1,4 +1,5 @@
-//! The gRPC service `hansa.v1.Admin`. One implementation serves a node, and another only controls the links of a demo.
+//! The gRPC service `hansa.v1.Admin`. One implementation serves a node. The other serves `hansa demo`, which runs a local cluster, and only
+//! cuts and restores the network links between that cluster's regions.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -284,7 +285,8 @@ fn link_change(request: v1::SetLinkRequest) -> Result<LinkChange, Failure> {
     })
 }
 
-/// Converts a failure of a demo's link service, which has no hybrid clock.
+/// Converts a failure to a status without the server's clock value, because the demo's link service is not a node and has no hybrid logical
+/// clock.
 fn without_clock(failure: Failure) -> Status {
     failure.into_status(Hlc::ZERO)
 }

@@ -2,14 +2,14 @@
 //!
 //! | Service | Condition for `SERVING` |
 //! | --- | --- |
-//! | The empty name, `hansa.v1.Kv` | The driver runs and has a replica to read from. |
+//! | The empty name, `hansa.v1.Kv` | The node's replica is running and can serve reads. |
 //! | `hansa.v1.Kv/eventual` | In addition, the replica is not fetching lost data. |
 //! | `hansa.v1.Kv/session` | In addition, the node accepts writes: its data, clock and disk are healthy. |
 //! | `hansa.v1.Kv/strong` | In addition, the node votes and reaches a quorum of every shard that it holds. |
 //!
-//! A node that lost data lists at most `eventual`. It does answer the session reads for which it has the data, but it
-//! does not list `session`, because a client that chooses a node for a session also needs to write. A node reports that
-//! it serves nothing if it is stopping, drained, a witness, or in the last stage of its removal.
+//! A node that lost data lists at most `eventual`. It does answer the session reads for which it has the data, but it does not list
+//! `session`, because a client that chooses a node for a session also needs to write. A node reports that it serves nothing if it is
+//! stopping, is drained, is in the last stage of its removal, or is a *witness*, which votes but serves no clients.
 //!
 //! `/healthz?level=strong` reports one level with status 200 or 503. Plain `/healthz` returns 200 with the list of
 //! levels, or 503 if the node cannot answer at all. It returns 200 even with an empty list on a drained node, and while

@@ -5,9 +5,9 @@
 //! and reads further requests only while fewer than [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open.
 //! When the connection closes, the open requests are dropped, which cancels them.
 //!
-//! An unreadable request ends the stream after all earlier requests are answered. The stream also ends if a topology
-//! change forbids sending some keys to this node. The first reply of every Pipe is a *hello*, which lists the regions
-//! that serve such keys, so clients learn the new routing from their next Pipe.
+//! An unreadable request ends the stream after all earlier requests are answered. The stream also ends if a topology change restricts some
+//! keys to other regions (data residency), so that clients must no longer send those keys to this node. The first reply of every Pipe is a
+//! *hello*, which lists the regions that serve such keys, so clients learn the new routing from their next Pipe.
 //!
 //! Reads that wait for changes have their own limit, so they never keep other requests from being read. Cancellations
 //! and pings are read even when the Pipe is full.
@@ -81,7 +81,8 @@ pub(super) struct Replies<S> {
     shutdown: CloseSignal,
 }
 
-/// Returns a future that completes when a topology change excludes another keyspace or part from this node's region.
+/// Returns a future that completes when a topology change restricts one more keyspace, or key prefix of a keyspace, to regions other than
+/// this node's region.
 fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
     let (mut newest, node) = (edge.live_names().subscribe(), edge.node);
     let elsewhere = move |names: &Names| {
@@ -124,7 +125,8 @@ impl<S> Replies<S> {
         }
     }
 
-    /// Builds the hello, which answers the handshake (ID 0) or a ping (any other ID). Only the handshake gets the routing table, `homes`.
+    /// Builds the hello, which answers the handshake (ID 0) or a ping (any other ID). Only the handshake gets `homes`, the list of the
+    /// regions that serve restricted keys.
     fn hello(&self, id: u64) -> v1::PipeReply {
         let (names, node) = (&self.edge.names(), self.edge.node);
         let region = names.node_names(node).map(|node| node.region);
@@ -151,7 +153,7 @@ impl<S> Replies<S> {
         is_exempt || self.in_flight.len() - self.waiting < PIPE_IN_FLIGHT_MAX
     }
 
-    /// Frees a request's ID and slot.
+    /// Removes a request from `in_flight`, so that its ID can be reused and it no longer counts against a limit.
     fn release(&mut self, id: u64) -> Option<InFlight> {
         let request = self.in_flight.remove(&id)?;
         self.waiting -= usize::from(request.waits);
@@ -275,7 +277,8 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Poll::Ready(Some(Ok(request))) => {
                     this.begun += 1;
                     if let Err(failure) = this.begin(request) {
-                        // Drop the open requests, because their IDs cannot be trusted.
+                        // The client has used an invalid or duplicate ID, so it might match replies to the wrong requests. Drop all open
+                        // requests.
                         this.ended = true;
                         this.open.clear();
                         return Poll::Ready(Some(Err(this.edge.refusal(failure))));

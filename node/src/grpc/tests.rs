@@ -46,7 +46,7 @@ use crate::settings::{Names, TopologySettings};
 use crate::store::{Engine, Options};
 use crate::traces::Traces;
 
-/// One region, one node, every type of keyspace.
+/// A topology with one node in one region, and keyspaces of registers, counters, sets and distinct counts.
 pub(crate) const ALONE: &str = r#"
 cluster_id = "alone"
 epoch = 3
@@ -127,7 +127,7 @@ pub(crate) async fn run(topology: &str) -> Running {
     run_traced(topology, |_| Traces::default()).await
 }
 
-/// Like `run`, but with traces.
+/// Like `run`, but the node exports its traces through the `Traces` that `traces` returns.
 async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Running {
     let topology = TopologySettings::from_text(Path::new("t"), topology).unwrap();
     let names = Arc::new(Names::new(&topology).unwrap());
@@ -257,7 +257,7 @@ fn swap(key: &[u8], expect: Expect, value: Option<&[u8]>) -> v1::CompareAndSetRe
     }
 }
 
-/// The code, reason and `applied` of an error, from its details.
+/// Returns an error's gRPC code, its reason, and whether the request may have been applied (`NO` or `MAYBE`).
 fn told(status: &Status) -> (Code, String, String) {
     let info = status.get_details_error_info().unwrap();
     assert_eq!(info.domain, "hansa");

@@ -27,7 +27,7 @@ struct Contribution {
     end: Hlc,
     /// The sums of the increments and of the decrements.
     totals: (u64, u64),
-    /// The part of `totals` that deletes have observed.
+    /// The part of `totals` that was deleted. A delete cancels only the updates that its writer had seen.
     reset: (u64, u64),
 }
 
@@ -107,7 +107,7 @@ impl Contributions {
         self.counted().map(|(_, it)| it.sum()).sum()
     }
 
-    /// Whether deletes have observed every update of the last run.
+    /// Whether every update of the last run was deleted.
     pub(in crate::value) fn is_deleted(&self) -> bool {
         self.counted().all(|(_, it)| it.reset == it.totals)
     }
@@ -190,8 +190,8 @@ impl Counter {
         if *self != Counter::default() {
             return self.reset_observed();
         }
-        // The counter was never written, and an ordinary reset would stay on disk permanently. Write an empty contribution instead,
-        // which expires immediately and is then garbage-collected.
+        // The counter was never written, and an ordinary delete has no expiry time, so it would stay on disk permanently. Write an empty
+        // contribution instead, which expires immediately and is then garbage-collected.
         let mut change = Counter::default();
         let empty = Contribution::empty(writer.now);
         change.expiring.insert(writer.actor, &empty);
@@ -210,7 +210,7 @@ impl Encode for Contribution {
     fn decode(input: &mut Decoder) -> Decoded<Contribution> {
         let (start, end): (Hlc, Hlc) = (input.get()?, input.get()?);
         let (totals, reset) = (input.get()?, input.get()?);
-        // The input may come from a backup file, so it is not trusted to keep the invariants.
+        // The input may come from a backup file, so enforce that `end` is at least `start` and that `totals` is at least `reset`.
         Ok(Contribution {
             start,
             end: end.max(start),

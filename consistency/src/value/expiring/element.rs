@@ -15,8 +15,8 @@ use crate::value::{Actor, Element, raise};
 /// The expiry times of an element's live adds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(in crate::value) struct AddExpiries {
-    /// For each writer, the ID of its live add (a log position or a strong version) and the add's expiry time. An add without an entry
-    /// never expires.
+    /// For each actor (writer), the ID of its live add and the add's expiry time. The ID of an eventual add is its log position, and the ID
+    /// of a strong add is the row's count of strong writes. An add that is not in this map never expires.
     by_actor: BTreeMap<Actor, (u64, Hlc)>,
     /// The timestamp of the latest add or remove.
     written_at: Hlc,
@@ -31,7 +31,8 @@ impl AddExpiries {
         self.written_at
     }
 
-    /// Returns only the expiry times of the live adds, which is the part that digests cover.
+    /// Returns only the expiry times of the live adds, without `written_at`. Only this part goes into the digests with which replicas
+    /// compare their rows.
     pub(in crate::value) fn of_live_adds(&self) -> AddExpiries {
         AddExpiries {
             by_actor: self.by_actor.clone(),

@@ -7,7 +7,7 @@ use crate::version::{Ballot, Dot, Origin};
 
 /// A generated write. Its fields are, in order:
 ///
-/// 1. The actor. 0 stands for strong operations.
+/// 1. The actor (writer): a node's number, or 0 for the actor that all strong operations share.
 /// 2. The milliseconds since the previous write.
 /// 3. The time to live in milliseconds, or 0 for none.
 /// 4. Whether the write deletes the row.
@@ -50,7 +50,7 @@ fn merged<'a>(changes: impl IntoIterator<Item = &'a State>) -> Option<State> {
     })
 }
 
-/// The changes of some writes, and the time of the last write. An actor always observes its own writes.
+/// Returns the state that each write merges into the row, and the time of the last write. An actor always observes its own writes.
 fn changes(writes: &[Write], is_counter: bool) -> (Vec<State>, u64) {
     let (mut changes, mut now_ms) = (Vec::<State>::new(), 0);
     for (number, &(actor, pause_ms, ttl_ms, deletes, observes)) in (1..).zip(writes) {

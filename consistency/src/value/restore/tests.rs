@@ -37,7 +37,7 @@ fn counter(actor: Actor, up: u64) -> State {
     State::Counter(Counter::of(actor, (up, 0)))
 }
 
-/// A write at this log position that replaces the values of `read`.
+/// A write of a sibling (one of a row's concurrent values) at the log position `seq`. It replaces the values in the state `read`.
 fn sibling(seq: u64, value: &'static str, read: Option<&State>) -> State {
     let seen = match read {
         Some(State::Siblings(siblings)) => siblings.seen(),
@@ -57,7 +57,8 @@ fn undo_of_a_register_overrides_writes_in_the_window_but_not_later_writes() {
     assert_eq!(merged(&[&after, &undo, &later]).values(), ["later"]);
     assert_eq!(merged(&[&after, &later, &undo]).values(), ["later"]);
 
-    // After the tombstone was collected, a later write has strong version 0. It must still win over the undo.
+    // After the tombstone was collected, a later write has strong version 0, because the row's count of strong writes restarts. The write
+    // must still win over the undo.
     let undo = restorer().revert(&after, Some(&before), true).unwrap();
     let later = register(0, 201, Some("later"));
     assert_eq!(merged(&[&undo, &later]).values(), ["later"]);

@@ -53,7 +53,7 @@ impl Client {
     }
 }
 
-/// Which keys are written.
+/// The assignment of keys to clients.
 enum Keys {
     /// All clients write the same key.
     One,
@@ -137,7 +137,7 @@ impl Load {
         took
     }
 
-    /// The paths of the writes of the last seconds.
+    /// The paths of the completed writes that started within the last `seconds` seconds.
     fn late_paths(&self, seconds: u64) -> Vec<Option<Path>> {
         let since = self.cluster.now - Duration::from_secs(seconds);
         let done = self.clients.iter().flat_map(|it| &it.done);
@@ -160,7 +160,8 @@ fn no_region_starves_on_a_contended_key() {
         (THREE_OF_THREE, 1, 9),
         (THREE_OF_THREE, 6, 9),
         (THREE_OF_THREE, 30, 9),
-        // In this case, proposers time out while their batches wait at the combining node, and then compete with that node.
+        // With this many nodes and clients, a node can time out while its writes wait at the combining node. It then proposes the writes
+        // itself, and competes with the combining node.
         (FIVE_OF_THREE, 9, 9),
     ] {
         let mut load = Load::new(shape, clients, bytes);

@@ -1,4 +1,6 @@
-//! Two replicas have received different parts of several logs, and the writers have stopped before they could announce their positions.
+//! Tests *anti-entropy*, in which replicas compare their log positions and fetch missing entries from each other. In each test, two
+//! replicas have received different parts of several logs, and the writers of those logs have crashed before they could announce how long
+//! the logs are.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

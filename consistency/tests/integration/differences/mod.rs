@@ -1,7 +1,9 @@
-//! Replicas that differ in many places at once end with the merge of their data, although the writers of that data never return.
+//! Tests that replicas with many simultaneous differences all converge on the merge of their data, even if the nodes that wrote the data
+//! never return.
 //!
-//! Differences can cancel each other in a digest or a sketch, and repairing one difference can hide the next. The tests stop the writers,
-//! because a running writer announces its log positions and would thereby mask such bugs.
+//! Replicas compare digests and other compact summaries of their data. Two differences can cancel each other in such a summary, and
+//! repairing one difference can hide the next. The tests stop the writers, because a running writer announces its log positions and would
+//! thereby mask such bugs.
 //!
 //! `logs.rs` tests anti-entropy on differing logs, and `rows.rs` tests repair on differing rows. Both compute the expected result without
 //! the core's merge functions.

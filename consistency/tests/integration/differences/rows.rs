@@ -1,6 +1,7 @@
 //! Tests repair on replicas that have different versions of many rows, although no log contains those versions. A *sweep* is one repair
-//! pass over all rows, and its *leader* is the replica that starts it. The tests limit the number of sweeps, because an extra sweep could
-//! hide that an earlier sweep skipped a row.
+//! pass over all rows, and its *leader* is the replica that starts it. Replicas find their differing rows by exchanging *sketches*, which
+//! are compact summaries of row hashes. The tests limit the number of sweeps, because an extra sweep could hide that an earlier sweep
+//! skipped a row.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +27,7 @@ const WRITER: NodeId = NodeId(0);
 const REPLICAS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// A version of a row, from 1 to 7, or 0 if the row is missing. A higher version of a register is newer. Each bit in the version of a
-/// counter is one actor's increment, so versions can be concurrent.
+/// counter is one writer's increment, so versions can be concurrent.
 type Version = u8;
 
 /// The copies of one row. Rows with an even number are registers, and the others are counters.
@@ -82,7 +83,7 @@ impl Differing {
         for node in replicas {
             cluster.resize(*node, sizes);
         }
-        // Recent writes, so that no tombstone is old enough for collection.
+        // Give the rows recent timestamps, so that no tombstone is old enough for collection.
         let recently = Hlc::from_ms(cluster.now_at(WRITER).wall_ms - 1000);
         for (number, copies) in rows.iter().enumerate() {
             let (row, mut newest) = (row(number, shards), 0);
@@ -123,7 +124,7 @@ impl Differing {
         replica.status(self.cluster.now_at(node)).repair
     }
 
-    /// Compares the leader with all other replicas once, and waits until the damaged rows that were queued are fetched.
+    /// Runs one sweep. Waits until it has ended, and until each replica has fetched intact copies of the damaged rows in its queue.
     fn sweep(&mut self, leader: NodeId) {
         self.cluster.feed(leader, Event::Repair { mend: true });
         for _ in 0..300 {
@@ -131,7 +132,7 @@ impl Differing {
                 .run_until(self.cluster.now + Duration::from_secs(1));
             let mut all = self.replicas.iter().map(|it| self.progress(*it));
             if all.all(|it| !it.running && it.damaged == 0) {
-                // The last rows may be in flight.
+                // Wait one more second, because the last repaired rows may still be in flight.
                 self.cluster
                     .run_until(self.cluster.now + Duration::from_secs(1));
                 return;

@@ -89,13 +89,14 @@ fn are_equal(cluster: &Cluster) -> bool {
     view(LEADER) == view(OTHER)
 }
 
-/// The bytes needed to find which of 1500 rows differ, excluding the rows themselves and the hashes that request them.
+/// The bytes needed to find which of 1500 rows differ, excluding the rows themselves and the row hashes by which a replica requests rows.
 fn bytes_to_find(first: u32, differing: u32) -> u64 {
     let mut cluster = cluster(first..first + 1500, differing);
     let pair = repaired(&mut cluster);
     assert_eq!(pair.differing, differing.into());
     assert!(are_equal(&cluster), "{differing} differ still");
-    // The size as sent, without the format byte that precedes a whole message.
+    // Compute the size of one row in a message. Subtract the format byte that `to_record` adds, because a message has only one such byte
+    // for all of its rows.
     let sent = (row(0), (Hlc::ZERO, record(0, 1))).to_record();
     let row = sent.len() as u64 - 1;
     let asked = 5;
@@ -108,8 +109,8 @@ fn bytes_to_find(first: u32, differing: u32) -> u64 {
 fn the_cost_of_a_comparison_is_proportional_to_the_differing_rows() {
     assert!(bytes_to_find(0, 0) <= 450);
     // Check the median of 25 runs, because the cost varies: with ten differing rows, two in five comparisons must request additional
-    // symbols. The limit is 48 bytes per differing row, because repair misses its goal of 40 bytes (for 100 or more rows) by a few
-    // percent.
+    // symbols. The design goal is 40 bytes per differing row if 100 or more rows differ. Repair exceeds that goal by a few percent, so the
+    // test allows 48 bytes.
     for (differing, bar) in [(10, 48), (100, 48), (1000, 48)] {
         let mut costs: Vec<u64> = (0..25)
             .map(|set| bytes_to_find(set * 10_000, differing))

@@ -1,4 +1,5 @@
-//! Quotas under faults: despite network partitions and crashes, all clients together never take more than was added.
+//! Tests *quotas*, counters that never go below zero, under faults. Each node may spend only its own *share* of a quota. Despite network
+//! partitions and crashes, all clients together never subtract more than was added.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ enum Asked {
 /// Lower and upper bounds for the total amount of a set of writes.
 #[derive(Default)]
 struct Sum {
-    /// The writes that definitely took effect.
+    /// A lower bound: the total of the writes that definitely took effect.
     done: i64,
     /// An upper bound, which includes writes with an unknown outcome.
     most: i64,

@@ -1,7 +1,7 @@
 //! The latency of a strong read when the nearest region stops responding without notice.
 //!
-//! The read queries all voters at once, so it takes one round trip to the next nearest majority and does not wait for a
-//! timeout. Time is virtual, so the measurement is exact.
+//! The read queries all voting replicas at once, so it takes one round trip to the next nearest majority and does not wait for a timeout.
+//! Time is virtual, so the measurement is exact.
 
 use std::time::Duration;
 

@@ -11,7 +11,8 @@ use proptest::prelude::*;
 
 use super::support::cluster::Cluster;
 
-/// The steps of a story, as (node, action, number).
+/// The steps of a story. Each has a node's index, a code that selects the action, and a number that parameterizes the action. Each test
+/// defines its own action codes.
 pub(super) type Steps = Vec<(usize, u8, usize)>;
 
 /// The proptest settings, with the number of stories per test. Failing stories are printed instead of being saved in the source tree.
@@ -23,7 +24,7 @@ pub(super) fn config() -> ProptestConfig {
     }
 }
 
-/// The failure message of the first story that detects a mutant.
+/// Runs stories with a *mutant* (a deliberate bug) enabled, and returns the message of the first story that fails. Panics if none fails.
 #[cfg(feature = "mutants")]
 pub(super) fn first_wrong(
     mutant: hansa_consistency::mutants::Mutant,

@@ -1,7 +1,12 @@
 //! The cluster: nodes with replicas, disks and clocks, and the loop that advances virtual time.
 //!
-//! A node is *frozen* while a test suspends its disk syncs. When a node learns that its region was evicted, its store is *outdated*: the
-//! node sets that store aside, starts on an empty store, and later merges the old store's late writes.
+//! A node is *frozen* while a test suspends its disk syncs.
+//!
+//! An *eviction* lets the cluster collect tombstones without an unreachable region. When a node learns that its region was evicted, its
+//! store is *outdated*: the node sets that store aside, and starts on an empty store. It later merges the old store's *late writes*, which
+//! the region acknowledged but other regions may lack.
+//!
+//! A *format* is a version of the on-disk records and the peer protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -43,7 +48,7 @@ pub(crate) struct Machine {
     pub(crate) skew_ms: i64,
     /// Whether syncs are suspended until the script's `sync` command.
     pub(crate) frozen: bool,
-    /// The store sequence of the newest synced write.
+    /// The *store sequence*, a counter that increases as the node writes, as of the newest synced write.
     synced: u64,
     incarnation: u32,
     start: u64,
@@ -53,12 +58,12 @@ pub(crate) struct Machine {
     waiting: Vec<Effect>,
     /// The eviction for which the node must replace its store.
     outdated: Option<Eviction>,
-    /// The outdated stores that were set aside, oldest first. Other regions may lack a store's writes after the given time. There are
-    /// several stores if the node was evicted again before a merge.
+    /// The outdated stores that were set aside, oldest first. Each has a timestamp, and other regions may lack the store's writes after
+    /// that timestamp. There are several stores if the node was evicted again before it had merged the late writes.
     aside: Vec<(Disk, Hlc)>,
-    /// The newest eviction for which a store was set aside.
+    /// The timestamp of the newest eviction for which a store was set aside.
     renewed: Hlc,
-    /// When the late writes from those stores are merged.
+    /// The time at which the late writes from the stores in `aside` will be merged.
     merge_at: Option<Duration>,
 }
 
@@ -84,12 +89,12 @@ impl Machine {
         }
     }
 
-    /// Copies the whole data directory.
+    /// Saves a copy of the disk and the start number, for `rewind` and `restore`.
     pub(crate) fn keep(&mut self) {
         self.copy = Some((self.disk.clone(), self.start));
     }
 
-    /// A row as it is in the copy.
+    /// The stored record of a row in the copy that `keep` saved.
     pub(crate) fn copied_row(&self, row: &Row) -> Option<Bytes> {
         let (disk, _) = self.copy.as_ref().expect("a copy was taken");
         disk.get(Family::Data, row.as_bytes()).expect("whole")
@@ -114,7 +119,7 @@ pub(crate) type Outcome = (Duration, Result<Reply, Refusal>);
 pub(crate) struct Cluster {
     pub(crate) topology: Arc<Topology>,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
-    /// The nodes that are not in the topology file, each with its initial configuration.
+    /// The nodes that joined after the cluster was created, each with the cluster configuration with which it started.
     pub(crate) joined: BTreeMap<NodeId, Arc<Configuration>>,
     pub(crate) post: Post,
     pub(crate) now: Duration,
@@ -127,7 +132,8 @@ pub(crate) struct Cluster {
     next_op: u64,
     pub(crate) rules: Rules,
     pub(crate) retention: Retention,
-    /// Whether a frozen node sends the messages that [may leave early](hansa_consistency::unstable::Envelope::may_leave_early).
+    /// Whether a frozen node sends the messages that do not depend on its unsynced writes, and so
+    /// [may leave early](hansa_consistency::unstable::Envelope::may_leave_early). Otherwise all of its messages wait for the sync.
     pub(crate) sends_early: bool,
 }
 
@@ -294,7 +300,8 @@ impl Cluster {
         self.format
     }
 
-    /// Gives a node a new machine with an empty disk, and optionally an incarnation other than the default.
+    /// Gives a node a new machine with an empty disk, and optionally overrides its *incarnation*, the number that identifies the node as a
+    /// writer until it loses data.
     pub(crate) fn add_machine(&mut self, node: NodeId, incarnation: Option<u32>) {
         let mut machine = Machine::new(node);
         machine.incarnation = incarnation.unwrap_or(machine.incarnation);
@@ -337,7 +344,7 @@ impl Cluster {
         machine.lost = true;
     }
 
-    /// Puts an outdated disk aside, and starts the node on an empty one.
+    /// If the node's store is outdated, sets the disk aside and restarts the node on an empty disk.
     fn renew(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         let Some(eviction) = machine.outdated.take() else {
@@ -365,7 +372,7 @@ impl Cluster {
         self.start(node);
     }
 
-    /// Merges the late writes from the outdated stores, once the node votes.
+    /// Merges the late writes from the outdated stores, once the node has been back in the `voting` state for `MERGED_AFTER`.
     fn merge_aside(&mut self, node: NodeId) {
         if self.machines[&node].aside.is_empty() {
             return;
@@ -412,7 +419,7 @@ impl Cluster {
         }
     }
 
-    /// Removes all cuts and restores all connections.
+    /// Ends all network faults: stops dropping messages, and restores all broken connections.
     pub(crate) fn heal(&mut self) {
         self.post.cuts.clear();
         for (a, b) in std::mem::take(&mut self.down) {

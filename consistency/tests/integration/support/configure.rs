@@ -1,8 +1,12 @@
-//! The script commands for the configuration. A *stage* is a stage of a rebalancing: `learning`, `joint` or `moved`.
+//! The script commands for the *configuration*, the versioned cluster metadata that all nodes agree on. Once it has a topology, that
+//! topology replaces the *topology files* with which the nodes started.
+//!
+//! A topology change starts a rebalancing, whose *stages* are `learning`, `joint` and `moved`. A node is *absent* if the rebalancing
+//! continues without it. A node's *incarnation* is a number that distinguishes it from earlier writers with the same node number.
 //!
 //! ```text
 //! cluster keyspaces=1                      the topology files have only the first keyspace
-//! propose NODE WORD keyspaces=N            proposes a version described by WORD, with N keyspaces; by default as many as now
+//! propose NODE WORD keyspaces=N            proposes a version with the description WORD and N keyspaces (default: unchanged)
 //! propose .. keyspaces=N homes=N           places the new keyspaces in the first regions only
 //! propose NODE WORD purge=N                purges the keyspace with that number
 //! levels NODE                              proposes other default levels; if this is the first version, the topology files still apply
@@ -157,7 +161,8 @@ fn stage(cluster: &Cluster, node: NodeId) -> String {
     }
 }
 
-/// The topology with these nodes, and each keyspace in all their regions.
+/// Returns a topology that consists of `nodes`. Each keyspace is stored in all regions of those nodes, unless an option in `words` changes
+/// its placement.
 fn placed(before: &Topology, size: ClusterSize, nodes: &str, words: &Words<'_>) -> Topology {
     let replicas = words
         .named("replicas")

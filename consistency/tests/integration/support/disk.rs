@@ -14,7 +14,7 @@ use hansa_consistency::version::{Origin, Seq};
 
 type Key = (Family, Bytes);
 
-/// What one node stores.
+/// The records of one node, both durable and pending.
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
     durable: BTreeMap<Key, Bytes>,
@@ -27,7 +27,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Writes a batch. Readers see it immediately, but a crash loses it until [`Disk::sync`].
+    /// Writes a batch. Readers see it immediately, but it survives a crash only after [`Disk::sync`].
     pub(crate) fn write(&mut self, writes: Vec<Write>) {
         for write in writes {
             self.written_bytes += write.value.as_ref().map_or(0, Bytes::len);

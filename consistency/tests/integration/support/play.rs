@@ -1,4 +1,5 @@
-//! The script commands. Those for the configuration are in `configure.rs`.
+//! The text commands with which scripts and tests control the test cluster. The commands that change the cluster's configuration are in
+//! `configure.rs`.
 //!
 //! ```text
 //! cluster nodes=3                          starts a new cluster with three nodes per region (a1 .. c3); the default is one
@@ -18,12 +19,12 @@
 //! NODE rows KEY                            reads all rows of a partition key
 //! NODE atomic KEY : put KEY VALUE : ...    an atomic write: the partition key, then the changes
 //! NODE alter KEY : if SORT VALUE : put SORT VALUE : ...
-//!                                          changes a bundle; also: absent SORT, delete SORT, version NAME
+//!                                          changes a bundle (one key's registers); also: absent SORT, delete SORT, version NAME
 //!      level=LEVEL                         the default is eventual
 //!      session=S                           sends the token of session S, and updates it from the reply
 //!      id=SESSION.SEQ                      the request ID; SESSION.SEQ+TIME issues it that long after the newest timestamp seen
 //!      retry=NODE                          marks a retry of a request first sent to NODE; NODE:LEVEL if that had another level
-//!      ack=K within=TIME                   ack_regions; the timeout, by default 5 s
+//!      ack=K within=TIME                   waits until K other regions have stored the write; the timeout, by default 5 s
 //!      ttl=TIME                            the time to live; a read prints `ends` after a value that will expire
 //!      etag=NAME                           saves the reply's etag, for `cas KEY etag:NAME VALUE`
 //!      field=TYPE:NAME                     the field of a map; a flag has `on KEY` and `off KEY`
@@ -44,10 +45,10 @@
 //! destroy NODE                             destroys the stopped node's disk
 //! discard NODE KEY, discard_log NODE KEY   the stopped node discards the key's damaged shard, or only the shard's logs
 //! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
-//! restore NODE                             restores the whole copy, including the identity file
+//! restore NODE                             like `rewind`, but also restores the start number, which increases with each restart
 //! clock NODE +TIME, clock NODE -TIME       sets the offset of the wall clock
-//! evict NODE REGION                        asks a node to evict another region
-//! epoch NODE KEY N                         makes the node adopt this shard epoch
+//! evict NODE REGION                        asks a node to evict another region, so that tombstones are collected without it
+//! epoch NODE KEY N                         sets the node's epoch (the version of the set of voters) for the key's shard to N
 //! lose NODE KEY, damage NODE KEY           silently removes the row from the disk; makes it unreadable
 //! revert NODE KEY                          resets the row to its version in the copy of the disk
 //! repair NODE, compare NODE                compares all rows with every peer and repairs them; only compares them
@@ -428,7 +429,8 @@ impl Play {
         }
     }
 
-    /// The request ID for a name. Its issue time is the newest timestamp known when the name is first used.
+    /// Returns the request ID for the value of an `id=` option. The ID's issue time is the newest timestamp that any reply had carried when
+    /// the script first used that value, plus the optional `+TIME`.
     fn request_id(&mut self, name: &str) -> RequestId {
         let (numbers, ahead) = name.split_once('+').unwrap_or((name, "0ms"));
         let (session, seq) = numbers.split_once('.').expect("SESSION.SEQ");
@@ -790,7 +792,7 @@ impl Play {
         )
     }
 
-    /// Why a node that lost data does not vote.
+    /// Formats the reason why a node that lost data does not vote yet.
     fn obstacle(&self, obstacle: &Obstacle) -> String {
         let named = |nodes: &[NodeId]| {
             let names = nodes

@@ -1,4 +1,5 @@
-//! The network: latency per pair of regions, cuts, and messages held back by name.
+//! The simulated network. It delays each message by its latency, drops the messages on links that a test has *cut*, and holds back the
+//! messages that match a test's patterns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,7 @@ pub(crate) struct Mail {
 /// Selects messages by their [`Message::name`](hansa_consistency::unstable::Message::name), sender and receiver.
 #[derive(Clone)]
 pub(crate) struct Pattern {
-    /// Empty for every kind.
+    /// The message names to match. An empty list matches every name.
     pub(crate) kinds: Vec<String>,
     pub(crate) from: BTreeSet<NodeId>,
     pub(crate) to: BTreeSet<NodeId>,
@@ -37,7 +38,7 @@ impl Pattern {
 pub(crate) struct Post {
     under_way: BTreeMap<(Duration, u64), Mail>,
     sent: u64,
-    /// One-way cuts, which drop messages silently.
+    /// The pairs of sender and receiver whose messages are silently dropped.
     pub(crate) cuts: BTreeSet<(NodeId, NodeId)>,
     holds: Vec<Pattern>,
     /// Messages held back, in order of sending.

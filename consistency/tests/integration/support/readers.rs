@@ -1,10 +1,10 @@
-//! The script commands for change streams. A *feed* reads a keyspace's changes once for all readers at a node, and caches the latest
-//! pages.
+//! The script commands for change streams. A *feed* reads a keyspace's changes once for all readers at a node, and caches the latest pages.
+//! It reads up to the *resolved timestamps*, the times up to which the node has all writes of each region.
 //!
 //! ```text
-//! changes NODE KEYSPACE READER         one read after that reader's cursor; a new reader starts now
+//! changes NODE KEYSPACE READER         reads one page after that reader's cursor; a new reader starts at the present
 //! changes .. rows                      a new reader starts with the existing rows
-//! changes .. stable, changes .. strong the level, if it is not eventual
+//! changes .. stable, changes .. strong reads at this consistency level instead of `eventual`
 //! changes .. ends                      also reports expirations
 //! changes .. room=BYTES                the size of a page
 //! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
@@ -61,8 +61,8 @@ struct Feed {
 }
 
 impl Feed {
-    /// Advances the feed to the resolved timestamps in `tip`, with the same steps as a real node's feed. Returns `None` if the feed must
-    /// restart.
+    /// Advances the feed to the resolved timestamps in `tip`, with the same steps as a real node's feed. Returns `None` if the feed cannot
+    /// continue from its last position and must restart.
     fn go_to(&mut self, store: &dyn Reader, tip: &Arc<Tip>, room: usize) -> Option<()> {
         let (resolved, all) = (&tip.0, Filter::all(&tip.0));
         let from = self.tail.position(resolved)?;
@@ -85,7 +85,7 @@ impl Feed {
     }
 }
 
-/// The command `damage_entry`.
+/// Runs the command `damage_entry`, which makes the oldest log entry that changed a row fail its checksum.
 pub(crate) fn damage_entry(cluster: &mut Cluster, node: NodeId, words: &Words<'_>) -> Vec<String> {
     words.allow(&[]);
     let row = words::row(words.at(2), None).expect("a key");

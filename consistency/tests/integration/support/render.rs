@@ -1,4 +1,4 @@
-//! Replies and rows as one line of text.
+//! Formats replies and stored rows as the lines of text that script commands print.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use hansa_consistency::unstable::{Answer, Refusal, Reply};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 
-/// A reply or refusal, with the time it took.
+/// Formats a reply or an error, with the request's latency.
 pub(crate) fn outcome(result: &Result<Reply, Refusal>, took: Duration, asked: Level) -> String {
     match result {
         Ok(reply) => format!(
@@ -179,14 +179,14 @@ fn context(context: &Context) -> String {
     }
 }
 
-/// Regions by letter, in order.
+/// Formats regions as a sorted list of their letters, such as `a,c`.
 pub(crate) fn regions(regions: &[RegionId]) -> String {
     let ordered: BTreeSet<&RegionId> = regions.iter().collect();
     let letters = ordered.iter().map(|r| ((b'a' + r.0) as char).to_string());
     letters.collect::<Vec<_>>().join(",")
 }
 
-/// A time in milliseconds, with a fraction only where there is one.
+/// Formats a duration in milliseconds, with decimals only if it is not a whole number.
 pub(crate) fn time(time: Duration) -> String {
     let micros = time.as_micros();
     match micros % 1000 {

@@ -10,7 +10,8 @@ use hansa_consistency::request::Level;
 
 use super::post::Pattern;
 
-/// The keyspaces of the cluster, in the order of their IDs. `nowhere` is a keyspace that does not exist.
+/// The keyspaces of the cluster, in the order of their IDs. Scripts can also use the name `nowhere`, which is not listed, to address a
+/// keyspace that does not exist.
 const KEYSPACES: [&str; 10] = [
     "registers",
     "counters",
@@ -129,7 +130,8 @@ pub(crate) fn nodes(word: &str, size: ClusterSize) -> BTreeSet<NodeId> {
     }
 }
 
-/// Parses `append,accept a>b`: message kinds (or `any`), then sender and receiver.
+/// Parses a message pattern. `kinds` is a list of message names, such as `append,accept`, or `any`. `ends` gives the senders and receivers,
+/// such as `a>b`.
 pub(crate) fn pattern(kinds: &str, ends: &str, size: ClusterSize) -> Pattern {
     let (from, to) = ends.split_once('>').expect("FROM>TO");
     let kinds = kinds.split(',').filter(|kind| *kind != "any");

@@ -1,5 +1,5 @@
-//! Siblings under faults: an acknowledged value remains until a client that has read it replaces it. This holds at
-//! every consistency level, despite network partitions and crashes.
+//! Tests *siblings*, the concurrent values of a multi-value register, under faults. An acknowledged value remains until a client that has
+//! read it replaces it. This holds at every consistency level, despite network partitions and crashes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use super::story::{Fault, Outcome, Steps, Story, applied, config};
 
 /// The keyspace of siblings. If this number were wrong, every write would be rejected and the main test would pass without checking
-/// anything. The mutant test at the end of this file would then fail.
+/// anything. The last test in this file, which must detect a deliberate bug, would then fail.
 const SIBLINGS: KeyspaceId = KeyspaceId(6);
 
 type Values = BTreeSet<Bytes>;
@@ -57,7 +57,7 @@ impl Drafts {
         self.story.ask(node, level, command, Asked::Read);
     }
 
-    /// Writes or deletes, with or without the context of a read.
+    /// Writes or deletes. If `read` selects an earlier read, the write replaces the values that this read returned.
     fn write(&mut self, node: NodeId, level: Level, read: Option<usize>, deletes: bool) {
         let known = read.and_then(|at| self.reads.get(at % self.reads.len().max(1)));
         let (replaces, etag) = known.cloned().unwrap_or_default();

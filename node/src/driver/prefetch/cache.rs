@@ -1,4 +1,6 @@
-//! The records that the driver can read without the store: recently used records, and those loaded for waiting events.
+//! The records that the driver can read without the store: recently used records, and those loaded for waiting events. An event waits until
+//! its records are loaded, and the driver then passes it to the replica in a *step*. A *prediction* asks the replica which records that
+//! step will read.
 //!
 //! A *pin* keeps one record in memory for the events that wait for it. A *page* does the same for a key range, and
 //! belongs to one event.
@@ -8,11 +10,10 @@
 //! A step first reads the *pending* writes, which are not yet durable, then this cache, and then the store. A write
 //! leaves the pending writes only after the store has applied it, and [`Cache::written`] sees it at that moment.
 //!
-//! A pin or page exists before its read starts. Each write that the read may miss is therefore either still pending,
-//! and hides the result, or has been passed to [`Cache::written`], which gives it priority over the result. Deleting a
-//! shard or a keyspace consists of such writes. Only log entries disappear without a write
-//! ([`Store::forget`](crate::store::Store::forget)), and the cache may keep returning those entries, because the store
-//! is also allowed to.
+//! A pin or page exists before its read starts. Each write that the read may miss is therefore either still pending, and hides the result,
+//! or has been passed to [`Cache::written`], which gives it priority over the result. Deleting a shard or a keyspace consists of such
+//! writes. Only log entries disappear without a write ([`Store::forget`](crate::store::Store::forget)), and the cache may keep returning
+//! those entries, because the store may also keep returning them after that call.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -31,7 +32,8 @@ use crate::store::overlay::Pending;
 use crate::store::warm::Warm;
 use crate::store::{StoreError, View, VisitEach};
 
-/// The most pages that one event may load. The limit ends a prediction whose ranges keep changing.
+/// The most pages that one event may load. Without the limit, an event could wait forever if each new prediction asked for a different
+/// range.
 const EVENT_PAGES_MAX: usize = 32;
 
 struct Pin {
@@ -42,7 +44,7 @@ struct Pin {
 enum PinState {
     Loading(LoadId),
     Loaded(Option<Bytes>),
-    /// The read failed. The step repeats it.
+    /// The read failed. The event's step will read the record from the store itself.
     Failed,
 }
 
@@ -53,7 +55,8 @@ struct Page {
     from: Bytes,
     /// The first key that the page does not cover, or `None` for the end of the family.
     end: Option<Bytes>,
-    /// The order of the read. A read that stops early moves `end` if it is ascending, and `from` if it is descending.
+    /// The direction of the scan. If the scan stops early, the page shrinks to the keys that were read: an ascending scan lowers `end`, and
+    /// a descending scan raises `from`.
     order: Order,
     /// Set until the read has ended. Until then, `records` holds only the writes to this range since the page was created.
     load: Option<LoadId>,
@@ -149,8 +152,9 @@ impl Cache {
         self.warm.put(family, key, value);
     }
 
-    /// Keeps the result of `read` in memory for an event. Returns the load that the event must wait for, if any. `fresh` is an unused
-    /// ID. If it is the returned ID, the caller must start that load.
+    /// Creates a pin or page that keeps the result of `read` in memory for an event. Returns the ID of the *load* (the background read)
+    /// that the event must wait for, if any. `fresh` is an unused ID. If the function returns `fresh`, no such load is running yet, and the
+    /// caller must start it.
     pub(super) fn hold(&mut self, ticket: Ticket, read: &Read, fresh: LoadId) -> Option<LoadId> {
         match read {
             Read::Record(family, key) => {
@@ -257,7 +261,7 @@ impl Cache {
         }
     }
 
-    /// The store as the step of an event reads it.
+    /// Returns the view through which the step of an event reads: the cache first, and then `store`.
     pub(super) fn view<'a>(
         &'a mut self,
         store: &'a dyn View,
@@ -438,7 +442,7 @@ mod tests {
         [Order::Ascending, Order::Descending][rng.random_range(0..2)]
     }
 
-    /// Reads like the pool. A range may end early, as after a limit or an error.
+    /// Executes a read in the same way as a prefetch thread. A range may end early at random, as after a limit or an error.
     fn execute(store: &dyn View, read: &Read, rng: &mut StdRng) -> Outcome {
         let range = match read {
             Read::Record(family, key) => return Outcome::Record(store.get(*family, key).unwrap()),

@@ -1,7 +1,8 @@
 //! Decides from the duration of recent reads whether the store is answering from memory or from the disk.
 //!
-//! The engines cannot report whether a read would block. If all data is in the engine's cache or in the page cache, a
-//! read takes less time than passing it to another thread. The driver then reads the store itself.
+//! The engines cannot report whether a read would block. If all data is in the engine's cache or in the page cache, a read takes less time
+//! than a *handoff*, which passes the read to the pool of prefetch threads and back. The driver thread, which runs the replica, then reads
+//! the store itself.
 //!
 //! The meter keeps a *debt*. A slow read adds its duration, and a fast read subtracts the cost of a handoff. The store
 //! counts as slow from the moment that the debt reaches a threshold until the debt is zero again. A single slow read
@@ -14,7 +15,7 @@ use crate::driver::ReadStats;
 /// A read that takes longer has probably waited for the disk.
 const FAST_READ: Duration = Duration::from_micros(100);
 
-/// The additional time that a fast scan may take for each record, including the core's work on the record.
+/// The additional time that a fast scan may take for each record, including the replica's processing of the record.
 const FAST_RECORD: Duration = Duration::from_micros(10);
 
 /// The approximate cost of passing a read to the pool and back.
@@ -26,7 +27,7 @@ const READ_DEBT_MAX: Duration = Duration::from_millis(2);
 /// The debt at which the store counts as slow.
 const SLOW_DEBT: Duration = Duration::from_millis(5);
 
-/// The largest debt. 800 fast reads repay it.
+/// The upper limit of the debt. From this limit, 800 fast reads bring the debt back to zero.
 const DEBT_MAX: Duration = Duration::from_millis(20);
 
 /// Measures the store's reads.
@@ -96,7 +97,7 @@ mod tests {
     const DISK: Duration = Duration::from_millis(2);
 
     #[test]
-    fn rare_pauses_do_not_make_a_store_slow() {
+    fn rare_slow_reads_do_not_mark_the_store_as_slow() {
         let mut meter = Meter::new(false);
         for read in 0..10_000 {
             let paused = read % 200 == 0;

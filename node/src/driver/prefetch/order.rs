@@ -1,4 +1,5 @@
-//! The order in which waiting events are stepped, and the queues that share the pool.
+//! The order in which events that wait for their records are *stepped* (passed to the replica), and the queues in which their reads wait
+//! for the *pool* of prefetch threads.
 //!
 //! The events of one *lane* are stepped in the order of their arrival. Events in different lanes may overtake each
 //! other. The protocol tolerates any order of messages, so the lanes only keep the orders that callers expect or that
@@ -6,15 +7,15 @@
 //!
 //! | Event | Lane |
 //! | --- | --- |
-//! | A request for a key, also a forwarded one | The partition key |
-//! | A message of the strong register | The partition key |
+//! | A request for a key, even if a peer forwarded it | The partition key |
+//! | A Paxos message for a row | The partition key |
 //! | A scan, or the reply to a forwarded request | None |
 //! | A pull, or a message that copies or repairs a shard | The sender and the shard |
 //! | Any other message | The sender |
 //!
-//! A *pull* is a peer's request for log entries that it lacks. A heartbeat shares a lane with the sender's earlier log
-//! entries, and so waits for them. It announces those entries, so the node would otherwise consider them missing and
-//! pull them again. A heartbeat does not wait for votes, requests, pulls or transfers.
+//! A *pull* is a peer's request for log entries that it lacks. A heartbeat shares a lane with the sender's earlier log entries, and so
+//! waits for them. The heartbeat announces those entries, so if it overtook them, the node would consider them missing and pull them again.
+//! A heartbeat does not wait for votes, requests, pulls or transfers.
 
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row, ShardId, partition_prefix};
@@ -94,7 +95,8 @@ impl Work {
         }
     }
 
-    /// Whether the event scans data that may be cold even while the store is fast. The pool always reads those ranges.
+    /// Whether the event is background work, whose scans may need the disk even while other reads are served from memory. The pool
+    /// therefore always reads the key ranges of such an event.
     pub(super) fn is_background(&self) -> bool {
         match self {
             Work::Request { .. } => false,

@@ -1,4 +1,4 @@
-//! The threads that read the store for the driver.
+//! The threads that read the store for the *driver*, the thread that runs the replica, so that the driver does not wait for the disk.
 //!
 //! The driver submits at most [`PREFETCH_THREADS_MAX`] reads at a time, and chooses their order itself. The pool starts
 //! threads as it needs them, so a node whose data fits in memory has only a few.
@@ -31,7 +31,7 @@ pub(super) enum Read {
     Range(ScanRange),
 }
 
-/// The result of a read. It omits errors: the step repeats a failed read, and handles the error like any other.
+/// The result of a read. It does not carry errors: after a failed read, the driver thread repeats the read and handles the error itself.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Record(Option<Bytes>),

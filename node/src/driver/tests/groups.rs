@@ -1,4 +1,5 @@
-//! Tests of the threads that commit and release groups, without a driver thread.
+//! Tests of the two commit threads, without a driver thread. A *group* is a batch of writes with the messages that wait for its sync. The
+//! threads *commit* a group by applying and syncing its writes, and then *release* it by sending its messages.
 
 use std::sync::mpsc;
 use std::thread::ThreadId;
@@ -9,7 +10,8 @@ use super::peers::{PEER, from_peer};
 use super::*;
 use crate::driver::group::Group;
 
-/// Reports the thread of each commit and each send. A send then waits for a permit.
+/// Reports the thread on which each commit and each send runs. Each send then blocks until the test sends a permit or drops the sender of
+/// permits.
 struct Probe {
     commits: mpsc::Sender<ThreadId>,
     sends: mpsc::Sender<(u64, ThreadId)>,

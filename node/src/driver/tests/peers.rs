@@ -92,12 +92,12 @@ pub(super) fn pushed(seq: u64) -> Envelope {
 }
 
 impl SentMessages {
-    /// The number of sent messages of a kind.
+    /// The number of sent messages with the name `kind`.
     pub(super) fn count(&self, kind: &str) -> usize {
         count(&self.0.borrow(), kind)
     }
 
-    /// Waits until a message of a kind has left.
+    /// Waits until the node has sent a message with the name `kind`.
     pub(super) async fn wait_for(&self, kind: &str) {
         let mut sent = self.0.subscribe();
         let left = sent.wait_for(|sent| count(sent, kind) > 0);
@@ -108,7 +108,7 @@ impl SentMessages {
         assert!(left, "no {kind} among {:?}", self.0.borrow());
     }
 
-    /// Waits briefly until more than `limit` messages of a kind have left, and returns whether they have.
+    /// Returns whether the node has sent more than `limit` messages with the name `kind`, after waiting briefly for them.
     async fn exceeds_soon(&self, kind: &str, limit: usize) -> bool {
         let mut sent = self.0.subscribe();
         let mut left = Box::pin(sent.wait_for(|sent| count(sent, kind) > limit));
@@ -141,8 +141,8 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
         handle.deliver(entry.clone(), 0).await;
     }
     applied(&handle, 1).await;
-    // Entry 9 leaves a gap in the log, so the node requests the missing entries with a `pull`. That message promises nothing about
-    // stored data, so it does not wait for the disk. Seeing it proves that the earlier messages were stepped.
+    // Entry 9 leaves a gap in the log, so the node requests the missing entries with a `pull`. That message promises nothing about stored
+    // data, so it does not wait for the disk. Seeing it proves that the replica has handled the earlier messages.
     handle.deliver(pushed(9), 0).await;
     fixture.sent.wait_for("pull").await;
     assert_eq!(fixture.sent.count("acknowledge"), 0, "before the sync");
@@ -169,9 +169,9 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "own", Level::Eventual));
     assert!(is_waiting(&mut write).await);
-    // Wait longer than the heartbeat interval, after which entries are resent. The node stores an upper bound of its clock, and raises
-    // it as time passes. The peer's messages trigger those writes, so the step that resends the entry has no write of its own that
-    // would hold the message back.
+    // Wait longer than the heartbeat interval, after which entries are resent. The node stores an upper bound of its clock, and raises it
+    // as time passes. If the resend raised the bound, that write would delay the message and hide a bug. So keep delivering peer messages,
+    // which make the node raise the bound before the resend.
     for _ in 0..130 {
         handle.deliver(pushed(9), 0).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -272,8 +272,8 @@ async fn a_promise_is_sent_before_its_sync_but_an_acceptance_waits_for_its_sync(
     };
     handle.deliver(from_peer(answer), 0).await;
     until(&handle, |it| it.status().standing == Standing::Voting).await;
-    // The node stores an upper bound of its clock. A promise does wait for a sync if the clock has passed that bound. On a busy
-    // machine, that can happen in any round, so the test tries many rounds.
+    // The node stores an upper bound of its clock. If the clock has passed that bound, even a promise must wait for a sync. On a busy
+    // machine, this can happen in any round, so the test repeats until one promise is sent before its sync.
     for round in 0..200 {
         let vote = Vote {
             row: row(&format!("key {round}")),

@@ -1,4 +1,5 @@
-//! Tests of prefetching, with a store whose reads block at a gate until the test opens it.
+//! Tests of prefetching, in which a pool of threads loads an event's records before the driver thread passes the event to the replica. The
+//! store's reads block at a *gate* until the test opens it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -76,7 +77,7 @@ impl Gate {
     }
 }
 
-/// A node that treats its store as slow.
+/// A node that treats its store as slow, and therefore prefetches the records for all requests.
 fn slow(config: Config) -> Fixture {
     Fixture {
         is_slow: true,
@@ -84,7 +85,8 @@ fn slow(config: Config) -> Fixture {
     }
 }
 
-/// Polls a call once, which puts its request in the mailbox. The reply must not be able to arrive yet.
+/// Polls a call once, which queues its request for the driver. Panics if the call completes, so the test must already be blocking the
+/// reply.
 fn begin<F: Future>(call: F) -> Pin<Box<F>> {
     let mut call = Box::pin(call);
     let polled = call.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -139,7 +141,7 @@ fn forwarded_get(id: u64, key: &str) -> Envelope {
 }
 
 #[tokio::test]
-async fn reads_overlap_and_a_cached_key_does_not_wait_for_them() {
+async fn disk_reads_run_concurrently_and_do_not_delay_requests_for_a_cached_key() {
     let fixture = slow(config());
     let gate = &fixture.store.gate;
     let cold: Vec<String> = (0..40).map(|it| format!("cold {it}")).collect();
@@ -256,8 +258,8 @@ async fn a_prefetched_page_includes_the_writes_made_while_it_was_loading() {
     write(&handle, "1", Some("new")).await;
     write(&handle, "2", None).await;
     write(&handle, "3", Some("added")).await;
-    // After two further group commits, the driver has dropped those writes from its pending writes, so the scan can see them only
-    // through its page.
+    // After two further group commits, the driver has dropped the three writes above from its buffer of pending writes, so the scan can see
+    // them only through the prefetched page.
     for key in ["one", "two"] {
         put(&handle, key, Level::Eventual).await.unwrap();
     }
@@ -445,7 +447,7 @@ async fn a_waiting_forwarded_request_is_answered_even_if_many_later_requests_arr
 }
 
 #[test]
-fn loading_pauses_at_its_limit_while_the_driver_cannot_step() {
+fn prefetching_pauses_at_its_memory_limit_while_the_driver_cannot_handle_events() {
     let store = TestStore::new();
     let pending = Pending::default();
     let opened = Opened {

@@ -1,4 +1,4 @@
-//! The limit on concurrent calls for changes.
+//! Tests the limit on concurrent `Kv.Changes` calls, which wait for the next changes of a keyspace.
 
 use tokio::task::JoinSet;
 

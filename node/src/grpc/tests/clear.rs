@@ -1,5 +1,5 @@
-//! Clearing a collection of several pages, and the time to live of counters and sets. The conformance suite in `http/tests/` covers
-//! the other cases of clear.
+//! Tests `Kv.Clear` on a set that is too large for one page, and the time to live of counters and sets. The conformance suite in
+//! `http/tests/` covers the other cases of `Kv.Clear`.
 
 use hansa_consistency::configuration::FORMAT_3;
 

@@ -1,5 +1,5 @@
-//! Reading the conflict log through the admin service. To create conflicts on a single node, the tests merge backup
-//! pages that contain another node's writes.
+//! Tests reading the *conflict log*, the record of values that lost to concurrent writes, through the admin service. To create conflicts on
+//! a single node, the tests merge backup pages that contain another node's writes.
 
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::value::State;

@@ -1,4 +1,5 @@
-//! Default levels that operators set, and drained nodes.
+//! Tests the default consistency levels that operators set for keyspaces, and *drained* nodes, which an operator has told to stop serving
+//! clients.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1::admin_client::AdminClient;
@@ -22,7 +23,7 @@ fn reason(status: &Status) -> String {
     status.get_details_error_info().unwrap().reason
 }
 
-/// The level of a read that does not specify one.
+/// Sends a read that specifies no level, and returns the level at which the node served it.
 async fn reached(node: &Running, keyspace: &str) -> Level {
     let reply = node.kv().await.get(get(keyspace, b"key")).await.unwrap();
     reply.into_inner().header.unwrap().level()
@@ -168,7 +169,7 @@ async fn default_levels_are_restored_from_the_local_copy_if_the_cluster_has_lost
     assert_eq!(register().await.version, 0);
     node.edge.write_back::<Chosen>().await.unwrap();
     assert_eq!(register().await, known);
-    // The next change continues from that version.
+    // The next change builds on the restored version 2, and so gets version 3.
     let chosen = admin(&node)
         .await
         .set_default_level(choice("stock", "", Some(2)))

@@ -1,4 +1,4 @@
-//! The receiving end of a peer's link.
+//! Tests the service of the peer port, on which a node accepts *links*: the streams that carry messages from other nodes.
 
 use hansa_consistency::unstable::Message;
 use hansa_proto::v1::peer_client::PeerClient;

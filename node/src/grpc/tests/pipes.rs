@@ -55,7 +55,7 @@ async fn pipe_sends_hello_and_then_answers_each_request_once() {
     );
     assert!(hello.server_hlc > 0);
 
-    // More requests than can be open at once. The rest wait in the stream.
+    // Send more requests than a Pipe allows in flight. The excess requests wait in the stream.
     let count = 3000u64;
     let feed = tokio::spawn(async move {
         for id in 1..=count {
@@ -125,7 +125,7 @@ async fn protocol_violation_ends_the_pipe() {
     let status = replies.message().await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
 
-    // Two requests with the same ID. Both are read before either is answered.
+    // Send two requests with the same ID. Use an in-memory stream, so that the Pipe reads both before it answers either.
     let requests = [7, 7].map(|id| Ok(ask(id, Ask::Get(get("profiles", b"k")))));
     let requests = tokio_stream::iter(requests);
     let mut replies = pipe::Replies::new(Arc::clone(&node.edge), anybody(), requests);
@@ -155,7 +155,8 @@ fn new_access_rules_apply_to_an_open_pipe() {
         node.edge.access().take(&nobody).unwrap();
         matches!(read(2).await, Body::Error(error) if error.reason == "UNAUTHENTICATED")
     };
-    // Use a single-threaded runtime, because `holds_unless` enables the deliberate bug only on the test's own thread.
+    // Use a single-threaded runtime, because `holds_unless` repeats the check with a deliberate bug enabled, and enables that bug only on
+    // the test's own thread.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -1,4 +1,5 @@
-//! Bounded staleness and ranked consistency preferences, on one node.
+//! Tests bounded staleness and ranked consistency preferences on one node. A read with preferences (`wishes`) lists several levels, best
+//! first, and is served at the first level that the node can meet.
 
 use hansa_consistency::key::RegionId;
 use hansa_consistency::session::{Context, SessionToken};
@@ -6,7 +7,7 @@ use hansa_proto::v1::Wish;
 
 use super::*;
 
-/// Two of three regions never answer.
+/// A topology of three regions. The tests start only the first node, so the other two regions never answer.
 const ISOLATED: &str = r#"
 cluster_id = "forlorn"
 epoch = 1
