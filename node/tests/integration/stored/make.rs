@@ -83,7 +83,7 @@ impl Drop for Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fixtures_are_made_again_if_hansa_stored_by_is_set() {
+async fn fixtures_are_regenerated_if_hansa_stored_by_is_set() {
     let Ok(program) = std::env::var("HANSA_STORED_BY") else {
         println!("not run: stored data is made again: HANSA_STORED_BY names no program");
         return;
