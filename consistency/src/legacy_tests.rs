@@ -121,7 +121,7 @@ fn row(sort: &str) -> Row {
 }
 
 #[test]
-fn step_stores_whole_batches_and_a_scan_from_the_higher_key_descends() {
+fn legacy_step_persists_all_state_and_a_scan_with_reversed_bounds_descends() {
     let request = |command, level| Request::new(command, level, Duration::from_secs(20));
     let put = |sort, level| request(Command::Put(row(sort), "value".into()), level);
     let mut disk = Disk::default();

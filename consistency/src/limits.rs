@@ -580,8 +580,8 @@ pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
 /// the step short.
 pub(crate) const CONFLICTS_SWEPT_AT_ONCE: usize = 1024;
 
-/// The number of sketch symbols that are updated with every write. They can find about 700 differing items without a
-/// scan of all rows. Doubling the number would add a tenth to their cost per write.
+/// The number of symbols in a sketch that is updated incrementally. They can find about 700 differing items. Only tests and benchmarks
+/// keep such a sketch.
 pub const SKETCH_KEPT_SYMBOLS: u32 = 1024;
 
 /// The maximum number of sketch symbols in one message. At 17 bytes per symbol, the message is well below the 4 MiB limit.

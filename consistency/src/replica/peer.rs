@@ -668,8 +668,9 @@ impl Peer {
     }
 }
 
-/// The number of low bits that serve as a counter in the numbers that identify this node's requests to peers (*rounds*), client requests
-/// (*jobs*) and heartbeats. They allow a million numbers per second for twelve days. The upper 24 bits identify the node's run.
+/// The width of the counter in a request or heartbeat number, in bits. Requests to peers (*rounds*), client requests (*jobs*) and
+/// heartbeats all have such numbers. The low 40 bits are the counter, which lasts twelve days at a million numbers per second. The
+/// upper 24 bits identify the node's run.
 const NUMBER_BITS: u32 = 40;
 
 /// The first number that a run uses for its requests and heartbeats, chosen so that a reply to an earlier run does not match a current

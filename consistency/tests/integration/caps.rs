@@ -261,7 +261,7 @@ fn repair_postpones_a_comparison_until_a_lagging_replica_catches_up() {
 }
 
 #[test]
-fn caps_on_followed_comparisons_skip_no_shard_of_a_sweep_without_differences() {
+fn repair_of_identical_replicas_covers_every_shard_with_one_comparison_at_a_time() {
     let mut play = Play::new(Rules::default());
     let shards = play.cluster.topology.shards().count();
     for key in 0..4 * shards {

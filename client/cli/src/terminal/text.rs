@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_round_trip_through_every_encoding() {
+    fn bytes_round_trip_through_hex_and_base64() {
         let bytes = [0, 10, 255, b'a'];
         for encoding in [Encoding::Hex, Encoding::Base64] {
             let text = String::from_utf8(encoding.encode(&bytes)).unwrap();

@@ -68,9 +68,9 @@ impl Replica {
         };
         peer.exchange_at = now + Duration::from_millis(HEARTBEAT_IDLE_MS);
         let mut digests = self.group_digests(turn, with).to_vec();
-        // Change streams at level `stable` deliver only the writes that every replica has. If an operator has evicted a region, they wait
-        // until the peer has confirmed that region's entries, so they need its log positions in these groups. The peer returns only the
-        // groups whose digests differ, so invert the digests to force a difference.
+        // Change streams at level `stable` deliver only the writes that every replica has. After an operator evicts a region, these
+        // streams wait until the peer confirms that it has the evicted region's entries. The peer's log positions are that confirmation,
+        // but the peer sends them only for groups whose digests differ. So invert the digest of each group with unconfirmed entries.
         for group in self.groups_with_unconfirmed_evicted_logs(with) {
             digests[group] = !digests[group];
         }

@@ -577,7 +577,7 @@ pub(super) fn last_of(run: &Run) -> Seq {
     behind.saturating_sub(1)
 }
 
-/// Returns the leading entries that fit into one push.
+/// Returns the leading entries until their total size reaches `room` bytes. The last entry may exceed that limit.
 pub(crate) fn first_chunk<'a>(
     entries: impl Iterator<Item = &'a Bytes>,
     mut room: usize,

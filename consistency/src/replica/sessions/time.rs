@@ -342,9 +342,11 @@ impl Time {
         self.opened + self.patience
     }
 
-    /// A lower bound for how far this node's wall clock is ahead of a majority, in milliseconds. Negative if the clock
-    /// is behind. If the other nodes do not form a known majority, returns the difference from the time that this node
-    /// uses, or `None` if that difference is small.
+    /// How far this node's wall clock is from the clocks of a majority of regions, in milliseconds: positive if it is ahead, and negative
+    /// if it is behind. Those clocks are known only within bounds, so the result is the smallest possible difference.
+    ///
+    /// If the peers whose clocks are known do not form a majority without this node, compares the wall clock with `present_ms` instead.
+    /// The result is then `None` if the difference is at most `APART_MAX`, or if this node has not heard from a majority since startup.
     pub(crate) fn off_ms(&self) -> Option<i64> {
         let Some(MajorityClocks { least, most, .. }) = self.others else {
             let off = self.shown - self.present;

@@ -27,9 +27,9 @@ impl Edge {
         command: &Command,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
-        // The first attempt's level is certain for a compare-and-set, and for a keyspace that has always accepted only strong writes. A
-        // keyspace of type bundle always has. Any other strong-only keyspace qualifies only while the node uses its topology file
-        // (version 0), because a later topology change may have made the keyspace strong-only after the first attempt.
+        // The first attempt was certainly strong if the command is a compare-and-set, or if the keyspace has always been strong-only. A
+        // bundle keyspace is always strong-only. For other keyspaces, this is known only while the node still uses its topology file
+        // (version 0), because a topology change may have made the keyspace strong-only after the first attempt.
         let was_strong_only = target.is_strong_only()
             && (target.policy.value_type == ValueType::Bundle || self.names().version() == 0);
         let fixed = was_strong_only || matches!(command, Command::CompareAndSet(..));

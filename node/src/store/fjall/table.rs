@@ -33,6 +33,9 @@ const CONTENTS_BYTES_MAX: u64 = 4096;
 /// The only section that does not consist of blocks, and its content.
 const VERSION_SECTION: (&[u8], &[u8]) = (b"table_version", &[3]);
 
+/// The name and the byte range of a section of a table file.
+type Section = (Vec<u8>, Range<u64>);
+
 /// The first and the last key that may be lost. `None` is unbounded.
 pub(super) type Bounds = (Option<Bytes>, Option<Bytes>);
 
@@ -54,8 +57,8 @@ impl TableFile {
         unless_damaged(read.map(|()| bytes))
     }
 
-    /// The name and the byte range of each section. Empty if the table of contents is damaged.
-    fn sections(&self) -> Result<Vec<(Vec<u8>, Range<u64>)>, StoreError> {
+    /// The sections of the file. Empty if the table of contents is damaged.
+    fn sections(&self) -> Result<Vec<Section>, StoreError> {
         let start = self.len.saturating_sub(CONTENTS_BYTES_MAX + TRAILER_BYTES);
         let tail = self.read(start, self.len - start)?.unwrap_or_default();
         Ok(parse_sections(&tail, start).unwrap_or_default())

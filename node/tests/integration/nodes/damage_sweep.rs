@@ -82,8 +82,8 @@ impl Subject {
     async fn write(&mut self, client: &mut Client, round: usize) {
         for row in (0..40).filter(|row| round == 0 || row % 4 != round % 4) {
             let key = format!("row-{row}");
-            let value =
-                Some(text(&format!("{key} {round}"), 600)).filter(|_| (row + round) % 7 != 0);
+            let value = Some(text(&format!("{key} {round}"), 600))
+                .filter(|_| !(row + round).is_multiple_of(7));
             match &value {
                 Some(value) => drop(
                     client

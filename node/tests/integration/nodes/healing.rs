@@ -230,7 +230,7 @@ async fn the_only_replica_is_salvaged_and_rebuilt_without_losing_its_intact_rows
     );
 
     let (source, mut saved) = (
-        Source::open(&settings.clone().into(), None).unwrap(),
+        Source::open(&settings.clone(), None).unwrap(),
         BTreeSet::new(),
     );
     let found = source.read(&mut |page| {
