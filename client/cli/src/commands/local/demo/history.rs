@@ -1,7 +1,7 @@
 //! Records the test history of a smoke test as JSON lines, in the format of `jepsen-like/history-format.md`.
 //!
 //! The Jepsen-style test harness in `jepsen-like/` defines the same format as Rust types. This binary does not depend
-//! on the harness, so it defines the fields again. A test compares the fields with `history-format.md`.
+//! on the harness, so it defines the fields again. A test compares the fields with that document.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
