@@ -441,11 +441,18 @@ async fn space_freed(store: &dyn Store, dir: &Path) {
     let mut was_full = false;
     loop {
         tokio::time::sleep(DISK_FULL_RETRY).await;
-        match store.is_poisoned().then(|| store.room_for(0)) {
-            Some(Err(StoreError::Full { .. })) => was_full = true,
+        match store.room_for(0) {
+            // Remember this even while the store seems to work. A flush that fails now shows only at the next write.
+            Err(StoreError::Full { .. }) => was_full = true,
             // Record the failure before the restart, so that the next startup repairs incomplete files. The full disk may have had no
             // room for that record when the write failed.
-            Some(Ok(())) if was_full && record_failure(&dir.join("store")).is_ok() => return,
+            Ok(())
+                if was_full
+                    && store.is_poisoned()
+                    && record_failure(&dir.join("store")).is_ok() =>
+            {
+                return;
+            }
             _ => {}
         }
     }

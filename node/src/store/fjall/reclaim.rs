@@ -144,6 +144,8 @@ impl FjallStore {
         room: &Room<'_>,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<bool, StoreError> {
+        // A flush that runs out of space makes the engine reject all further writes.
+        room(0)?;
         flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
         let leveled = Leveled::default().with_table_target_size(table_bytes);
         // Drain from the top down, so that each level is rewritten once. Each round limits the first `depth` levels to the size of one

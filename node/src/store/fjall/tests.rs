@@ -204,6 +204,19 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
 }
 
 #[test]
+fn reclaim_writes_no_table_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_of_small_tables(dir.path(), Family::Data);
+    let data = &store.families[Family::Data as usize];
+    data.insert("unflushed", "value").unwrap();
+    let before = data.disk_space();
+    let full = |needed| Err(StoreError::Full { free: 0, needed });
+    let reclaimed = store.reclaim_space(u64::MAX, SMALL_TABLE_BYTES, &full, &mut || true);
+    assert!(matches!(reclaimed, Err(StoreError::Full { .. })));
+    assert_eq!(data.disk_space(), before);
+}
+
+#[test]
 fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Data);
