@@ -41,7 +41,8 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
     for shard in shards {
         // Do not report the system keyspace, which holds the cluster's own settings, separately: its shard is lost together with the
         // first shard of the first keyspace.
-        if shard.keyspace != KeyspaceId::SYSTEM {
+        // A keyspace that is not in the node's topology file is described once the node has adopted the cluster's configuration.
+        if shard.keyspace != KeyspaceId::SYSTEM && names.keyspace_names(shard.keyspace).is_some() {
             *counts.entry(shard.keyspace).or_default() += 1;
         }
     }
@@ -178,6 +179,20 @@ mod tests {
         assert!(advice_for(FILE).contains("--purge drafts"));
         let second_region = FILE.lines().find(|it| it.contains("b:1")).unwrap();
         assert!(advice_for(&FILE.replace(second_region, "]")).contains("into a new cluster"));
+    }
+
+    #[test]
+    fn a_keyspace_without_a_known_name_is_not_described() {
+        let names = TopologySpec::from_text("t".as_ref(), FILE)
+            .unwrap()
+            .names()
+            .unwrap();
+        let shards = [1, 2].map(|it| ShardId {
+            keyspace: KeyspaceId(it),
+            index: 0,
+        });
+        let lost = describe(&names, NodeId(0), &shards);
+        assert!(lost.iter().map(|it| &it.keyspace).eq(["drafts"]));
     }
 
     /// Whether a change is rejected after node `a` has lost the keyspace `drafts`.
