@@ -708,6 +708,7 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
     ("node drain", 0, "node drain eu-central-1"),
     ("node resume", 0, "node resume eu-central-1"),
     ("error", 2, "node drain mars-1"),
+    ("admin compact", 0, "admin compact"),
     ("admin cut", 0, "admin cut eu-central"),
     ("admin heal", 0, "admin heal eu-central"),
 ];
