@@ -21,7 +21,7 @@ use crate::sim::scenario::Choice;
 #[derive(Args, Debug)]
 pub struct SimArgs {
     /// Number of seeds to run (default: 100, or 1 with --seed).
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// First seed to run.
     #[arg(long, alias = "from")]
@@ -62,6 +62,10 @@ impl SimArgs {
             #[cfg(feature = "mutants")]
             mutant: self.mutant,
         };
+        anyhow::ensure!(
+            seeds.first.checked_add(seeds.count).is_some(),
+            "--seed plus --seeds exceeds the largest seed; choose a smaller --seed"
+        );
         match self.planned.runs(&seeds) {
             Some(runs) => commands::planned::planned(&runs, file),
             None => commands::sim_focused(&seeds, self.focus, file),
@@ -163,7 +167,7 @@ impl MatrixArgs {
 #[derive(Args, Debug)]
 pub struct ModelArgs {
     /// Number of schedules to run.
-    #[arg(long, default_value_t = 100_000)]
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     schedules: u64,
     /// Seed of the first schedule.
     #[arg(long, default_value_t = 1)]

@@ -105,7 +105,8 @@ fn mutant_option(runs: &PlannedRuns) -> String {
 fn read(path: &Path) -> anyhow::Result<Scenario> {
     let text = fs::read_to_string(path);
     let text = text.with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is no plan", path.display()))
+    serde_json::from_str(&text)
+        .with_context(|| format!("{} is not a valid plan file", path.display()))
 }
 
 /// Returns a function that runs one scenario.
