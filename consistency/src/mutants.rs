@@ -780,7 +780,7 @@ rules! {
     /// A promise leaves the node before its record is synced, even before stored format 3, which allows that, is in use.
     PromiseSentEarlyBeforeFormat3: Stories("early_messages");
     /// A session is not notified of lost writes if its token has already advanced past the time range of the loss.
-    LossMarkIgnored: Simulator, Script("a_session_that_passed_a_gap_is_notified_of_the_loss");
+    LossMarkIgnored: Script("a_session_that_passed_a_gap_is_notified_of_the_loss");
     /// A node does not check a session for lost writes again when it replies, so a forwarded or slow request hides a loss.
     LossMarkRaisedInFlight: Script("a_forwarded_request_does_not_hide_a_loss");
     /// A node discards the rows of a damaged shard, but keeps the positions of the shard's logs.

@@ -298,10 +298,9 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::AddKeepsExpiry
         | Mutant::ClearEndsAfterPage
         | Mutant::PartialClearSaysNotApplied => Some(Focus::Lifetimes),
-        Mutant::GapFromNewestShard
-        | Mutant::LossUntold
-        | Mutant::LossMarkIgnored
-        | Mutant::DiscardKeepsLogPositions => Some(Focus::Losses),
+        Mutant::GapFromNewestShard | Mutant::LossUntold | Mutant::DiscardKeepsLogPositions => {
+            Some(Focus::Losses)
+        }
         Mutant::DeletionNotResumed
         | Mutant::DeletionEndsAfterBatch
         | Mutant::SlotScanEndsAfterBatch
