@@ -525,7 +525,10 @@ impl Turns {
             let store = Overlay::new(&*self.shared.store, &self.pending);
             replica.handle(now(), Event::EndBatch, &store, &mut self.effects);
         }
-        self.carry_out(false);
+        // These writes are not a step, so they neither count as an event of the group nor advance a change stream.
+        if let Some(Effect::Persist(writes)) = self.effects.pop() {
+            self.write(writes);
+        }
         self.open.batch = self.pending.share(self.open.number);
         let next = self.open.successor();
         std::mem::replace(&mut self.open, next)
