@@ -366,6 +366,7 @@ impl Client {
     /// Compacts the node's store, which moves all records into tables.
     pub(crate) async fn compact(&mut self) {
         let mut request = v1::CompactRequest { start: true };
+        let begun = std::time::Instant::now();
         while self
             .admin
             .compact(request)
@@ -374,6 +375,7 @@ impl Client {
             .into_inner()
             .running
         {
+            assert!(begun.elapsed() < PATIENCE, "the compaction does not end");
             request.start = false;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
