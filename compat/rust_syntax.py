@@ -15,6 +15,8 @@ FOREIGN_MODULES = {
     "tower_service": "tonic::codegen",
     "futures_core::stream": "tonic::codegen::tokio_stream",
     "serde_core": "serde",
+    "serde_core::de": "serde::de",
+    "serde_core::ser": "serde::ser",
     "axum::serve": "axum::serve",
     "prost::encoding": "prost::encoding",
     "rand_core": "rand",

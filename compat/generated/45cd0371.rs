@@ -74,7 +74,7 @@ use hansa_backup::format::TextFormat as _;
 const _: () = { const fn f(a0: &'static str, a1: u32) -> hansa_backup::format::TextFormat { <hansa_backup::format::TextFormat>::new(a0, a1) } };
 const _: () = { const fn f() -> hansa_backup::format::TextFormat { <hansa_backup::format::TextFormat>::backup() } };
 const _: () = { fn f<T: serde::Serialize>(a0: hansa_backup::format::TextFormat, a1: u32, a2: &T) -> std::io::Result<String> { <hansa_backup::format::TextFormat>::encode::<T>(a0, a1, a2) } };
-const _: () = { fn f<T: serde::DeserializeOwned>(a0: hansa_backup::format::TextFormat, a1: &str, a2: &[u8]) -> Result<T, String> { <hansa_backup::format::TextFormat>::decode::<T>(a0, a1, a2) } };
+const _: () = { fn f<T: serde::de::DeserializeOwned>(a0: hansa_backup::format::TextFormat, a1: &str, a2: &[u8]) -> Result<T, String> { <hansa_backup::format::TextFormat>::decode::<T>(a0, a1, a2) } };
 const _: () = { fn f() where hansa_backup::format::TextFormat: Clone + Copy + Send + Sync + Unpin + std::fmt::Debug {} };
 use hansa_backup::log as _;
 use hansa_backup::log::changes as _;
