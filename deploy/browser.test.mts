@@ -208,6 +208,121 @@ async function browsesKeysAndRanges(page: Page): Promise<void> {
   await hasCells(page, "SALT", "TEA");
 }
 
+async function editsAndDeletes(page: Page): Promise<void> {
+  const strong = { level: "strong" };
+  const put = (keyspace: string, key: string, fields: object): Promise<void> => call(a, "kv/put", { keyspace, key, options: strong, ...fields });
+  const get = async (keyspace: string, key: string, fields: object = {}): Promise<{ found: boolean; value: unknown; expires_at_ms: string }> => {
+    const body = JSON.stringify({ keyspace, key, options: strong, ...fields });
+    return eventually(async () => {
+      const response = await fetch(`http://${a.http}/v1/kv/get`, { method: "POST", headers: { "content-type": "application/json" }, body });
+      assert(response.ok);
+      return response.json();
+    });
+  };
+  const visit = async (keyspace: string, key: string): Promise<void> => {
+    await page.goto(`http://${a.http}/ui#${keyspace}/${key}`);
+    await page.reload();
+  };
+  const begin = async (label: string): Promise<void> => {
+    await page.locator("#rows button", { hasText: label }).first().click();
+    await page.locator("#commit:enabled").waitFor();
+  };
+  const commit = async (): Promise<void> => {
+    // The list is loaded again after the write.
+    await Promise.all([page.waitForResponse("**/kv/scan"), page.click("#commit")]);
+    await page.locator("#editor").waitFor({ state: "hidden" });
+    await shows(page, "#rows-note", /rows?$/);
+  };
+  const answer = async (accepts: boolean, button: string): Promise<void> => {
+    const asked = page.waitForEvent("dialog").then((it) => (accepts ? it.accept() : it.dismiss()));
+    await Promise.all([asked, page.click(button)]);
+  };
+
+  // The editor has the whole value, keeps its expiration time, and shows markup as text.
+  const long = `\ufeff\n${MARKUP}\n${"é".repeat(500)} `;
+  await put("register", "edited", { value: long, ttl_ms: 3_600_000 });
+  const { expires_at_ms: expiry } = await get("register", "edited");
+  await visit("register", "edited");
+  await begin("Edit");
+  assert.equal(await page.inputValue("#draft"), long);
+  await page.fill("#draft", `${long}!`);
+  await commit();
+  const edited = await get("register", "edited");
+  assert.equal(edited.value, `${long}!`);
+  assert(Math.abs(Number(edited.expires_at_ms) - Number(expiry)) < TIMEOUT_MS, `${expiry} became ${edited.expires_at_ms}`);
+
+  // A concurrent change is shown first, and the draft survives.
+  await begin("Edit");
+  await page.fill("#draft", "mine");
+  await put("register", "edited", { value: MARKUP, ttl_ms: 3_600_000 });
+  await page.click("#commit");
+  await shows(page, "#editor-told", "the row has changed");
+  await lists(page, "#stored pre", [MARKUP]);
+  assert.equal(await page.locator("main img, main b").count(), 0);
+  assert.equal((await get("register", "edited")).value, MARKUP);
+  await page.uncheck("#keep");
+  await commit();
+  await hasCells(page, "mine");
+  assert.equal((await get("register", "edited")).expires_at_ms, "0");
+
+  // An empty value needs a confirmation, in the editor and in the form.
+  await begin("Edit");
+  await page.fill("#draft", "");
+  await answer(false, "#commit");
+  await page.click("#cancel");
+  await answer(false, "#write");
+  assert.equal((await get("register", "edited")).value, "mine");
+  await answer(true, "#write");
+  await hasCells(page, "empty");
+
+  await begin("Delete");
+  await put("register", "edited", { value: "newer" });
+  await page.click("#commit");
+  await shows(page, "#editor-told", "the row has changed");
+  assert.equal((await get("register", "edited")).value, "newer");
+  await commit();
+  await shows(page, "#rows", "No rows");
+
+  // A text area would alter these values.
+  for (const [key, value, base64] of [["binary", { base64: "/wCA" }, "/wCA"], ["crlf", "é\r\n", "w6kNCg=="]] as const) {
+    await put("register", key, { value });
+    await visit("register", key);
+    await begin("Edit");
+    assert.equal(await page.inputValue("#draft"), base64);
+    await page.fill("#draft", "not base64!");
+    await page.click("#commit");
+    await shows(page, "#editor-told", "Nothing was written");
+    await page.fill("#draft", base64);
+    await commit();
+    assert.deepEqual((await get("register", key)).value, value);
+  }
+
+  await put("multi", "other", { value: "one" });
+  for (const [keyspace, fields] of [["bundle", { sort: "s" }], ["map", { field: { register: "r" } }], ["multi", {}]] as const) {
+    await put(keyspace, "other", { value: "two", ...fields });
+    await visit(keyspace, "other");
+    await begin("Edit");
+    if (keyspace === "multi") await shows(page, "#editor-note", "replaces all 2 siblings");
+    await page.fill("#draft", "three");
+    await commit();
+    await lists(page, "#rows td:nth-last-child(2)", ["three"]);
+    await begin("Delete");
+    await commit();
+    await shows(page, "#rows", "No rows");
+  }
+  for (const [keyspace, fields] of [["set", { add: "e" }], ["map", { field: { set: "s" }, add: "e" }], ["map", { field: { flag: "f" }, turn: true }]] as const) {
+    await call(a, "kv/update", { keyspace, key: "other", ...fields });
+    await visit(keyspace, "other");
+    await begin("Delete");
+    await commit();
+    await shows(page, "#rows", "No rows");
+  }
+  await visit("counter", encodeURIComponent(MARKUP));
+  await begin("Delete");
+  await commit();
+  await page.locator("#rows", { hasText: "9007199254740993" }).waitFor({ state: "hidden" });
+}
+
 /** Waits until the console shows this severity, and the same verdict as `hansa check`. */
 async function agreesWithCheck(page: Page, severity: string): Promise<void> {
   await shows(page, "#severity", severity);
@@ -339,6 +454,7 @@ try {
   const page = await open(`http://${a.http}/ui`, TIMEOUT_MS);
   await step("console: every type", () => browsesEveryType(page));
   await step("console: keys and ranges", () => browsesKeysAndRanges(page));
+  await step("console: edit and delete", () => editsAndDeletes(page));
   await page.close();
   await step("events: behind nginx, across a restart", eventsResumeBehindNginx);
   await step("events: probes on a full node", probesPassWhileStreamsFillTheNode);

@@ -1,6 +1,6 @@
 // The data browser: the partition keys of a keyspace, and a range of one key's rows. Both lists come from `Kv.Scan`.
 import { kv } from "./api.js";
-import { closeComparison, compare, offerWrites } from "./query.js";
+import { change, changesOf, closeComparison, compare, offerWrites } from "./query.js";
 import { address, byId, content, count, element, fill, link, offer, preview, row, say, tag, text, time } from "./view.js";
 
 /** The number of keys or rows that one click loads. */
@@ -82,19 +82,29 @@ function listKeys() {
   loadKeys(newScan({ key_prefix: byId("prefix").value, range: { select: "partition_keys" } }));
 }
 
+function showChange() {
+  if (key === undefined) return;
+  closeComparison();
+  listRows();
+  listKeys();
+}
+
 /** The columns for these rows, as `[heading, cell of a row, class]`. */
 function columns(rows) {
-  const { name, type } = keyspace;
+  const listed = keyspace;
+  const { name, type } = listed;
   const field = (it) => Object.entries(it.field)[0];
   const value = (it) => (it.element === undefined ? (content(it) ?? tag("on")) : preview(it.element));
   const expiry = (it) => (it.expires_at_ms === "0" ? "never" : `in ${time(Math.max(0, it.expires_at_ms - Date.now()))}`);
-  const inspect = (it) => {
-    const button = element("button", "link", "Inspect");
-    button.onclick = async () => {
-      await compare({ keyspace: name, key: it.key, sort: it.sort, element: it.element, field: it.field });
+  const button = (label, onclick) => Object.assign(element("button", "link", label), { onclick });
+  const actions = (it) => {
+    const where = { keyspace: name, key: it.key, sort: it.sort, element: it.element, field: it.field };
+    const inspect = button("Inspect", async () => {
+      await compare(where);
       byId("comparison").scrollIntoView({ block: "nearest" });
-    };
-    return button;
+    });
+    const changes = changesOf(listed, where).map((label) => button(label, () => change(label, listed, where, showChange)));
+    return element("span", "", inspect, ...changes);
   };
   return [
     rows.some((it) => it.sort !== "") && ["Sort key", (it) => preview(it.sort), "wide"],
@@ -102,7 +112,7 @@ function columns(rows) {
     type === "map" && ["Type", (it) => element("span", "pill", field(it)[0]), ""],
     [HEADINGS[type] ?? "Value", value, "wide"],
     rows.some((it) => it.expires_at_ms !== "0") && ["Expires", expiry, "n"],
-    ["", inspect, "n"],
+    ["", actions, "n"],
   ].filter(Boolean);
 }
 
