@@ -1,8 +1,10 @@
 // Change streams. A stream is a series of calls, each of which passes the cursor from the previous reply.
 
-import { HansaError, isTemporary } from "./errors.js";
+import { asPartOf } from "./calls.js";
+import { HansaError, invalid, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";
+import { checkOptions } from "./options.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { Semaphore, withScope, type Scope } from "./scope.js";
 import type { Bytes, Change, Receipt } from "./types.js";
@@ -78,6 +80,7 @@ export interface ChangePage {
  */
 export class Changes implements AsyncIterable<ChangePage> {
   readonly #router: Router;
+  readonly #origin: Origin;
   readonly #filter;
   readonly #level: pb.Level;
   readonly #restarts: boolean;
@@ -90,11 +93,19 @@ export class Changes implements AsyncIterable<ChangePage> {
   #hasFailed = false;
 
   /** @internal */
-  constructor(router: Router, keyspace: string, options: ChangesOptions, restarts: boolean) {
+  constructor(router: Router, call: "changes" | "watch", keyspace: string, options: ChangesOptions) {
     this.#router = router;
+    this.#origin = { call, keyspace };
+    if (options.slice !== undefined && options.slice !== null) {
+      checkOptions("`slice`", options.slice);
+      // The wire format would read 0 as the whole stream.
+      if (options.slice.index === undefined || !options.slice.of) {
+        throw invalid("`slice` needs `index`, and an `of` of at least 1", "slice");
+      }
+    }
     this.#filter = {
       keyspace,
-      key: wire.partitionKey(options.key),
+      key: wire.optionalPartitionKey(options.key),
       sortPrefix: wire.optionalBytes(options.sortPrefix, "sortPrefix"),
       keyPrefix: wire.optionalBytes(options.keyPrefix, "keyPrefix"),
       currentOnly: options.currentOnly,
@@ -105,26 +116,30 @@ export class Changes implements AsyncIterable<ChangePage> {
       withoutParts: options.withoutParts,
     };
     this.#level = wire.level(options.level ?? "eventual");
-    this.#restarts = restarts;
+    this.#restarts = call === "watch";
     this.#signal = options.signal;
     this.#onError = options.onError;
     const { from = "now" } = options;
     const cursor = (from as { cursor?: unknown } | null)?.cursor;
+    if (typeof cursor === "string") checkOptions("`from`", from);
     this.#from = typeof cursor === "string" ? { case: "cursor", value: cursor } : startOf(from as Start);
   }
 
   /** Returns the next page. A call that fails or is cancelled does not move the stream, so no change is lost. */
   next(options: { signal?: AbortSignal } = {}): Promise<ChangePage> {
-    return withScope(this.#router.calls, this.#signal, (stream) =>
-      withScope(stream, options.signal, async (scope) => {
-        await this.#turn.acquire(scope);
-        try {
-          return await this.#nextPage(scope);
-        } finally {
-          this.#turn.release();
-        }
-      }),
-    );
+    return asPartOf(this.#origin, () => {
+      checkOptions("next", options);
+      return withScope(this.#router.calls, this.#signal, (stream) =>
+        withScope(stream, options.signal, async (scope) => {
+          await this.#turn.acquire(scope);
+          try {
+            return await this.#nextPage(scope);
+          } finally {
+            this.#turn.release();
+          }
+        }),
+      );
+    });
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<ChangePage, never, undefined> {

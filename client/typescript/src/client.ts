@@ -1,14 +1,17 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 
+import { asyncCall, attribute, syncCall } from "./calls.js";
 import { Changes, startOf, type ChangesOptions, type Start, type WatchOptions } from "./changes.js";
-import type { ClientOptions, EndpointInfo } from "./config.js";
+import type { ConnectOptions, EndpointInfo } from "./config.js";
 import { Consumer, type ConsumerOptions, type ConsumerSpec, type ConsumerStatus } from "./consumer.js";
 import { Discovery } from "./discovery.js";
 import { invalid } from "./errors.js";
 import { execute } from "./execute.js";
 import type { ConsumersRequestSchema } from "./generated/hansa/v1/kv_pb.js";
+import { serializable } from "./json.js";
 import { Lock, type LockOptions } from "./lock.js";
 import { callOptions, Operations } from "./operations.js";
+import { checkOptions } from "./options.js";
 import { Router, TIMER_MAX_MS } from "./router.js";
 import { ignore, withScope } from "./scope.js";
 import { SessionState, TOKEN_BYTES_MAX } from "./session-state.js";
@@ -36,7 +39,8 @@ export class Client extends Operations {
    * Fails if an option is invalid, the credentials cannot be loaded, or a node rejects discovery. An unreachable endpoint does
    * not make it fail; calls report that error later.
    */
-  static async connect(options: ClientOptions): Promise<Client> {
+  @asyncCall
+  static async connect(options: ConnectOptions): Promise<Client> {
     const router = new Router(options);
     const everyMs = wire.duration(options.discoverEveryMs ?? 10_000, "discoverEveryMs", 1, TIMER_MAX_MS);
     try {
@@ -61,6 +65,11 @@ export class Client extends Operations {
     return this.#router.close();
   }
 
+  /** Closes the client at the end of an `await using` block. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
   /** Returns the state of each endpoint, in the order in which a read would try them. */
   endpoints(): EndpointInfo[] {
     return this.#router
@@ -68,18 +77,26 @@ export class Client extends Operations {
       .map(({ url, region, node, roundTripMs, down, silent }) => ({ url, region, node, roundTripMs, down, silent }));
   }
 
-  /** Starts a session. With the `token` of another session, it sees everything that session has seen. */
-  session(token?: Uint8Array): Session {
-    const seen = wire.optionalBytes(token, "token");
-    if (seen && seen.length > TOKEN_BYTES_MAX) {
-      throw invalid(`invalid session token: a token has at most ${TOKEN_BYTES_MAX} bytes`, "token");
+  /** Starts a session. With the `token` or `tokenText` of another session, it sees everything that session has seen. */
+  session(token?: Uint8Array | string): Session {
+    try {
+      const seen = wire.token(token, "token");
+      if (seen && seen.length > TOKEN_BYTES_MAX) {
+        throw invalid(`invalid session token: a token has at most ${TOKEN_BYTES_MAX} bytes`, "token");
+      }
+      return new Session(this.#router, new SessionState(seen));
+    } catch (error) {
+      throw attribute(error, { call: "session" });
     }
-    return new Session(this.#router, new SessionState(seen));
   }
 
   /** Continues a session that any Hansa SDK has exported. */
   resume(exported: string): Session {
-    return new Session(this.#router, SessionState.resume(exported));
+    try {
+      return new Session(this.#router, SessionState.resume(exported));
+    } catch (error) {
+      throw attribute(error, { call: "resume" });
+    }
   }
 
   /**
@@ -88,47 +105,62 @@ export class Client extends Operations {
    * Fails with `CONDITION_FAILED` if the lock is still held by another owner after `waitMs`. Temporary errors and unknown
    * outcomes are retried until the wait is over.
    */
+  @asyncCall
   lock(keyspace: string, key: Bytes, options: LockOptions = {}): Promise<Lock> {
-    return Lock.acquire(this.#router, keyspace, key, options);
+    return Lock.acquire(this.#router, "lock", keyspace, key, options);
   }
 
-  /** Acquires a lock, runs `work`, and releases the lock. If the release fails, the lock becomes free when its lease ends. */
+  /**
+   * Acquires a lock, runs `work`, and releases the lock. Fails with `LOCK_LOST` if `work` succeeded but the lock was lost before
+   * it ended. If the release fails for another reason, the lock becomes free when its lease ends.
+   */
+  @asyncCall
   async withLock<T>(
     keyspace: string,
     key: Bytes,
     work: (lock: Lock) => T | Promise<T>,
     options: LockOptions = {},
   ): Promise<T> {
-    const lock = await this.lock(keyspace, key, options);
+    if (typeof work !== "function") throw invalid("`work` must be a function, followed by the options", "work");
+    const lock = await Lock.acquire(this.#router, "withLock", keyspace, key, options);
+    let result;
     try {
-      return await work(lock);
-    } finally {
-      // Throwing would hide the outcome of the work.
-      await lock.release().catch(ignore);
+      result = await work(lock);
+    } catch (error) {
+      // The work's own error takes precedence.
+      await lock[Symbol.asyncDispose]().catch(ignore);
+      throw error;
     }
+    await lock[Symbol.asyncDispose]();
+    return result;
   }
 
   /** Returns a stream of the changes to a keyspace. Its first page fixes the starting position. */
+  @syncCall
   changes(keyspace: string, options: ChangesOptions = {}): Changes {
-    return new Changes(this.#router, keyspace, options, false);
+    return new Changes(this.#router, "changes", keyspace, options);
   }
 
   /**
    * Returns a stream for maintaining a copy of a keyspace: the existing rows, and then every current change and expiration.
    * If the stream falls out of the retained history or writes were lost, it restarts and sets `reset` on the next page.
    */
+  @syncCall
   watch(keyspace: string, options: WatchOptions = {}): Changes {
     const ends = options.ends ?? options.level !== "strong";
-    return new Changes(this.#router, keyspace, { ...options, from: "rows", currentOnly: true, ends }, true);
+    return new Changes(this.#router, "watch", keyspace, { ...options, from: "rows", currentOnly: true, ends });
   }
 
   /** Returns a worker for the existing consumer `name`, which reads from `keyspace`. */
+  @syncCall
   consumer(keyspace: string, name: string, options: ConsumerOptions = {}): Consumer {
     return new Consumer(this.#router, keyspace, name, options);
   }
 
   /** Creates a consumer. Does nothing if it exists with the same configuration, and fails with `CONSUMER_EXISTS` otherwise. */
+  @asyncCall
   async createConsumer(name: string, spec: ConsumerSpec, options: CallOptions = {}): Promise<void> {
+    checkOptions("the consumer's spec", spec);
     const value = {
       keyspace: spec.keyspace,
       keyPrefix: wire.optionalBytes(spec.keyPrefix, "keyPrefix"),
@@ -143,21 +175,25 @@ export class Client extends Operations {
   }
 
   /** Moves a consumer to a new position. */
+  @asyncCall
   async rewindConsumer(name: string, to: Start, options: CallOptions = {}): Promise<void> {
     await this.#changeConsumer({ name, action: { case: "rewind", value: true }, from: startOf(to) }, options);
   }
 
   /** Redelivers a consumer's dead letters. */
+  @asyncCall
   async retryConsumer(name: string, options: CallOptions = {}): Promise<void> {
     await this.#changeConsumer({ name, action: { case: "retry", value: true } }, options);
   }
 
   /** Deletes a consumer. Its dead letters are kept. */
+  @asyncCall
   async deleteConsumer(name: string, options: CallOptions = {}): Promise<void> {
     await this.#changeConsumer({ name, action: { case: "delete", value: true } }, options);
   }
 
   /** Lists all consumers by name, as known to the nearest region. */
+  @asyncCall
   async consumers(options: CallOptions = {}): Promise<ConsumerStatus[]> {
     const plan = { ...callOptions(options), effect: "read" } as const;
     const { reply } = await execute(this.#router, { case: "consumers", value: {} }, plan);
@@ -176,20 +212,22 @@ export class Client extends Operations {
           tries: spec.tries,
           deadLetters: spec.deadLetters || undefined,
         },
-        slices: slices.map((it) => ({
-          node: it.node || undefined,
-          lagMs: Number(it.lagMs),
-          failing: it.failing,
-          dead: it.dead,
-          trouble: it.trouble || undefined,
-        })),
+        slices: slices.map((it) =>
+          serializable({
+            node: it.node || undefined,
+            lagMs: Number(it.lagMs),
+            failing: it.failing,
+            dead: it.dead,
+            trouble: it.trouble || undefined,
+          }),
+        ),
       };
     });
   }
 
   async #changeConsumer(value: MessageInitShape<typeof ConsumersRequestSchema>, options: CallOptions): Promise<void> {
     // Like a strong write, the request can be retried at any node. It does not name the level, which would need a grant.
-    const plan = { ...callOptions(options), effect: "idempotent", level: "strong" } as const;
+    const plan = { ...callOptions(options), effect: "write", level: "strong" } as const;
     await execute(this.#router, { case: "consumers", value }, plan);
   }
 }

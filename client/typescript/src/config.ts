@@ -9,7 +9,10 @@ export interface Certs {
 }
 
 export interface ClientOptions {
-  /** The nodes to connect to, as `http://host:port` or `https://host:port`. A node in another region than stated is not used. */
+  /**
+   * The nodes to connect to. A string is `URL` or `REGION=URL`, where a URL is `http://host:port` or `https://host:port`. A node
+   * in another region than stated is not used.
+   */
   endpoints: readonly (string | { url: string; region?: string })[];
   /** The home region. The client tries its endpoints first. */
   region?: string;
@@ -29,10 +32,15 @@ export interface ClientOptions {
   deadlineMs?: number;
   /** The time limit for one connection attempt, including the handshake. The default is 2000. */
   connectTimeoutMs?: number;
-  /** The client closes a connection on which an HTTP/2 ping has no reply for this long. The default is 2000. */
+  /** The client closes a connection on which no byte arrives for this long after an HTTP/2 ping. The default is 2000. */
   keepaliveTimeoutMs?: number;
   /** Cancels `Client.connect`. It has no effect afterward. */
   signal?: AbortSignal;
+}
+
+/** The argument of `Client.connect`, in which `endpoints` can also be one comma-separated string. */
+export interface ConnectOptions extends Omit<ClientOptions, "endpoints"> {
+  endpoints: ClientOptions["endpoints"] | string;
 }
 
 /** The state of one endpoint. */

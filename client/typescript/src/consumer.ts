@@ -1,9 +1,11 @@
 // Named consumers. The cluster stores a consumer's position and redelivers each change until it is acknowledged.
 
+import { asPartOf } from "./calls.js";
 import type { Start, StreamLevel } from "./changes.js";
 import { isTemporary } from "./errors.js";
 import { execute } from "./execute.js";
 import { callOptions } from "./operations.js";
+import { checkOptions } from "./options.js";
 import { randomId } from "./request-ids.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { ignore, withScope, type Scope } from "./scope.js";
@@ -107,7 +109,22 @@ export class Consumer {
    * Pulls changes, at most one for each partition key. Returns an empty array if none arrives in time. Temporary errors are
    * retried until the wait is over.
    */
-  async pull(options: PullOptions = {}): Promise<Delivery[]> {
+  pull(options: PullOptions = {}): Promise<Delivery[]> {
+    return asPartOf({ call: "pull", keyspace: this.#names.keyspace }, () => this.#pull(options));
+  }
+
+  /**
+   * Acknowledges changes as done or failed. Repeating an acknowledgment is harmless.
+   *
+   * Returns the deliveries that are no longer valid, because their node failed or the acknowledgment came too late. Their
+   * changes are delivered again.
+   */
+  ack(done: readonly Delivery[], failed: readonly Failed[] = [], options: CallOptions = {}): Promise<Delivery[]> {
+    return asPartOf({ call: "ack", keyspace: this.#names.keyspace }, () => this.#ack(done, failed, options));
+  }
+
+  async #pull(options: PullOptions): Promise<Delivery[]> {
+    checkOptions("pull", options);
     const max = wire.count(options.max, "max");
     const waitMs = wire.duration(options.waitMs ?? WAIT_DEFAULT_MS, "waitMs", 0, WAIT_MAX_MS);
     return withScope(this.#router.calls, options.signal, (caller) => {
@@ -121,13 +138,9 @@ export class Consumer {
     });
   }
 
-  /**
-   * Acknowledges changes as done or failed. Repeating an acknowledgment is harmless.
-   *
-   * Returns the deliveries that are no longer valid, because their node failed or the acknowledgment came too late. Their
-   * changes are delivered again.
-   */
-  async ack(done: readonly Delivery[], failed: readonly Failed[] = [], options: CallOptions = {}): Promise<Delivery[]> {
+  async #ack(done: readonly Delivery[], failed: readonly Failed[], options: CallOptions): Promise<Delivery[]> {
+    checkOptions("ack", options);
+    for (const it of wire.list(failed, "failed")) checkOptions("a failed delivery", it);
     const all = [...done, ...failed.map((it) => it.delivery)];
     const ackAt = async (node: string) => {
       const value = {

@@ -3,21 +3,49 @@
 import { X509Certificate } from "node:crypto";
 import { createReadStream } from "node:fs";
 import { readFile } from "node:fs/promises";
-import { isIP } from "node:net";
+import { isIP, type Socket } from "node:net";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { createSecureContext, type SecureContext } from "node:tls";
 
 import * as grpc from "@grpc/grpc-js";
 
-import type { Certs, ClientOptions } from "./config.js";
+import type { Certs, ConnectOptions } from "./config.js";
 import { describe, invalid } from "./errors.js";
+import { checkOptions } from "./options.js";
 
 /** The largest request or reply. */
 export const MESSAGE_BYTES_MAX = 4 << 20;
 /** A wrong path must not fill the memory. */
 const TOKEN_FILE_BYTES_MAX = 4096;
 const KEEPALIVE_INTERVAL_MS = 1000;
+/** The longest delay of a timer. */
+const NEVER_MS = 2 ** 31 - 1;
+
+/** Accepts objects, and strings that list `URL` or `REGION=URL` with commas. */
+export function parseEndpoints(endpoints: ConnectOptions["endpoints"]): { url: string; region?: string }[] {
+  const items: ConnectOptions["endpoints"] = Array.isArray(endpoints)
+    ? endpoints
+    : typeof endpoints === "string"
+      ? [endpoints]
+      : [];
+  const parsed = items.flatMap((item) => {
+    if (typeof item !== "string") {
+      checkOptions("an endpoint", item);
+      return [item];
+    }
+    const parts = item.split(",").map((it) => it.trim());
+    return parts.filter(Boolean).map((part) => {
+      const [, region, url = part] = /^([^=:/]+?)\s*=\s*(.*)$/.exec(part) ?? [];
+      return { url, region };
+    });
+  });
+  if (parsed.length > 0) return parsed;
+  throw invalid(
+    "the client has no endpoints: pass at least one URL, in an array or a comma-separated string",
+    "endpoints",
+  );
+}
 
 export class Address {
   readonly host: string;
@@ -39,19 +67,81 @@ export class Address {
   }
 }
 
+/** A gRPC channel with a connection of its own. */
+export interface Connection {
+  channel: grpc.Client;
+  /** The number of bytes that have arrived, including those of incomplete messages. */
+  bytesRead(): number;
+  /** Closes the socket without waiting for the node. */
+  destroy(): void;
+}
+
+/** grpc-js reports only whole messages. Its credentials are the one place where it hands out the socket. */
+class ObservingCredentials extends grpc.ChannelCredentials {
+  /** If a name has several addresses, the channel may connect to more than one before it chooses. */
+  readonly #sockets: { tcp: Socket; outer: Socket }[] = [];
+
+  constructor(private readonly inner: grpc.ChannelCredentials) {
+    super();
+  }
+
+  _isSecure(): boolean {
+    return this.inner._isSecure();
+  }
+
+  _equals(other: grpc.ChannelCredentials): boolean {
+    return other === this;
+  }
+
+  _createSecureConnector(
+    ...args: Parameters<grpc.ChannelCredentials["_createSecureConnector"]>
+  ): grpc.experimental.SecureConnector {
+    const connector = this.inner._createSecureConnector(...args);
+    return {
+      connect: async (tcp) => {
+        const result = await connector.connect(tcp);
+        this.#sockets.push({ tcp, outer: result.socket });
+        return result;
+      },
+      waitForReady: () => connector.waitForReady(),
+      getCallCredentials: () => connector.getCallCredentials(),
+      destroy: () => connector.destroy(),
+    };
+  }
+
+  bytesRead(): number {
+    return this.#sockets.reduce((sum, it) => sum + it.tcp.bytesRead, 0);
+  }
+
+  destroy(): void {
+    for (const { outer } of this.#sockets) outer.destroy();
+  }
+}
+
+function createConnection(target: string, inner: grpc.ChannelCredentials, options: grpc.ChannelOptions): Connection {
+  const credentials = new ObservingCredentials(inner);
+  return {
+    channel: new grpc.Client(target, credentials, options),
+    bytesRead: () => credentials.bytesRead(),
+    destroy: () => credentials.destroy(),
+  };
+}
+
 /** Creates channels. It loads the credentials again for each one, so they can be rotated. */
 export class Dialer {
   readonly #certs: Certs | undefined;
-  readonly #token: ClientOptions["token"];
-  readonly #keepaliveTimeoutMs: number;
+  readonly #token: ConnectOptions["token"];
+  /** A connection on which no byte arrives for this long is dead. */
+  readonly deadAfterMs: number;
 
-  constructor({ certs, token, tokenFile }: ClientOptions, keepaliveTimeoutMs: number) {
+  constructor({ certs, token, tokenFile }: ConnectOptions, keepaliveTimeoutMs: number) {
     if (token !== undefined && tokenFile !== undefined) {
       throw invalid("both `token` and `tokenFile` are set: use one of them", "token");
     }
+    if (certs) checkOptions("`certs`", certs);
     this.#certs = certs && { ...certs };
     this.#token = tokenFile === undefined ? token : () => readToken(tokenFile);
-    this.#keepaliveTimeoutMs = keepaliveTimeoutMs;
+    this.deadAfterMs = KEEPALIVE_INTERVAL_MS + keepaliveTimeoutMs;
   }
 
   /** Whether a new connection can have other credentials than the last one. */
@@ -97,7 +187,7 @@ export class Dialer {
   }
 
   /** Returns a channel that has its own connection and has not connected yet. */
-  async channel(address: Address): Promise<grpc.Client> {
+  async connection(address: Address): Promise<Connection> {
     const options: grpc.ChannelOptions = {
       "grpc.use_local_subchannel_pool": 1,
       // Only the SDK knows which requests are safe to retry.
@@ -107,13 +197,14 @@ export class Dialer {
       "grpc.enable_http_proxy": 0,
       "grpc.enable_channelz": 0,
       "grpc.keepalive_time_ms": KEEPALIVE_INTERVAL_MS,
-      "grpc.keepalive_timeout_ms": this.#keepaliveTimeoutMs,
+      // The pings only make the node send bytes. grpc-js would close a connection whose ping waits behind a large value.
+      "grpc.keepalive_timeout_ms": NEVER_MS,
       "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
       // The default of 64 KiB would cost a large reply many round trips.
       "grpc-node.flow_control_window": MESSAGE_BYTES_MAX,
     };
     if (!address.isSecure || !this.#certs) {
-      return new grpc.Client(address.target, grpc.credentials.createInsecure(), options);
+      return createConnection(address.target, grpc.credentials.createInsecure(), options);
     }
     const verify: grpc.VerifyOptions = {};
     if (isIP(address.host)) {
@@ -126,7 +217,7 @@ export class Dialer {
           : new Error(`the node's certificate is not valid for ${address.host}`);
     }
     const context = await readCerts(this.#certs);
-    return new grpc.Client(address.target, grpc.credentials.createFromSecureContext(context, verify), options);
+    return createConnection(address.target, grpc.credentials.createFromSecureContext(context, verify), options);
   }
 }
 

@@ -6,7 +6,8 @@
 import type { Address, Dialer } from "./dial.js";
 import { describe, HansaError, invalid, unreachable } from "./errors.js";
 import type { TopologyReply } from "./generated/hansa/v1/admin_pb.js";
-import { Pipe, SILENT_AFTER_MS, type PipeObserver } from "./pipe.js";
+import { SILENT_AFTER_MS } from "./liveness.js";
+import { Pipe, type PipeObserver } from "./pipe.js";
 import { ignore, Interrupted, jitter, Scope } from "./scope.js";
 import * as wire from "./wire.js";
 import { WriteHealth, type WriteClass } from "./write-health.js";
@@ -136,8 +137,9 @@ export class Endpoint {
 
   async #open(): Promise<Pipe> {
     const { dialer, lifetime, connectTimeoutMs } = this.shared;
-    const attempt = new Scope(lifetime, { timeoutMs: connectTimeoutMs });
-    attempt.sleep(SILENT_AFTER_MS).then(this.#observer.silent, ignore);
+    const attempt = new Scope(lifetime);
+    attempt.sleepWhileRunning(connectTimeoutMs).then(() => attempt.end(new Interrupted("deadline")), ignore);
+    attempt.sleepWhileRunning(SILENT_AFTER_MS).then(this.#observer.silent, ignore);
     try {
       const pipe = await Pipe.open(dialer, this.address, attempt, lifetime, this.#observer).catch((error: unknown) => {
         const why = error instanceof Interrupted ? "no handshake within the connect timeout" : describe(error);
@@ -186,6 +188,7 @@ export class Endpoint {
   readonly #observer: PipeObserver = {
     heard: (reply) => {
       this.silent = false;
+      if (!reply?.case) return;
       this.shared.observe(reply);
       const isShuttingDown = reply.case === "error" && reply.value.reason === "SHUTTING_DOWN";
       if (isShuttingDown && !this.#isShuttingDown) this.shared.rediscover();

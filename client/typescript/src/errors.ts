@@ -1,3 +1,5 @@
+import { isNativeError } from "node:util/types";
+
 import type { Found } from "./types.js";
 
 /**
@@ -19,8 +21,15 @@ export type ErrorKind =
   | "unreachable"
   | "cancelled";
 
+/** @internal The call that the user made. */
+export interface Origin {
+  call?: string;
+  keyspace?: string;
+  lock?: string;
+}
+
 /** @internal */
-export interface ErrorDetails {
+export interface ErrorDetails extends Origin {
   kind: ErrorKind;
   applied: Applied;
   reason: string;
@@ -44,8 +53,13 @@ export class HansaError extends Error {
   readonly reason: string;
   /** Whether any attempt of the call may have changed data. */
   readonly applied: Applied;
-  /** The problem and its fix. `message` adds `reason` and `applied` to this text. */
+  /** The problem and its fix. `message` adds `reason`, the call and `applied` to this text. */
   readonly description: string;
+  /** The method that failed, such as `increment`. */
+  readonly call: string | undefined;
+  readonly keyspace: string | undefined;
+  /** The key of the lock, if the call concerns one. */
+  readonly lock: string | undefined;
   /** The request field or option that caused the error. */
   readonly field: string | undefined;
   /** For `CONDITION_FAILED`, the row's version when the condition failed. */
@@ -65,11 +79,17 @@ export class HansaError extends Error {
   /** @internal */
   constructor(details: ErrorDetails) {
     const { reason, description, applied, cause } = details;
-    super(`${reason}: ${description} (applied: ${applied})`, cause === undefined ? undefined : { cause });
+    super(
+      `${reason}: ${describeOrigin(details)}${description} (applied: ${applied})`,
+      cause === undefined ? undefined : { cause },
+    );
     this.kind = details.kind;
     this.reason = reason;
     this.applied = applied;
     this.description = description;
+    this.call = details.call;
+    this.keyspace = details.keyspace;
+    this.lock = details.lock;
     this.field = details.field;
     this.etag = details.etag;
     this.retryAfterMs = details.retryAfterMs;
@@ -89,6 +109,17 @@ export class HansaError extends Error {
   get temporary(): boolean {
     return this.applied === "no" && ["unreachable", "unavailable", "overloaded"].includes(this.kind);
   }
+
+  /** Adds `message`, which `JSON.stringify` would omit. It does not include `current`, which holds a value. */
+  toJSON(): object {
+    return { ...this, message: this.message };
+  }
+}
+
+function describeOrigin({ call, keyspace, lock }: Origin): string {
+  if (call === undefined) return "";
+  const of = lock === undefined ? "" : ` of \`${lock}\``;
+  return `\`${call}\`${of}${keyspace === undefined ? "" : ` in keyspace \`${keyspace}\``}: `;
 }
 
 /** @internal Returns a copy of the error with some details replaced. */
@@ -110,7 +141,8 @@ export function isTemporary(error: unknown): error is HansaError {
 
 export function describe(error: unknown): string {
   if (error instanceof HansaError) return error.description;
-  return error instanceof Error ? error.message : String(error);
+  // In Jest, the errors of Node.js belong to another realm.
+  return error instanceof Error || isNativeError(error) ? error.message : String(error);
 }
 
 /** Classifies a gRPC status code. */

@@ -71,17 +71,22 @@ class Call {
   /** The reason why each endpoint could not be reached. */
   readonly #unreached = new Map<Endpoint, string>();
   #lastEndpoint: Endpoint | undefined;
-  #waitsFor: "session" | "connection" | "slot" | "reply" = "connection";
+  #waitsFor: "session" | "connection" | "slot" | "confirmation" | "reply" = "connection";
   /** Whether an attempt may have been applied. */
   #isUnknown: boolean;
   #number: ids.RequestNumber | undefined;
   /** The ID of the first attempt that may have been applied, or else of the latest attempt. */
   #named: ids.Unfinished | undefined;
   /** The destination of this call's first attempt that may have been applied. */
-  #first: { endpoint: Endpoint; node: string; region: string } | undefined;
+  #first: { endpoint: Endpoint; node: string } | undefined;
   /** The error that listed the only regions that serve the keys. */
   #residency: HansaError | undefined;
+  /** The regions that could not reach a majority. */
+  readonly #cutOff = new Set<string | undefined>();
+  /** The first error of such a region, while the call is trying the other regions. */
+  #noQuorum: HansaError | undefined;
   #hasReauthenticated = false;
+  #hasReconnected = false;
 
   constructor(
     private readonly router: Router,
@@ -126,6 +131,12 @@ class Call {
   get #needsNumber(): boolean {
     const { effect, repeats } = this.plan;
     return effect !== "read" && effect !== "clear" && !repeats && this.body.case !== "consumers";
+  }
+
+  /** Whether the call may be at level strong, and asks for nothing that depends on the serving region. */
+  get #needsMajority(): boolean {
+    const { level, ackRegions } = this.plan.options ?? {};
+    return !ackRegions && (this.#level === "strong" || level === pb.Level.STRONG || level === pb.Level.UNSPECIFIED);
   }
 
   async #inSession(session: SessionState): Promise<wire.ReplyBody> {
@@ -176,7 +187,11 @@ class Call {
         if (error.kind === "unreachable") this.#unreached.set(endpoint, error.description);
         // An endpoint that is down would otherwise hide this error forever.
         if (error.reason === "CURSOR_TOO_OLD") tooOld = error;
+        if (failed.failure === "noQuorum") this.#noQuorum ??= error;
+        // This write's outcome is now unknown, so it continues until its deadline.
+        if (failed.failure === "broken" && this.#writeClass) this.#noQuorum = undefined;
         if (!(await this.#prepareRetry(endpoint, failed))) {
+          if (this.#noQuorum && (error.temporary || failed.failure !== "permanent")) throw this.#noQuorum;
           throw tooOld ?? (error.kind === "unreachable" ? unreachable(this.#describeUnreached()) : error);
         }
       }
@@ -186,7 +201,13 @@ class Call {
   /** Returns whether to make another attempt, after any pause that the failure requires. */
   async #prepareRetry(endpoint: Endpoint, { failure, error }: FailedAttempt): Promise<boolean> {
     if (failure === "permanent" || this.#target === "nowhere") return false;
+    if (failure === "closedWhileIdle" && !this.#hasReconnected) {
+      this.#hasReconnected = true;
+      this.#tried.delete(endpoint);
+      return true;
+    }
     if (failure === "limited") {
+      if (this.#noQuorum) return false;
       // The random part keeps many waiting calls from returning at the same moment.
       const pause = (error.retryAfterMs ?? 0) + Math.min(PAUSE_MIN_MS * this.#attempts, PAUSE_MAX_MS) * Math.random();
       if (pause + (endpoint.roundTripMs ?? 0) + REPLY_MARGIN_MS >= this.#leftMs) return false;
@@ -205,6 +226,7 @@ class Call {
       // If this endpoint is in an allowed region, the user is not, and no other endpoint can help.
       if (this.#mayServe(endpoint) || !this.router.order().some((it) => this.#mayServe(it))) return false;
     }
+    if (this.#noQuorum) return true;
     const mayPause = this.#pauses < PAUSES_MAX;
     if (!this.#isUnknown && !mayPause && this.#allowed().every((it) => this.#tried.has(it))) return false;
     if (failure === "overloaded" && mayPause && (error.retryAfterMs ?? 0) < this.#leftMs) {
@@ -216,16 +238,17 @@ class Call {
 
   get #target(): RetryTarget {
     if (!this.#isUnknown) return "anywhere";
-    return targetAfterUnknown(this.plan.effect, this.#level === "strong", this.plan.repeats !== undefined);
+    return targetAfterUnknown(this.plan.effect, this.#level === "strong");
   }
 
   /** Returns the best endpoint that has not been tried. If all have been tried, a new round starts after a pause. */
   async #choose(): Promise<Endpoint> {
     for (;;) {
       const allowed = this.#allowed();
+      if (this.#noQuorum && allowed.every((it) => this.#tried.has(it))) throw this.#noQuorum;
       if (allowed.length === 0) {
         const why = this.#first
-          ? `cannot retry: no endpoint is left in region \`${this.#first.region}\`, which received the first attempt`
+          ? `cannot retry: no endpoint is left for node \`${this.#first.node}\`, which received the first attempt`
           : "no endpoint is in the home region, and the client is restricted to that region: add an endpoint there";
         throw this.#residency ?? unreachable(why);
       }
@@ -241,12 +264,10 @@ class Call {
 
   /** Returns the endpoints that the next attempt may use, best first. */
   #allowed(): Endpoint[] {
-    const order = this.router.order(this.#writeClass).filter((it) => this.#mayServe(it));
+    let order = this.router.order(this.#writeClass).filter((it) => this.#mayServe(it));
+    if (this.#noQuorum) order = order.filter((it) => !it.down && !it.silent && !this.#cutOff.has(it.region));
     const first = this.#first;
-    if (first) {
-      if (this.#target === "sameNode") return order.filter((it) => it === first.endpoint);
-      return this.#target === "sameRegion" ? order.filter((it) => it.region === first.region) : order;
-    }
+    if (first) return this.#target === "sameNode" ? order.filter((it) => it === first.endpoint) : order;
     const { node, repeats } = this.plan;
     if (node !== undefined) {
       // Only the node that delivered a change accepts its acknowledgment, so an acknowledgment still tries a silent node.
@@ -303,8 +324,10 @@ class Call {
 
   async #read(endpoint: Endpoint, scope: Scope): Promise<wire.ReplyBody> {
     const pipe = await this.#connect(endpoint, scope);
-    const prepare = () => this.#setOptions(endpoint);
-    const reply = await pipe.request(scope, this.body, prepare, () => (this.#waitsFor = "reply"));
+    const reply = await pipe.request(scope, this.body, {
+      prepare: () => this.#setOptions(endpoint),
+      sent: () => (this.#waitsFor = "reply"),
+    });
     if (reply.case !== "error") {
       this.router.readAnswered();
       return reply;
@@ -315,12 +338,12 @@ class Call {
     const error = wire.error(reply.value, true);
     // A cursor is valid in every region, and a stream that stayed in a cut-off region would never advance.
     if (this.body.case === "changes" && error.reason === "QUORUM_UNREACHABLE") throw new FailedAttempt("node", error);
-    throw rejection(endpoint, pipe, error);
+    throw this.#rejection(endpoint, pipe, error);
   }
 
   async #write(endpoint: Endpoint, writeClass: WriteClass): Promise<wire.ReplyBody> {
     const pipe = await this.#connect(endpoint, this.#scope);
-    const { node, region } = pipe.hello;
+    const { node } = pipe.hello;
     // A healthy node can take seconds for a clear, so its duration says nothing about other writes.
     const health = this.plan.effect === "clear" ? new WriteHealth() : endpoint.writes[writeClass];
     const roundTripMs = endpoint.roundTripMs ?? 0;
@@ -340,15 +363,19 @@ class Call {
     const sent = () => {
       this.#waitsFor = "reply";
       this.#isUnknown = true;
-      this.#first ??= { endpoint, node, region };
+      this.#first ??= { endpoint, node };
       sentAt = performance.now();
       health.sent();
       // A timer can fire up to a millisecond early.
       stallTimer = setTimeout(missed, STALLED_AFTER_MS + 2);
     };
+    const prefersOther = () => {
+      this.#waitsFor = "confirmation";
+      return endpoint.silent && this.#allowed().some((it) => !this.#tried.has(it) && !it.down && !it.silent);
+    };
     let reply;
     try {
-      reply = await pipe.request(this.#scope, this.body, prepare, sent);
+      reply = await pipe.request(this.#scope, this.body, { prepare, sent, prefersOther });
     } catch (error) {
       missed();
       throw error;
@@ -371,15 +398,15 @@ class Call {
       throw new FailedAttempt("permanent", error);
     }
     // At level strong, a failed condition is stored under the request ID, so it is the outcome of every attempt.
-    const isOutcome = error.reason === "CONDITION_FAILED" && this.#level === "strong" && this.plan.effect === "once";
+    const isOutcome = error.reason === "CONDITION_FAILED" && this.#level === "strong";
     this.#isUnknown = wasUnknown && !isOutcome;
     this.#first = firstBefore;
-    throw rejection(endpoint, pipe, error);
+    throw this.#rejection(endpoint, pipe, error);
   }
 
   /** Returns the endpoint's pipe if its handshake allows this attempt. What was known about the endpoint may be outdated. */
   async #connect(endpoint: Endpoint, scope: Scope): Promise<Pipe> {
-    if (this.#waitsFor === "slot") this.#waitsFor = "connection";
+    if (this.#waitsFor === "slot" || this.#waitsFor === "confirmation") this.#waitsFor = "connection";
     const pipe = await scope.wait(endpoint.connect()).catch((error: unknown) => {
       throw error instanceof HansaError ? new FailedAttempt("notSent", error) : error;
     });
@@ -393,11 +420,21 @@ class Call {
     if (this.#first && this.#target === "sameNode" && this.#first.node !== node) {
       throw new FailedAttempt("permanent", unreachable(`cannot retry: another node has taken over ${endpoint.url}`));
     }
-    if (this.#first && this.#target === "sameRegion" && this.#first.region !== region) {
-      throw new FailedAttempt("notSent", unreachable(`cannot retry: ${endpoint.url} is now in another region`));
-    }
     if (this.#waitsFor === "connection") this.#waitsFor = "slot";
     return pipe;
+  }
+
+  /** Classifies an error that applied nothing, and replaces the connection if its credentials failed. */
+  #rejection(endpoint: Endpoint, pipe: Pipe, error: HansaError): FailedAttempt {
+    // A node finds no body in a request that is newer than the node.
+    if (error.field === "body") {
+      const why = "this node's version does not support the request: upgrade the node";
+      return new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
+    }
+    const hasNewConnection = error.reason === "UNAUTHENTICATED" && endpoint.reauthenticate(pipe);
+    const failure = hasNewConnection ? "unauthenticated" : failureOf(error.reason, this.#needsMajority);
+    if (failure === "noQuorum") this.#cutOff.add(pipe.hello.region);
+    return new FailedAttempt(failure, error);
   }
 
   /** Returns the request ID for an attempt at this node. */
@@ -451,7 +488,10 @@ class Call {
       );
       return amend(error, { kind: "indeterminate", applied: "maybe" });
     }
+    if (this.#noQuorum) return this.#noQuorum;
     switch (this.#waitsFor) {
+      case "confirmation":
+        return unreachable("the write was not sent, because the node did not answer a ping before the deadline");
       case "reply":
         return deadlineExceeded("the deadline passed before a reply arrived: increase it or choose another level");
       case "session":
@@ -486,17 +526,6 @@ class Call {
         : `an earlier attempt may have been applied; the last attempt failed: ${error.description} (${error.reason})`,
     });
   }
-}
-
-/** Classifies an error that applied nothing, and replaces the connection if its credentials failed. */
-function rejection(endpoint: Endpoint, pipe: Pipe, error: HansaError): FailedAttempt {
-  // A node finds no body in a request that is newer than the node.
-  if (error.field === "body") {
-    const why = "this node's version does not support the request: upgrade the node";
-    return new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
-  }
-  const hasNewConnection = error.reason === "UNAUTHENTICATED" && endpoint.reauthenticate(pipe);
-  return new FailedAttempt(hasNewConnection ? "unauthenticated" : failureOf(error.reason), error);
 }
 
 function deadlineExceeded(description: string): HansaError {

@@ -1,14 +1,16 @@
 // The Hansa SDK for Node.js. Reading order:
 //
 // 1. client.ts, operations.ts, session.ts, changes.ts, consumer.ts and lock.ts are the public API.
+//    calls.ts and options.ts check its arguments.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
-// 4. pipe.ts and dial.ts are the only modules that use gRPC.
+// 4. pipe.ts and dial.ts are the only modules that use gRPC. liveness.ts monitors each connection.
 
 export { Client } from "./client.js";
 export { HansaError, type Applied, type ErrorKind } from "./errors.js";
+export { jsonReplacer } from "./json.js";
 export type { ChangePage, Changes, ChangesOptions, Start, StreamLevel, WatchOptions } from "./changes.js";
-export type { Certs, ClientOptions, EndpointInfo } from "./config.js";
+export type { Certs, ClientOptions, ConnectOptions, EndpointInfo } from "./config.js";
 export type {
   Consumer,
   ConsumerOptions,

@@ -1,17 +1,18 @@
 // A lock with a renewed lease and a fencing number.
 //
-// A lock is one register with a time to live. Every step is a strong compare-and-set, and all SDKs store the same value, so
+// A lock is one register with a time to live. Every write is a strong compare-and-set, and all SDKs store the same value, so
 // they can share a lock. A lease starts on the node after the request was sent. The holder counts it from before the request
 // was sent, so the lease always ends for the holder first.
 
 import { randomBytes } from "node:crypto";
 
-import { HansaError, invalid } from "./errors.js";
+import { asPartOf } from "./calls.js";
+import { amend, HansaError, invalid, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
 import { DEADLINE_MAX_MS, TIMER_MAX_MS, type Router } from "./router.js";
 import { ignore, jitter, Scope, withScope } from "./scope.js";
-import type { Bytes } from "./types.js";
+import type { Bytes, Found } from "./types.js";
 import * as wire from "./wire.js";
 
 /** The part of a lease on which the holder relies. The rest allows for differences between clocks. */
@@ -21,6 +22,7 @@ const RENEW_PART = 1 / 3;
 const PAUSE_MIN_MS = 50;
 const PAUSE_MAX_MS = 1000;
 const RENEW_PAUSE_MAX_MS = 250;
+const TAKEN = "another owner holds the lock: try again later, or increase `waitMs`";
 
 export interface LockOptions {
   /** The time after which the lock becomes free if its holder stops renewing it. At least 1000. The default is 10000. */
@@ -39,7 +41,7 @@ class Register {
 
   constructor(
     readonly router: Router,
-    private readonly keyspace: string,
+    readonly origin: Origin & { keyspace: string },
     private readonly key: Uint8Array,
     readonly leaseMs: number,
     owner: string,
@@ -47,16 +49,27 @@ class Register {
     this.value = Buffer.from(`hansa-lock/1 ${randomBytes(16).toString("hex")} ${owner}`);
   }
 
+  /** Returns the register if it has a value. */
+  async read(level: pb.Level, parent: Scope): Promise<Found | undefined> {
+    const body = { case: "get", value: { keyspace: this.origin.keyspace, key: this.key } } as const;
+    const row = wire.found((await execute(this.router, body, { effect: "read", options: { level }, parent })).reply);
+    return row.value && row;
+  }
+
   /** Stores the value with a new lease. Returns the fencing number, or 0 if the reply has none. */
   store(expectsOwn: boolean, parent: Scope, deadlineMs?: number): Promise<bigint> {
     return this.#swap(expectsOwn, { value: this.value, ttlMs: BigInt(this.leaseMs) }, parent, deadlineMs);
   }
 
-  /** Deletes the register if it has the value. Closing the client waits for this. */
-  delete(): Promise<void> {
-    const deleted = this.#swap(true, {}, this.router.shared.lifetime).then(ignore, (error: unknown) => {
-      if (!isConflict(error)) throw error;
-    });
+  /** Deletes the register if it has the value, and returns whether it did. Closing the client waits for this. */
+  delete(): Promise<boolean> {
+    const deleted = this.#swap(true, {}, this.router.shared.lifetime).then(
+      () => true,
+      (error: unknown) => {
+        if (!isConflict(error)) throw error;
+        return false;
+      },
+    );
     this.router.finishBeforeClose(deleted);
     return deleted;
   }
@@ -67,8 +80,8 @@ class Register {
       : { case: "expectAbsent", value: true };
     const { reply } = await execute(
       this.router,
-      { case: "compareAndSet", value: { keyspace: this.keyspace, key: this.key, expect, ...next } },
-      { effect: "once", level: "strong", options: { level: pb.Level.STRONG }, parent, deadlineMs },
+      { case: "compareAndSet", value: { keyspace: this.origin.keyspace, key: this.key, expect, ...next } },
+      { effect: "write", level: "strong", options: { level: pb.Level.STRONG }, parent, deadlineMs },
     );
     return reply.header?.fence ?? 0n;
   }
@@ -83,66 +96,87 @@ export class Lock {
   readonly #tenure: Scope;
   readonly #ended = new AbortController();
   #validUntil: number;
+  #isReleased = false;
 
   private constructor(register: Register, fence: bigint, sentAt: number) {
     this.fence = fence;
     this.#register = register;
     this.#validUntil = sentAt + VALID_PART * register.leaseMs;
     this.#tenure = new Scope(register.router.calls);
-    this.#tenure.onEnd(() => this.#ended.abort(new Error("the lock is no longer held")));
+    this.#tenure.onEnd(() =>
+      this.#ended.abort(this.#isReleased ? new Error("the lock is no longer held") : this.#lost()),
+    );
     void this.#renew(sentAt + RENEW_PART * register.leaseMs)
       .catch(ignore)
       .then(() => this.#tenure.end());
   }
 
   /** @internal */
-  static async acquire(router: Router, keyspace: string, key: Bytes, options: LockOptions): Promise<Lock> {
-    const leaseMs = wire.duration(options.leaseMs ?? 10_000, "leaseMs", 1000, TIMER_MAX_MS);
-    const until = performance.now() + wire.duration(options.waitMs ?? Infinity, "waitMs", 0, Infinity);
-    const register = new Register(router, keyspace, wire.bytes(key, "key"), leaseMs, options.owner ?? "");
-    return withScope(router.calls, options.signal, async (scope) => {
-      // Whether an attempt may have stored the value, and whether the next attempt expects to find it.
-      let [mayBeStored, expectsOwn] = [false, false];
-      let pauseMs = PAUSE_MIN_MS;
-      try {
-        for (;;) {
-          const sentAt = performance.now();
-          let error: HansaError;
-          try {
-            const fence = await register.store(expectsOwn, scope);
-            mayBeStored = true;
-            scope.throwIfEnded();
-            if (fence === 0n) {
-              const why = "the reply has no fencing number: use a register keyspace, and upgrade all nodes";
-              throw invalid(why, undefined, "NOT_SERVED");
-            }
-            if (performance.now() < sentAt + VALID_PART * leaseMs) return new Lock(register, fence, sentAt);
-            const description = "the lease ended before the lock was confirmed: use a longer lease";
-            error = new HansaError({ kind: "unavailable", applied: "no", reason: "DEADLINE_EXCEEDED", description });
-          } catch (thrown) {
-            if (!(thrown instanceof HansaError)) throw thrown;
-            error = thrown;
-            mayBeStored ||= error.applied === "maybe";
-          }
-          scope.throwIfEnded();
-          if (isConflict(error)) {
-            const mayBeOwn = !error.current || error.current.value?.equals(register.value);
-            if (mayBeStored && !expectsOwn && mayBeOwn) {
-              expectsOwn = true;
-              continue;
-            }
-          } else if (error.applied === "no" && !error.temporary) throw error;
-          expectsOwn = false;
-          const leftMs = until - performance.now();
-          if (leftMs <= 0) throw error;
-          await scope.sleep(Math.min(jitter(pauseMs), leftMs));
-          pauseMs = Math.min(2 * pauseMs, PAUSE_MAX_MS);
-        }
-      } catch (error) {
-        if (mayBeStored) register.delete().catch(ignore);
-        throw error;
-      }
+  static async acquire(
+    router: Router,
+    call: string,
+    keyspace: string,
+    key: Bytes,
+    options: LockOptions,
+  ): Promise<Lock> {
+    const bytes = wire.bytes(key, "key");
+    const origin = { call, keyspace, lock: Buffer.from(bytes).toString() };
+    return asPartOf(origin, () => {
+      const leaseMs = wire.duration(options.leaseMs ?? 10_000, "leaseMs", 1000, TIMER_MAX_MS);
+      const until = performance.now() + wire.duration(options.waitMs ?? Infinity, "waitMs", 0, Infinity);
+      const register = new Register(router, origin, bytes, leaseMs, options.owner ?? "");
+      return withScope(router.calls, options.signal, (scope) => Lock.#wait(register, until, scope));
     });
+  }
+
+  static async #wait(register: Register, until: number, scope: Scope): Promise<Lock> {
+    // Whether an attempt may have stored the value, and whether the next attempt expects to find it.
+    let [mayBeStored, expectsOwn] = [false, false];
+    let wasTaken = false;
+    let pauseMs = PAUSE_MIN_MS;
+    try {
+      for (;;) {
+        const isLast = performance.now() >= until;
+        let error: HansaError;
+        try {
+          if (!mayBeStored) await throwIfTaken(register, wasTaken, isLast, scope);
+          const sentAt = performance.now();
+          const fence = await register.store(expectsOwn, scope);
+          mayBeStored = true;
+          scope.throwIfEnded();
+          if (fence === 0n) {
+            const why = "the reply has no fencing number: use a register keyspace, and upgrade all nodes";
+            throw invalid(why, undefined, "NOT_SERVED");
+          }
+          if (performance.now() < sentAt + VALID_PART * register.leaseMs) return new Lock(register, fence, sentAt);
+          const description = "the lease ended before the lock was confirmed: use a longer `leaseMs`";
+          error = new HansaError({ kind: "unavailable", applied: "no", reason: "DEADLINE_EXCEEDED", description });
+        } catch (thrown) {
+          if (!(thrown instanceof HansaError)) throw thrown;
+          error = thrown;
+          mayBeStored ||= error.applied === "maybe";
+        }
+        scope.throwIfEnded();
+        if (isConflict(error)) {
+          wasTaken = true;
+          const mayBeOwn = !error.current || error.current.value?.equals(register.value);
+          if (mayBeStored && !expectsOwn && mayBeOwn) {
+            expectsOwn = true;
+            continue;
+          }
+        } else if (error.applied === "no" && !error.temporary) throw error;
+        expectsOwn = false;
+        const leftMs = until - performance.now();
+        // Only the last attempt is sure to have seen the holder at level strong.
+        if (isLast && isConflict(error)) throw amend(error, { description: TAKEN });
+        if (leftMs <= 0 && !isConflict(error)) throw error;
+        await scope.sleep(Math.max(0, Math.min(jitter(pauseMs), leftMs)));
+        pauseMs = Math.min(2 * pauseMs, PAUSE_MAX_MS);
+      }
+    } catch (error) {
+      if (mayBeStored) register.delete().catch(ignore);
+      throw error;
+    }
   }
 
   /** Whether the lock has been neither released nor lost. It reads the clock, so it is right after a pause of the process. */
@@ -157,9 +191,41 @@ export class Lock {
   }
 
   /** Releases the lock. Does nothing to a lock that another owner holds. After an error, the lock ends with its lease. */
-  release(): Promise<void> {
+  async release(): Promise<void> {
+    await asPartOf({ ...this.#register.origin, call: "release" }, () => this.#release());
+  }
+
+  /**
+   * Releases the lock at the end of an `await using` block. Fails with `LOCK_LOST` if the lock was lost, unless the block has
+   * called `release`.
+   */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const [wasHeld, wasReleased] = [this.held, this.#isReleased];
+    // After any other error, the block was protected, and the lock ends with its lease.
+    const wasOwn = await this.#release().catch(() => true);
+    if (!wasReleased && !(wasHeld && wasOwn)) throw this.#lost();
+  }
+
+  toJSON(): { fence: string; held: boolean } {
+    return { fence: `${this.fence}`, held: this.held };
+  }
+
+  #release(): Promise<boolean> {
+    this.#isReleased = true;
     this.#tenure.end();
     return this.#register.delete();
+  }
+
+  #lost(): HansaError {
+    const description =
+      "the lock was lost, so another holder may have run at the same time: check the effects of the work, and use a longer `leaseMs`";
+    return new HansaError({
+      ...this.#register.origin,
+      kind: "conflict",
+      applied: "maybe",
+      reason: "LOCK_LOST",
+      description,
+    });
   }
 
   /** Returns or throws when the tenure is over. */
@@ -182,6 +248,31 @@ export class Lock {
       dueAt = sentAt + RENEW_PART * leaseMs;
     }
   }
+}
+
+/**
+ * Reads the register, because the compare-and-sets of many waiters would delay the holder's renewals. A local read is enough to
+ * keep waiting. After a waiter has seen a holder, only a strong read shows that the lock is free.
+ */
+async function throwIfTaken(register: Register, wasTaken: boolean, isLast: boolean, scope: Scope): Promise<void> {
+  let current = await register.read(pb.Level.EVENTUAL, scope).catch(() => undefined);
+  if (current ? isLast : wasTaken) {
+    current = await register.read(pb.Level.STRONG, scope).catch((error: unknown) => {
+      if (isTemporary(error)) throw error;
+      // The user may lack the permission to read. The compare-and-set reports any other cause.
+      return undefined;
+    });
+  }
+  if (!current) return;
+  const { etag } = current;
+  throw new HansaError({
+    kind: "conflict",
+    applied: "no",
+    reason: "CONDITION_FAILED",
+    description: TAKEN,
+    etag,
+    current,
+  });
 }
 
 function isConflict(error: unknown): boolean {

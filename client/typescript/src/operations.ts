@@ -1,8 +1,13 @@
+import { isUint8Array } from "node:util/types";
+
 import { create } from "@bufbuild/protobuf";
 
+import { asPartOf, asyncCall, syncCall } from "./calls.js";
 import { amend, HansaError, invalid } from "./errors.js";
 import { execute, type BodyInit, type Plan, type ReplyOf } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
+import { serializable } from "./json.js";
+import { checkOptions } from "./options.js";
 import { Pages, type Fetch } from "./pages.js";
 import { parseUnfinished } from "./request-ids.js";
 import { startsWith } from "./residency.js";
@@ -29,13 +34,15 @@ export abstract class Operations {
   }
 
   /** Reads one row. An absent row is not an error. */
+  @asyncCall
   async get(keyspace: string, key: t.Bytes, options: t.ReadOptions & t.RowOptions = {}): Promise<t.Got> {
     const body = { case: "get", value: rowAt(keyspace, key, options) } as const;
     const { reply, receipt } = await execute(this.#router, body, this.#readPlan(options));
-    return { ...wire.found(reply), receipt };
+    return serializable({ ...wire.found(reply), receipt });
   }
 
   /** Like `get`, but the reply omits the contents if the row still has this etag. */
+  @asyncCall
   async getUnless(
     keyspace: string,
     key: t.Bytes,
@@ -49,10 +56,11 @@ export abstract class Operations {
     if (reply.found && !reply.content.case && Buffer.compare(reply.etag, known) === 0) {
       return { unchanged: true, receipt };
     }
-    return { unchanged: false, ...wire.found(reply), receipt };
+    return serializable({ unchanged: false, ...wire.found(reply), receipt });
   }
 
   /** Checks whether a set contains an element. */
+  @asyncCall
   async contains(
     keyspace: string,
     key: t.Bytes,
@@ -65,21 +73,19 @@ export abstract class Operations {
   }
 
   /** Reads up to 100 rows of one keyspace. The result is not a snapshot. */
+  @asyncCall
   async batchGet(
     keyspace: string,
     keys: readonly (t.Bytes | t.BatchKey)[],
     options: t.ReadOptions = {},
   ): Promise<t.Batch> {
-    const batchKey = (it: t.Bytes | t.BatchKey) =>
-      typeof it === "string" || it instanceof Uint8Array
-        ? rowKey(it, {})
-        : { ...rowKey(it.key, it), element: wire.optionalBytes(it.element, "element") };
-    const value = { keyspace, keys: keys.map(batchKey) };
+    const value = { keyspace, keys: wire.list(keys, "keys").map(batchKey) };
     const { reply, receipt } = await execute(this.#router, { case: "batchGet", value }, this.#readPlan(options));
     return { rows: reply.rows.map(wire.found), receipt };
   }
 
   /** Counts the elements that two sets share. Fails with `TOO_FEW` if the count is below `atLeast`. */
+  @asyncCall
   async overlap(
     keyspace: string,
     key: t.Bytes,
@@ -93,47 +99,63 @@ export abstract class Operations {
       atLeast: wire.count(options.atLeast, "atLeast"),
     };
     const { reply, receipt } = await execute(this.#router, { case: "overlap", value }, this.#readPlan(options));
-    return { common: reply.common, receipt };
+    return serializable({ common: reply.common, receipt });
+  }
+
+  /** Lists the rows of one partition key, in the order of their sort keys. */
+  @syncCall
+  query(keyspace: string, key: t.Bytes, options: t.QueryOptions = {}): Pages<t.Row> {
+    const sortPrefix = wire.optionalBytes(options.sortPrefix, "sortPrefix");
+    return this.#scan("query", { keyspace, key: wire.partitionKey(key), sortPrefix }, options);
   }
 
   /** Lists the rows of a keyspace, a key prefix or a partition key. The rows of one partition key are in order. */
+  @syncCall
   scan(keyspace: string, options: t.ScanOptions = {}): Pages<t.Row> {
-    const key = wire.partitionKey(options.key);
+    const key = wire.optionalPartitionKey(options.key);
     const sortPrefix = wire.optionalBytes(options.sortPrefix, "sortPrefix");
     const keyPrefix = wire.optionalBytes(options.keyPrefix, "keyPrefix");
-    return this.#scan({ keyspace, key, sortPrefix, keyPrefix }, options);
+    return this.#scan("scan", { keyspace, key, sortPrefix, keyPrefix }, options);
   }
 
   /** Lists the fields of a map. A set field has one row for each element. */
+  @syncCall
   fields(keyspace: string, key: t.Bytes, options: t.FieldsOptions = {}): Pages<t.Row> {
     const sortPrefix = wire.optionalBytes(options.sort, "sort");
-    return this.#scan({ keyspace, key: wire.bytes(key, "key"), sortPrefix, wholeSort: true }, options);
+    return this.#scan("fields", { keyspace, key: wire.partitionKey(key), sortPrefix, wholeSort: true }, options);
   }
 
   /** Lists the elements of a set in byte order. */
+  @syncCall
   members(keyspace: string, key: t.Bytes, options: t.RangeOptions & t.RowOptions = {}): Pages<Buffer> {
     const body = { case: "members", value: rowAt(keyspace, key, options) } as const;
-    const fetch = this.#fetcher(body, pb.RangeSelect.UNSPECIFIED, options, (it) => it.elements.map(wire.buffer));
-    return new Pages(firstToken(options), fetch, this.#counter(body, options));
+    const fetch = this.#fetcher("members", body, pb.RangeSelect.UNSPECIFIED, options, (it) =>
+      it.elements.map(wire.buffer),
+    );
+    return new Pages(firstToken(options), fetch, this.#counter("members", body, options));
   }
 
   /** Lists the partition keys that have at least one row, shard by shard. */
+  @syncCall
   partitionKeys(keyspace: string, options: t.PartitionKeysOptions = {}): Pages<Buffer> {
     const body = {
       case: "scan",
       value: { keyspace, keyPrefix: wire.optionalBytes(options.keyPrefix, "keyPrefix") },
     } as const;
     const select = pb.RangeSelect.PARTITION_KEYS;
-    const fetch = this.#fetcher(body, select, options, ({ rows }) => rows.map((it) => wire.buffer(it.key)));
+    const fetch = this.#fetcher("partitionKeys", body, select, options, ({ rows }) =>
+      rows.map((it) => wire.buffer(it.key)),
+    );
     // A node can count rows, but not partition keys.
     return new Pages(
       firstToken(options),
       fetch,
-      this.#fetcher(body, select, options, ({ rows }) => [rows.length]),
+      this.#fetcher("partitionKeys", body, select, options, ({ rows }) => [rows.length]),
     );
   }
 
   /** Writes a register, or adds a sibling in a multi keyspace. */
+  @asyncCall
   async put(keyspace: string, key: t.Bytes, value: t.Bytes, options: t.PutOptions = {}): Promise<t.Written> {
     const request = {
       ...rowAt(keyspace, key, options),
@@ -141,22 +163,23 @@ export abstract class Operations {
       ttlMs: wire.ttl(options.ttlMs),
       context: wire.optionalBytes(options.context, "context"),
     };
-    return this.#write({ case: "put", value: request }, "idempotent", options);
+    return this.#write({ case: "put", value: request }, options);
   }
 
   /** Deletes a register or siblings. For a counter, cancels the increments that the write observes. */
+  @asyncCall
   async delete(keyspace: string, key: t.Bytes, options: t.DeleteOptions = {}): Promise<t.Written> {
     const value = { ...rowAt(keyspace, key, options), context: wire.optionalBytes(options.context, "context") };
-    return this.#write({ case: "delete", value }, "idempotent", options);
+    return this.#write({ case: "delete", value }, options);
   }
 
   /**
    * Deletes a whole partition key, set or map. The deletion is not atomic, and concurrent additions survive. After an error
    * with `applied: "maybe"`, some rows may be deleted: call `clear` again.
    */
+  @asyncCall
   async clear(keyspace: string, key: t.Bytes, options: t.ClearOptions = {}): Promise<t.Cleared> {
     const [request, plan] = [rowAt(keyspace, key, options), this.#writePlan("clear", options)];
-    if (plan.repeats) throw invalid("`clear` has no request ID: call it again without `repeat`", "repeat");
     let deleted = 0;
     let pageToken: Buffer | undefined;
     try {
@@ -179,9 +202,10 @@ export abstract class Operations {
    * Writes a register if a condition holds, at level strong. A `null` value deletes the register. If the condition does not
    * hold, the call fails with `CONDITION_FAILED`, and the error has the `current` row.
    */
+  @asyncCall
   async cas(keyspace: string, key: t.Bytes, value: t.Bytes | null, options: t.CasOptions): Promise<t.Written> {
     const expect = exactlyOne("ifAbsent, ifEtag and ifValue", [
-      options?.ifAbsent === true && ({ case: "expectAbsent", value: true } as const),
+      wire.flag(options?.ifAbsent, "ifAbsent") && ({ case: "expectAbsent", value: true } as const),
       options?.ifEtag !== undefined && ({ case: "expectEtag", value: wire.bytes(options.ifEtag, "ifEtag") } as const),
       options?.ifValue !== undefined &&
         ({ case: "expectValue", value: wire.bytes(options.ifValue, "ifValue") } as const),
@@ -192,10 +216,11 @@ export abstract class Operations {
       value: value === null ? undefined : wire.bytes(value, "value"),
       ttlMs: wire.ttl(options.ttlMs),
     };
-    return this.#write({ case: "compareAndSet", value: request }, "once", options, "strong");
+    return this.#write({ case: "compareAndSet", value: request }, options, "strong");
   }
 
   /** Adds an amount, which may be negative, to a counter or quota. */
+  @asyncCall
   async increment(
     keyspace: string,
     key: t.Bytes,
@@ -206,6 +231,7 @@ export abstract class Operations {
   }
 
   /** Adds an element to a set, or counts it in a distinct keyspace. */
+  @asyncCall
   async add(
     keyspace: string,
     key: t.Bytes,
@@ -216,6 +242,7 @@ export abstract class Operations {
   }
 
   /** Removes an element from a set. */
+  @asyncCall
   async remove(
     keyspace: string,
     key: t.Bytes,
@@ -226,6 +253,7 @@ export abstract class Operations {
   }
 
   /** Turns a flag field of a map on or off. */
+  @asyncCall
   async turn(
     keyspace: string,
     key: t.Bytes,
@@ -237,6 +265,7 @@ export abstract class Operations {
   }
 
   /** Changes up to 100 rows of one partition key atomically. */
+  @asyncCall
   async atomic(
     keyspace: string,
     key: t.Bytes,
@@ -246,32 +275,31 @@ export abstract class Operations {
     const value = {
       keyspace,
       key: wire.bytes(key, "key"),
-      changes: changes.map(atomicChange),
-      conditions: (options.conditions ?? []).map(atomicCondition),
+      changes: wire.list(changes, "changes").map(atomicChange),
+      conditions: wire.list(options.conditions ?? [], "conditions").map(atomicCondition),
       expectEtag: wire.optionalBytes(options.ifEtag, "ifEtag"),
       ttlMs: wire.ttl(options.ttlMs),
     };
-    const isConditional = value.conditions.length > 0 || value.expectEtag !== undefined;
-    const counts = value.changes.some((it) => it.change.case === "increment");
-    return this.#write({ case: "atomic", value }, isConditional || counts ? "once" : "idempotent", options);
+    return this.#write({ case: "atomic", value }, options);
   }
 
-  #scan(value: ScanFilter, options: t.RangeOptions & { keysOnly?: boolean }): Pages<t.Row> {
+  #scan(call: string, value: ScanFilter, options: t.RangeOptions & { keysOnly?: boolean }): Pages<t.Row> {
     const body = { case: "scan", value } as const;
     const select = options.keysOnly ? pb.RangeSelect.KEYS : pb.RangeSelect.UNSPECIFIED;
-    const fetch = this.#fetcher(body, select, options, ({ rows }) =>
+    const fetch = this.#fetcher(call, body, select, options, ({ rows }) =>
       // A node of version 0.1.0 ignores the prefix.
       rows.filter((it) => startsWith(it.key, value.keyPrefix ?? wire.EMPTY)).map(wire.row),
     );
-    return new Pages(firstToken(options), fetch, this.#counter(body, options));
+    return new Pages(firstToken(options), fetch, this.#counter(call, body, options));
   }
 
-  #counter(body: ListBody, options: t.RangeOptions): Fetch<number> {
-    return this.#fetcher(body, pb.RangeSelect.COUNT, options, (it) => [Number(it.count ?? 0n)]);
+  #counter(call: string, body: ListBody, options: t.RangeOptions): Fetch<number> {
+    return this.#fetcher(call, body, pb.RangeSelect.COUNT, options, (it) => [Number(it.count ?? 0n)]);
   }
 
   /** Returns a function that fetches one page of a scan or a set. */
   #fetcher<O extends ListBody["case"], Item>(
+    call: string,
     body: ListBody & { case: O },
     select: pb.RangeSelect,
     options: t.RangeOptions,
@@ -279,7 +307,7 @@ export abstract class Operations {
   ): Fetch<Item> {
     const [range, pageSize] = [wire.range(options, select), wire.count(options.pageSize, "pageSize")];
     const plan = this.#readPlan(options);
-    return async (pageToken) => {
+    const fetch: Fetch<Item> = async (pageToken) => {
       const request = { case: body.case, value: { ...body.value, range, pageSize, pageToken } } as ListBody;
       const { reply, receipt } = await execute(this.#router, request, plan);
       // An older node ignores the range and returns all rows.
@@ -290,25 +318,25 @@ export abstract class Operations {
           "NOT_SERVED",
         );
       }
-      return { items: items(reply as ReplyOf<O>), nextPageToken: nextToken(reply), receipt };
+      const nextPageToken = nextToken(reply);
+      const nextPageTokenText = nextPageToken && wire.tokenText(nextPageToken);
+      return { items: items(reply as ReplyOf<O>), nextPageToken, nextPageTokenText, receipt };
     };
+    return (pageToken) => asPartOf({ call, keyspace: body.value.keyspace }, () => fetch(pageToken));
   }
 
   #update(keyspace: string, key: t.Bytes, change: pb.UpdateRequest["change"], options: t.WriteOptions & t.RowOptions) {
     const value = { ...rowAt(keyspace, key, options), change };
-    return this.#write({ case: "update", value }, change.case === "increment" ? "once" : "idempotent", options);
+    return this.#write({ case: "update", value }, options);
   }
 
-  async #write(body: WriteBody, effect: Effect, options: t.WriteOptions, usual?: t.Level): Promise<t.Written> {
-    const { reply, receipt } = await execute(this.#router, body, this.#writePlan(effect, options, usual));
+  async #write(body: WriteBody, options: t.WriteOptions, usual?: t.Level): Promise<t.Written> {
+    const { reply, receipt } = await execute(this.#router, body, this.#writePlan("write", options, usual));
     const total = "total" in reply ? reply.total : undefined;
-    return { etag: wire.buffer(reply.etag), total, fence: reply.header?.fence || undefined, receipt };
+    return serializable({ etag: wire.buffer(reply.etag), total, fence: reply.header?.fence || undefined, receipt });
   }
 
   #writePlan(effect: Effect, options: t.WriteOptions, usual?: t.Level): Plan {
-    if ("wishes" in options && options.wishes !== undefined) {
-      throw invalid("a write cannot use ranked consistency preferences: specify one level", "wishes");
-    }
     const repeats = options.repeat === undefined ? undefined : parseUnfinished(options.repeat);
     const level = repeats?.level ?? options.level ?? usual ?? this.#defaultLevel;
     return {
@@ -322,13 +350,7 @@ export abstract class Operations {
   }
 
   #readPlan(options: t.ReadOptions, unlessEtag?: Uint8Array): Plan {
-    const wishes = (options.wishes ?? []).map((it) =>
-      create(pb.WishSchema, {
-        level: wire.level(it.level),
-        maxStalenessMs: wire.optionalDuration(it.maxStalenessMs, "maxStalenessMs", 1),
-        withinMs: wire.optionalDuration(it.withinMs, "withinMs", 1),
-      }),
-    );
+    const wishes = wire.list(options.wishes ?? [], "wishes").map(wish);
     if (wishes.length > 0 && options.level !== undefined) {
       throw invalid("both `level` and `wishes` are set: use one of them", "wishes");
     }
@@ -360,8 +382,23 @@ function rowAt(keyspace: string, key: t.Bytes, options: t.RowOptions) {
   return { keyspace, ...rowKey(key, options) };
 }
 
+function batchKey(it: t.Bytes | t.BatchKey) {
+  if (typeof it === "string" || isUint8Array(it)) return rowKey(it, {});
+  checkOptions("a batch key", it);
+  return { ...rowKey(it.key, it), element: wire.optionalBytes(it.element, "element") };
+}
+
+function wish(it: t.Wish): pb.Wish {
+  checkOptions("a wish", it);
+  return create(pb.WishSchema, {
+    level: wire.level(it.level),
+    maxStalenessMs: wire.optionalDuration(it.maxStalenessMs, "maxStalenessMs", 1),
+    withinMs: wire.optionalDuration(it.withinMs, "withinMs", 1),
+  });
+}
+
 function firstToken(options: t.PageOptions): Uint8Array | undefined {
-  return wire.optionalBytes(options.pageToken, "pageToken");
+  return wire.token(options.pageToken, "pageToken");
 }
 
 function nextToken(reply: { nextPageToken: Uint8Array }): Buffer | undefined {
@@ -375,9 +412,10 @@ function exactlyOne<T>(names: string, choices: readonly (T | false)[]): T {
 }
 
 function atomicChange(it: t.AtomicChange) {
+  checkOptions("an atomic change", it);
   const change = exactlyOne<pb.AtomicChange["change"]>("put, delete, increment, add and remove in each change", [
     "put" in it && { case: "put", value: wire.bytes(it.put, "put") },
-    "delete" in it && it.delete === true && { case: "delete", value: true },
+    "delete" in it && wire.flag(it.delete, "delete") && { case: "delete", value: true },
     "increment" in it && { case: "increment", value: wire.int64(it.increment, "increment") },
     "add" in it && { case: "add", value: wire.bytes(it.add, "add") },
     "remove" in it && { case: "remove", value: wire.bytes(it.remove, "remove") },
@@ -386,8 +424,9 @@ function atomicChange(it: t.AtomicChange) {
 }
 
 function atomicCondition(it: t.AtomicCondition) {
+  checkOptions("an atomic condition", it);
   const expect = exactlyOne<pb.AtomicCondition["expect"]>("absent and value in each condition", [
-    "absent" in it && it.absent === true && { case: "absent", value: true },
+    "absent" in it && wire.flag(it.absent, "absent") && { case: "absent", value: true },
     "value" in it && { case: "value", value: wire.bytes(it.value, "value") },
   ]);
   return { sort: wire.optionalBytes(it.sort, "sort"), expect };

@@ -4,16 +4,15 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
 import * as grpc from "@grpc/grpc-js";
 
-import { MESSAGE_BYTES_MAX, type Address, type Dialer } from "./dial.js";
+import { MESSAGE_BYTES_MAX, type Address, type Connection, type Dialer } from "./dial.js";
 import { describe, HansaError, invalid, kindOf, unreachable } from "./errors.js";
 import { TopologyReplySchema, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import { PipeReplySchema, PipeRequestSchema, type Hello, type PipeReply } from "./generated/hansa/v1/kv_pb.js";
+import { Instant, Liveness } from "./liveness.js";
 import { FailedAttempt } from "./retry.js";
 import { Scope, Semaphore } from "./scope.js";
 import * as wire from "./wire.js";
 
-/** A quiet node is pinged after this time, and is silent if the ping has no reply for the same time. */
-export const SILENT_AFTER_MS = 1000;
 /** The number of requests that may wait for the transport. Others wait in the client, where they are known to be unsent. */
 const OUTBOX_REQUESTS = 64;
 /** The limit of requests in flight if the node does not report one. */
@@ -21,7 +20,8 @@ const IN_FLIGHT_DEFAULT = 1024;
 
 /** Receives observations about the node, whether or not a call is waiting. */
 export interface PipeObserver {
-  heard(reply: wire.ReplyBody): void;
+  /** Without a reply, part of a message has arrived. */
+  heard(reply?: wire.ReplyBody): void;
   /** Reports the time that a request or a ping took. */
   answeredIn(ms: number): void;
   silent(): void;
@@ -35,10 +35,22 @@ interface OpenRequest {
   reject(error: unknown): void;
   /** Released when the node no longer counts the request. */
   slots: Semaphore[];
-  sentAt: number;
+  sentAt: Instant;
+}
+
+/** The steps of an attempt that depend on its call. */
+export interface Sender {
+  /** Runs once the request can be sent, and can still stop it by throwing. */
+  prepare(): void;
+  /** Runs directly afterward, when the request may reach the node. */
+  sent(): void;
+  /** Set for a write, which waits for a confirmed stream. Returns whether it should use another endpoint instead. */
+  prefersOther?: () => boolean;
 }
 
 export class Pipe {
+  /** The duration of the handshake. */
+  readonly roundTripMs: number;
   /** Ends when the stream ends. */
   readonly #scope: Scope;
   readonly #channel: grpc.Client;
@@ -52,14 +64,13 @@ export class Pipe {
   #nextId = 1n;
   #users = 0;
   #isRetired = false;
-  #heardAt = performance.now();
-  /** The latest ping. It is overdue if nothing has been heard since it was sent. */
-  #ping = { id: 0n, sentAt: -Infinity };
-  #timer: NodeJS.Timeout;
+  readonly #liveness: Liveness;
+  #ping: { id: bigint; sentAt: Instant } | undefined;
 
   /** Connects and waits for the handshake within `attempt`. The pipe then lives at most as long as `lifetime`. */
   static async open(dialer: Dialer, address: Address, attempt: Scope, lifetime: Scope, observer: PipeObserver) {
-    const channel = await attempt.wait(dialer.channel(address));
+    const connection = await attempt.wait(dialer.connection(address));
+    const { channel } = connection;
     const scope = new Scope(lifetime);
     scope.onEnd(() => channel.close());
     try {
@@ -70,7 +81,9 @@ export class Pipe {
       }
       // Loaded last, so that probing a dead node does not run the application's callback.
       const metadata = await attempt.wait(dialer.metadata());
-      const askedAt = performance.now();
+      // The node then reports that it is receiving a large request.
+      metadata.set("hansa-progress", "1");
+      const askedAt = new Instant();
       const decode = (data: Buffer) => fromBinary(PipeReplySchema, data);
       const stream = channel.makeBidiStreamRequest("/hansa.v1.Kv/Pipe", asBuffer, decode, metadata);
       scope.onEnd(() => stream.cancel());
@@ -86,7 +99,7 @@ export class Pipe {
         stream.on("status", () => reject(notHansa("the stream ended without a handshake")));
         stream.once("data", ({ body }: PipeReply) => {
           if (body.case !== "hello") return reject(notHansa("the first message is not a handshake"));
-          resolve(new Pipe(body.value, performance.now() - askedAt, scope, channel, stream, observer));
+          resolve(new Pipe(body.value, askedAt, dialer.deadAfterMs, scope, connection, stream, observer));
         });
       });
       const pipe = await attempt.wait(handshake);
@@ -100,33 +113,46 @@ export class Pipe {
 
   private constructor(
     readonly hello: Hello,
-    readonly roundTripMs: number,
+    askedAt: Instant,
+    deadAfterMs: number,
     scope: Scope,
-    channel: grpc.Client,
+    connection: Connection,
     stream: Stream,
     observer: PipeObserver,
   ) {
     this.#scope = scope;
-    this.#channel = channel;
+    this.roundTripMs = performance.now() - askedAt.monotonic;
+    this.#channel = connection.channel;
     this.#stream = stream;
     this.#observer = observer;
     const inFlight = hello.inFlightMax || IN_FLIGHT_DEFAULT;
     this.#slots = new Semaphore(inFlight);
     this.#waitingSlots = new Semaphore(hello.waitingMax || Math.ceil((inFlight * 3) / 4));
-    this.#timer = setTimeout(() => this.#checkSilence(), SILENT_AFTER_MS);
     const openedAt = performance.now();
     let why = "the client closed the connection";
+    const broke = (cause: string) => {
+      if (scope.ended) return;
+      why = cause;
+      scope.end();
+      observer.broken(performance.now() - openedAt);
+    };
+    const monitored = {
+      bytesRead: connection.bytesRead,
+      ping: () => this.#sendPing(),
+      receiving: () => observer.heard(),
+      silent: () => observer.silent(),
+      dead: () => {
+        broke(`the node sent nothing for ${deadAfterMs} ms`);
+        connection.destroy();
+      },
+    };
+    this.#liveness = new Liveness(monitored, deadAfterMs, askedAt);
     stream.on("data", (reply: PipeReply) => this.#deliver(reply));
     // A node that shuts down adds a trailer which says that unanswered requests were not applied. It cannot be used here:
     // grpc-js discards the replies that it has buffered when an error status arrives, so an applied write can look unanswered.
-    stream.on("status", (status: grpc.StatusObject) => {
-      if (scope.ended) return;
-      why = status.details || "the node closed the stream";
-      scope.end();
-      observer.broken(performance.now() - openedAt);
-    });
+    stream.on("status", (status: grpc.StatusObject) => broke(status.details || "the node closed the stream"));
     scope.onEnd(() => {
-      clearTimeout(this.#timer);
+      this.#liveness.stop();
       const description = `the connection broke before the reply arrived: ${why}`;
       const error = new HansaError({ kind: "unavailable", applied: "no", reason: "CONNECTION_BROKEN", description });
       for (const request of this.#open.values()) request.reject(new FailedAttempt("broken", error));
@@ -144,19 +170,24 @@ export class Pipe {
     if (this.#users === 0) this.#scope.end();
   }
 
-  /**
-   * Sends a request and waits for its reply. If the scope ends first, the request is cancelled.
-   *
-   * `prepare` runs once the node has capacity for the request, and can still stop it by throwing. `sent` runs directly
-   * afterward, when the request may reach the node.
-   */
-  async request(scope: Scope, body: wire.RequestBody, prepare: () => void, sent: () => void): Promise<wire.ReplyBody> {
+  /** Sends a request and waits for its reply. If the scope ends first, the request is cancelled. */
+  async request(
+    scope: Scope,
+    body: wire.RequestBody,
+    { prepare, sent, prefersOther }: Sender,
+  ): Promise<wire.ReplyBody> {
     this.#users += 1;
     try {
       const slots = await this.#reserve(scope, body);
       const id = this.#nextId++;
       let data: Uint8Array;
       try {
+        // Nothing may be awaited between the last check and the write.
+        while (prefersOther && this.isOpen && !this.#liveness.isConfirmed) {
+          await scope.wait(this.#liveness.probe());
+          if (!this.isOpen) throw new FailedAttempt("closedWhileIdle", unreachable("the connection broke"));
+          if (prefersOther()) throw new FailedAttempt("notSent", unreachable("the node does not answer pings"));
+        }
         scope.throwIfEnded();
         if (!this.isOpen) throw notSent();
         prepare();
@@ -166,7 +197,7 @@ export class Pipe {
         throw error;
       }
       const reply = new Promise<wire.ReplyBody>((resolve, reject) => {
-        this.#open.set(id, { resolve, reject, slots, sentAt: performance.now() });
+        this.#open.set(id, { resolve, reject, slots, sentAt: new Instant() });
       });
       sent();
       this.#stream.write(data, () => this.#outbox.release());
@@ -229,29 +260,25 @@ export class Pipe {
   }
 
   #deliver({ id, body }: PipeReply): void {
-    this.#heardAt = performance.now();
+    this.#liveness.heard();
     this.#observer.heard(body);
+    // A report of progress has the ID 0, which no request or ping has.
     const request = this.#open.get(id);
-    const sentAt = id === this.#ping.id ? this.#ping.sentAt : request?.sentAt;
-    if (sentAt !== undefined) this.#observer.answeredIn(this.#heardAt - sentAt);
+    const ping = id === this.#ping?.id ? this.#ping : undefined;
+    const sentAt = (ping ?? request)?.sentAt;
+    if (sentAt) {
+      this.#liveness.answered(sentAt, ping !== undefined);
+      this.#observer.answeredIn(performance.now() - sentAt.monotonic);
+    }
     if (!request) return;
     this.#open.delete(id);
     request.slots.forEach((it) => it.release());
     request.resolve(body);
   }
 
-  #checkSilence(): void {
-    let pause = this.#heardAt + SILENT_AFTER_MS - performance.now();
-    if (pause <= 0) {
-      pause = SILENT_AFTER_MS;
-      if (this.#ping.sentAt > this.#heardAt) {
-        this.#observer.silent();
-      } else {
-        this.#ping = { id: this.#nextId++, sentAt: performance.now() };
-        this.#stream.write(toBinary(PipeRequestSchema, create(PipeRequestSchema, { id: this.#ping.id, ping: true })));
-      }
-    }
-    this.#timer = setTimeout(() => this.#checkSilence(), pause);
+  #sendPing(): void {
+    this.#ping = { id: this.#nextId++, sentAt: new Instant() };
+    this.#stream.write(toBinary(PipeRequestSchema, create(PipeRequestSchema, { id: this.#ping.id, ping: true })));
   }
 }
 

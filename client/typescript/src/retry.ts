@@ -8,24 +8,24 @@ import type { HansaError } from "./errors.js";
  * While no attempt may have been applied, this is `anywhere`. Afterward, only a node that can recognize the request ID may
  * be used: any node at level strong, and the original node at other levels.
  */
-export type RetryTarget = "anywhere" | "sameRegion" | "sameNode" | "nowhere";
+export type RetryTarget = "anywhere" | "sameNode" | "nowhere";
 
-/**
- * The effect of executing an operation twice. An operation that must run `once` is an increment or has a condition. A `clear`
- * has no request ID, so a second run could also delete newer rows.
- */
-export type Effect = "read" | "idempotent" | "once" | "clear";
+/** A `clear` is a write without a request ID, so a second run could also delete newer rows. */
+export type Effect = "read" | "write" | "clear";
 
 /** Returns the endpoints that a write may use once its outcome is unknown. */
-export function targetAfterUnknown(effect: Effect, isStrong: boolean, isRepeat: boolean): RetryTarget {
+export function targetAfterUnknown(effect: Effect, isStrong: boolean): RetryTarget {
   if (effect === "clear") return "nowhere";
-  if (isStrong) return effect === "once" ? "sameRegion" : "anywhere";
-  return effect === "once" && !isRepeat ? "nowhere" : "sameNode";
+  return isStrong ? "anywhere" : "sameNode";
 }
 
 export type Failure =
   /** The request never left this process. */
   | "notSent"
+  /** The request never left this process, because the connection broke while a write was waiting for its confirmation. */
+  | "closedWhileIdle"
+  /** Another region may be able to reach a majority. */
+  | "noQuorum"
   /** The connection broke before the reply arrived. */
   | "broken"
   /** Another node may be able to serve the request. */
@@ -60,10 +60,11 @@ const NODE_REASONS = new Set([
 ]);
 
 /**
- * Classifies an error that applied nothing. `QUORUM_UNREACHABLE` and `SESSION_UNAVAILABLE` are permanent, so that the
- * application can decide whether to change the region or the level.
+ * Classifies an error that applied nothing. `SESSION_UNAVAILABLE` is permanent, so that the application can decide
+ * whether to change the region or the level. So is `QUORUM_UNREACHABLE`, unless the call only `needsMajority` in any region.
  */
-export function failureOf(reason: string): Failure {
+export function failureOf(reason: string, needsMajority: boolean): Failure {
+  if (reason === "QUORUM_UNREACHABLE" && needsMajority) return "noQuorum";
   if (reason === "OVERLOADED") return "overloaded";
   if (reason === "RATE_LIMITED") return "limited";
   return NODE_REASONS.has(reason) ? "node" : "permanent";

@@ -1,7 +1,7 @@
 // The client's internal state: its endpoints and their order, its request IDs and its lifetime.
 
-import type { ClientOptions } from "./config.js";
-import { Dialer } from "./dial.js";
+import type { ConnectOptions } from "./config.js";
+import { Dialer, parseEndpoints } from "./dial.js";
 import { invalid } from "./errors.js";
 import { Endpoint, Shared } from "./endpoint.js";
 import type { Lane } from "./request-ids.js";
@@ -36,18 +36,14 @@ export class Router {
   readonly #cleanups = new Set<Promise<unknown>>();
   #hedgeCredit = HEDGE_CREDIT_MAX;
 
-  constructor(options: ClientOptions) {
+  constructor(options: ConnectOptions) {
     const { deadlineMs = 5000, connectTimeoutMs = 2000, keepaliveTimeoutMs = 2000 } = options;
     this.deadlineMs = duration(deadlineMs, "deadlineMs", 1, DEADLINE_MAX_MS);
     const dialer = new Dialer(options, duration(keepaliveTimeoutMs, "keepaliveTimeoutMs", 1, TIMER_MAX_MS));
     this.shared = new Shared(dialer, duration(connectTimeoutMs, "connectTimeoutMs", 1, TIMER_MAX_MS));
-    if (!Array.isArray(options.endpoints) || options.endpoints.length === 0) {
-      throw invalid("the client has no endpoints: pass an array with at least one URL", "endpoints");
-    }
-    this.endpoints = options.endpoints.map((it: ClientOptions["endpoints"][number]) => {
-      const { url, region } = typeof it === "string" ? { url: it, region: undefined } : it;
-      return new Endpoint(this.shared, dialer.address(url), region, false);
-    });
+    this.endpoints = parseEndpoints(options.endpoints).map(
+      ({ url, region }) => new Endpoint(this.shared, dialer.address(url), region, false),
+    );
     const home = (this.#home = options.region);
     this.#staysHome = options.stayInRegion ?? false;
     if (home === undefined && this.#staysHome) {

@@ -23,6 +23,9 @@ export class Interrupted {
   }
 }
 
+/** The step in which the client counts the time for which its process has been running. */
+export const TICK_MS = 250;
+
 const FINISHED = new Interrupted("finished");
 
 /** The scopes that follow each signal. They share one listener, because Node.js warns about more than ten. */
@@ -83,6 +86,11 @@ export class Scope {
         reject(ended);
       });
     });
+  }
+
+  /** Like `sleep`, but a pause of the process counts as one tick at most. */
+  async sleepWhileRunning(ms: number): Promise<void> {
+    for (let left = ms; left > 0; left -= TICK_MS) await this.sleep(Math.min(left, TICK_MS));
   }
 
   /** Waits for a promise for at most `ms`. Returns undefined after that time. */

@@ -1,3 +1,4 @@
+import { asyncCall } from "./calls.js";
 import { Operations } from "./operations.js";
 import type { Router } from "./router.js";
 import { Scope } from "./scope.js";
@@ -24,12 +25,18 @@ export class Session extends Operations {
     return this.#inTurn(() => wire.buffer(this.#state.token));
   }
 
+  /** Returns the token as URL-safe text, for a cookie or a link. */
+  tokenText(): Promise<string> {
+    return this.#inTurn(() => wire.tokenText(this.#state.token));
+  }
+
   /**
    * Returns a string of at most 264 characters that any Hansa SDK can resume. Waits for earlier calls.
    *
    * Never continue one session in two places, because both copies would use the same request IDs. If the process could crash
    * between a write and the next export, store an export that is `ahead` by some writes, and then make at most that many.
    */
+  @asyncCall
   export(options: { ahead?: number } = {}): Promise<string> {
     return this.#inTurn(() => this.#state.export(wire.count(options.ahead, "ahead") ?? 0));
   }

@@ -109,11 +109,11 @@ export interface BatchKey extends RowOptions {
 export interface PageOptions extends ReadOptions {
   /** From 1 to 1000. The default is 100. */
   pageSize?: number;
-  /** The `nextPageToken` of an earlier page with the same arguments. */
-  pageToken?: Uint8Array;
+  /** The `nextPageToken` or `nextPageTokenText` of an earlier page with the same arguments. */
+  pageToken?: Uint8Array | string;
 }
 
-/** Bounds compare bytes. They apply to the sort key in `scan`, the element in `members`, and the name in `fields`. */
+/** Bounds compare bytes. They apply to the sort key in `query` and `scan`, the element in `members`, and the name in `fields`. */
 export interface RangeOptions extends PageOptions {
   /** The inclusive lower bound. */
   gte?: Bytes;
@@ -143,11 +143,18 @@ export interface PartitionKeysOptions extends PageOptions {
   limit?: number;
 }
 
+export interface QueryOptions extends RangeOptions {
+  /** Omits the contents, etags and expiration times of the rows. */
+  keysOnly?: boolean;
+  /** Limits the query to sort keys with this prefix. */
+  sortPrefix?: Bytes;
+}
+
 /** Bounds and `descending` require `key`. */
 export interface ScanOptions extends RangeOptions {
   /** Omits the contents, etags and expiration times of the rows. */
   keysOnly?: boolean;
-  /** Limits the scan to one partition key. */
+  /** Limits the scan to one partition key. Prefer `query`, which fails if the key is undefined. */
   key?: Bytes;
   /** Limits the scan to sort keys with this prefix. Requires `key`. */
   sortPrefix?: Bytes;
@@ -269,6 +276,8 @@ export interface Page<Item> {
   items: Item[];
   /** Undefined on the last page. */
   nextPageToken: Buffer | undefined;
+  /** The same token as URL-safe text, for a link. */
+  nextPageTokenText?: string;
   receipt: Receipt;
 }
 

@@ -1,9 +1,13 @@
 // Validates arguments, and converts between the SDK's types and the generated protobuf messages.
 
+import { isDate, isUint8Array } from "node:util/types";
+
 import { create } from "@bufbuild/protobuf";
 
 import { HansaError, invalid, kindOf } from "./errors.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
+import { serializable } from "./json.js";
+import { checkOptions } from "./options.js";
 import type { Bytes, Change, Content, Field, Found, Integer, Level, RangeOptions, Receipt, Row } from "./types.js";
 
 export type RequestBody = Exclude<pb.PipeRequest["body"], { case: undefined }>;
@@ -18,7 +22,7 @@ const TTL_MIN_MS = 1000;
 /** Copies the argument, so that every attempt sends the same bytes even if the caller reuses its buffer. */
 export function bytes(value: Bytes, name: string): Uint8Array {
   if (typeof value === "string") return Buffer.from(value, "utf8");
-  if (value instanceof Uint8Array) return Buffer.from(value);
+  if (isUint8Array(value)) return Buffer.from(value);
   throw invalid(`\`${name}\` must be a string or a Uint8Array`, name);
 }
 
@@ -27,10 +31,38 @@ export function optionalBytes(value: Bytes | undefined, name: string): Uint8Arra
 }
 
 /** An empty partition key would select the whole keyspace. */
-export function partitionKey(value: Bytes | undefined): Uint8Array | undefined {
-  const key = optionalBytes(value, "key");
-  if (key?.length === 0) throw invalid("the partition key is empty: it must have at least one byte", "key");
+export function partitionKey(value: Bytes): Uint8Array {
+  const key = bytes(value, "key");
+  if (key.length === 0) throw invalid("the partition key is empty: it must have at least one byte", "key");
   return key;
+}
+
+export function optionalPartitionKey(value: Bytes | undefined): Uint8Array | undefined {
+  return value === undefined ? undefined : partitionKey(value);
+}
+
+/** Accepts a page token or session token as bytes, or in its text form. */
+export function token(value: Bytes | undefined, name: string): Uint8Array | undefined {
+  if (typeof value !== "string") return optionalBytes(value, name);
+  const decoded = Buffer.from(value, "base64url");
+  // The decoder skips invalid characters.
+  if (tokenText(decoded) === value) return decoded;
+  throw invalid(`\`${name}\` is not the text of a token: pass the whole text unchanged`, name);
+}
+
+export function tokenText(value: Uint8Array): string {
+  return Buffer.from(value).toString("base64url");
+}
+
+/** Another value, such as the string "true", must not count as false. */
+export function flag(value: unknown, name: string): boolean {
+  if (value === undefined || value === null || typeof value === "boolean") return value === true;
+  throw invalid(`\`${name}\` must be true or false`, name);
+}
+
+export function list<T>(value: readonly T[], name: string): readonly T[] {
+  if (Array.isArray(value)) return value;
+  throw invalid(`\`${name}\` must be an array`, name);
 }
 
 export function int64(value: Integer, name: string): bigint {
@@ -59,7 +91,7 @@ export function ttl(ms: number | undefined): bigint | undefined {
 }
 
 export function unixMs(time: Date, name: string): bigint {
-  if (time instanceof Date && time.getTime() >= 0) return BigInt(time.getTime());
+  if (isDate(time) && time.getTime() >= 0) return BigInt(time.getTime());
   throw invalid(`\`${name}\` is not a valid starting position: use "now", "rows" or a Date after 1970`, name);
 }
 
@@ -85,6 +117,7 @@ export function levelName(number: pb.Level): Receipt["level"] {
 
 export function field(it: Field | undefined) {
   if (it === undefined) return undefined;
+  checkOptions("`field`", it);
   if (!["register", "counter", "set", "flag"].includes(it.type)) {
     throw invalid(`\`${it.type}\` is not a field type: use register, counter, set or flag`, "field");
   }
@@ -157,7 +190,7 @@ const PATHS = new Map<pb.Path, Receipt["path"]>([
 
 export function receipt(from: pb.ReplyHeader, call: Pick<Receipt, "attempts" | "elapsedMs" | "requestId">): Receipt {
   const it = from.receipt;
-  return {
+  return serializable({
     level: levelName(from.level),
     stalenessMs: it?.stalenessMs === undefined ? undefined : Number(it.stalenessMs),
     servedBy: it?.servedBy ?? "",
@@ -174,7 +207,7 @@ export function receipt(from: pb.ReplyHeader, call: Pick<Receipt, "attempts" | "
     missedWishes: it?.missedWishes ?? [],
     epoch: from.epoch,
     ...call,
-  };
+  });
 }
 
 /** The wire format uses 0 for an absent time. */
@@ -197,18 +230,18 @@ export function content(it: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change):
 /** The wire format uses 0 for an absent fencing number. */
 export function found(it: pb.GetReply | pb.BatchRow): Found {
   const fence = it.$typeName === "hansa.v1.BatchRow" ? it.fence : it.header?.fence;
-  return { found: it.found, ...content(it), fence: fence || undefined };
+  return serializable({ found: it.found, ...content(it), fence: fence || undefined });
 }
 
 export function row(it: pb.ScanRow | pb.Change): Row {
   const of = it.field?.of;
-  return {
+  return serializable({
     key: buffer(it.key),
     sort: buffer(it.sort),
     element: it.element && buffer(it.element),
     field: of?.case && { type: of.case, name: buffer(of.value) },
     ...content(it),
-  };
+  });
 }
 
 const CHANGE_KINDS = new Map<pb.ChangeKind, Change["kind"]>([
@@ -225,12 +258,12 @@ export function change(it: pb.Change | undefined): Change {
   const kind = it && CHANGE_KINDS.get(it.kind);
   if (!it || !kind) throw badReply(false);
   const registers = it.content.case === "bundle" ? it.content.value.registers : [];
-  return {
+  return serializable({
     kind,
     ...row(it),
     registers: registers.map(({ sort, value }) => ({ sort: buffer(sort), value: buffer(value) })),
     current: it.current,
     writtenAt: new Date(Number(it.hlc >> HLC_COUNTER_BITS)),
     region: it.region,
-  };
+  });
 }

@@ -2,50 +2,15 @@
 
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
-import { describe, test, type TestContext } from "node:test";
-import { inspect } from "node:util";
+import { describe, test } from "node:test";
 
 import { create } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
-import { Client, type ClientOptions } from "hansa-client";
+import { Client } from "hansa-client";
 
-import { Applied, BatchRowSchema, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
-import { FakeNode, HLC, type Request } from "./fake.js";
-import { eventually, failure, PATIENT, TIMEOUT } from "./support.js";
-
-const hang = () => {};
-
-async function startNode(t: TestContext, name: string): Promise<FakeNode> {
-  const node = await FakeNode.start(name);
-  t.after(() => node.stop());
-  return node;
-}
-
-/** Returns a client at home in `east` that has connected to all its endpoints. */
-async function connect(t: TestContext, nodes: FakeNode[], options: Partial<ClientOptions> = {}): Promise<Client> {
-  const client = await Client.connect({ ...PATIENT, region: "east", endpoints: nodes.map((it) => it.url), ...options });
-  t.after(() => client.close());
-  await eventually(() => assert.ok(client.endpoints().every((it) => it.down || (it.node && !it.silent))));
-  return client;
-}
-
-async function oneNode(t: TestContext): Promise<[Client, FakeNode]> {
-  const node = await startNode(t, "east-1");
-  return [await connect(t, [node]), node];
-}
-
-/** Makes the nodes share a handler, so that the test does not depend on which of them the client ranks first. */
-function script(nodes: FakeNode[], ...steps: ((request: Request, node: FakeNode) => void)[]): Request[] {
-  const requests: Request[] = [];
-  for (const node of nodes) {
-    node.handle = (request) => (steps[requests.push(request) - 1] ?? ((it) => it.succeed()))(request, node);
-  }
-  return requests;
-}
-
-function received(node: FakeNode, index: number): Promise<Request> {
-  return eventually(() => node.requests[index] ?? assert.fail(`no request ${index}`));
-}
+import { Applied, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
+import { connect, hang, HLC, oneNode, received, script, startNode, type FakeNode, type Request } from "./fake.js";
+import { eventually, failure, TIMEOUT } from "./support.js";
 
 describe("routing", TIMEOUT, () => {
   test("calls prefer the home region and fail over", async (t) => {
@@ -99,6 +64,19 @@ describe("routing", TIMEOUT, () => {
     assert.equal(east.requests.length, 1);
   });
 
+  test("endpoints can be the list that the demo prints", async (t) => {
+    const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    const client = await Client.connect({ endpoints: `north=${east.url}, ${west.url},`, connectTimeoutMs: 30_000 });
+    t.after(() => client.close());
+    const regions = () => client.endpoints().map((it) => [it.url, it.region, it.down]);
+    await eventually(() =>
+      assert.deepEqual(regions(), [
+        [west.url, "west", false],
+        [east.url, "north", true],
+      ]),
+    );
+  });
+
   test("a node in the wrong region is not used", async (t) => {
     const west = await startNode(t, "west-1");
     const client = await connect(t, [], { endpoints: [{ url: west.url, region: "east" }] });
@@ -123,39 +101,44 @@ describe("routing", TIMEOUT, () => {
 });
 
 describe("retries", TIMEOUT, () => {
-  test("a broken strong write is retried with the same request ID", async (t) => {
-    const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
-    let firstNode;
-    const requests = script(nodes, (request, node) => {
-      firstNode = node.hello.node;
-      request.break();
+  for (const [name, write] of Object.entries({
+    put: (it: Client) => it.put("k", "a", "v", { level: "strong" }),
+    increment: (it: Client) => it.increment("k", "a", 1, { level: "strong" }),
+    cas: (it: Client) => it.cas("k", "a", "v", { ifAbsent: true }),
+  })) {
+    test(`a broken strong ${name} is retried in another region with the same request ID`, async (t) => {
+      const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+      let firstNode;
+      const requests = script(nodes, (request, node) => {
+        firstNode = node.hello.node;
+        request.break();
+      });
+      const { receipt } = await write(await connect(t, nodes));
+      assert.notEqual(receipt.servedBy, firstNode);
+      const [first, second] = requests.map((it) => it.requestId);
+      assert.equal(first?.issuedHlc, HLC);
+      assert.deepEqual(second, { ...first, attempt: 1, firstNode, firstLevel: Level.STRONG });
     });
-    const { receipt } = await (await connect(t, nodes)).put("k", "a", "v", { level: "strong" });
-    assert.notEqual(receipt.servedBy, firstNode);
-    const [first, second] = requests.map((it) => it.requestId);
-    assert.equal(first?.issuedHlc, HLC);
-    assert.deepEqual(second, { ...first, attempt: 1, firstNode, firstLevel: Level.STRONG });
-  });
+  }
 
   for (const [name, write] of [
-    ["a strong increment stays in its region", (it: Client) => it.increment("k", "a", 1, { level: "strong" })],
+    ["an eventual increment stays at its node", (it: Client) => it.increment("k", "a", 1, { level: "eventual" })],
     ["an eventual put stays at its node", (it: Client) => it.put("k", "a", "v", { level: "eventual" })],
   ] as const) {
     test(`after a broken connection, ${name}`, async (t) => {
       const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
-      script(nodes, (it) => it.break());
+      const requests = script(nodes, (it) => it.break());
       await write(await connect(t, nodes));
       assert.deepEqual(nodes.map((it) => it.requests.length).sort(), [0, 2]);
+      const [first, second] = requests.map((it) => it.requestId);
+      assert.deepEqual([second?.session, second?.seq, second?.attempt], [first?.session, first?.seq, 1]);
     });
   }
 
-  test("a broken eventual increment is repeated only by the caller, and its lane is not reused", async (t) => {
+  test("an increment with an unknown outcome can be repeated, and its lane is not reused", async (t) => {
     const [client, node] = await oneNode(t);
-    const trailers = new grpc.Metadata();
-    trailers.set("hansa-unanswered", "not-applied");
-    const requests = script([node], (it) => it.break(trailers));
+    const requests = script([node], (it) => it.reject("DEADLINE_EXCEEDED", { applied: Applied.MAYBE }));
     const error = await failure(client.increment("k", "a", 1, { level: "eventual" }), {
-      reason: "CONNECTION_BROKEN",
       applied: "maybe",
       attempts: 1,
     });
@@ -165,6 +148,43 @@ describe("retries", TIMEOUT, () => {
     assert.equal(error.unfinished, `${first?.session}-1-${HLC}/eventual/east-1`);
     assert.notEqual(other?.session, first?.session);
     assert.deepEqual(repeated, { ...first, attempt: 1, firstNode: "east-1", firstLevel: Level.EVENTUAL });
+  });
+
+  test("a write is not taken as unapplied because of a trailer", async (t) => {
+    const [client, node] = await oneNode(t);
+    const trailers = new grpc.Metadata();
+    trailers.set("hansa-unanswered", "not-applied");
+    script([node], (it) => it.break(trailers));
+    await failure(client.clear("k", "a"), { reason: "CONNECTION_BROKEN", applied: "maybe" });
+  });
+
+  test("a call that needs a majority leaves a cut-off region", async (t) => {
+    const nodes = await Promise.all(["east-1", "east-2", "west-1", "north-1"].map((it) => startNode(t, it)));
+    const [client, staying] = [await connect(t, nodes), await connect(t, nodes, { stayInRegion: true })];
+    const cutOff = new Set(["east"]);
+    const regions: string[] = [];
+    for (const node of nodes) {
+      node.handle = (it) => {
+        if (it.body.case !== "get") regions.push(node.hello.region);
+        return cutOff.has(node.hello.region) ? it.reject("QUORUM_UNREACHABLE") : it.succeed();
+      };
+    }
+    for (const level of ["strong", undefined] as const) {
+      assert.notEqual((await client.put("k", "a", "v", { level })).receipt.servedIn, "east");
+      assert.notEqual((await client.get("k", "a", { level })).receipt.servedIn, "east");
+    }
+    const expected = { reason: "QUORUM_UNREACHABLE", applied: "no" } as const;
+    await failure(staying.put("k", "a", "v", { level: "strong" }), { ...expected, attempts: 1 });
+    cutOff.add("west").add("north");
+    await failure(client.put("k", "a", "v", { ackRegions: 1 }), { ...expected, attempts: 1 });
+    await failure(client.put("k", "a", "v", { level: "session" }), { ...expected, attempts: 1 });
+    regions.length = 0;
+    await failure(client.put("k", "a", "v"), expected);
+    assert.deepEqual(regions.sort(), ["east", "north", "west"]);
+    nodes[2]?.stop();
+    await eventually(() => assert.ok(client.endpoints().some((it) => it.down)));
+    script(nodes.slice(3), (it) => it.reject("SHUTTING_DOWN"));
+    await failure(client.put("k", "a", "v"), { ...expected, attempts: 2 });
   });
 
   test("a rejection does not hide an earlier unknown outcome, unless it is the stored outcome", async (t) => {
@@ -346,136 +366,5 @@ describe("pages", TIMEOUT, () => {
     const tokens = requests.map(({ body }) => "pageToken" in body.value && body.value.pageToken.length);
     assert.deepEqual(tokens, [0, 4, 0, 4, 0, 4, 0]);
     assert.ok(requests.every((it) => !it.requestId));
-  });
-});
-
-describe("locks", TIMEOUT, () => {
-  /** Longer than any test, so that only the test's own clock ends a lease. */
-  const leaseMs = 3_600_000;
-  const grant = (fence: bigint) => (it: Request) => it.succeed({}, { fence });
-  const timeOut = (it: Request) => it.reject("DEADLINE_EXCEEDED", { applied: Applied.MAYBE });
-  const conflict = (it: Request, value?: Uint8Array) => {
-    const current = value && create(BatchRowSchema, { found: true, content: { case: "value", value } });
-    it.reject("CONDITION_FAILED", { code: grpc.status.ABORTED, current });
-  };
-  const cas = (it?: Request) => (it?.body.case === "compareAndSet" ? it.body.value : assert.fail("expected a cas"));
-  const isRelease = (it: Request, of: Request) =>
-    cas(it).value === undefined && String(cas(it).expect.value) === String(cas(of).value);
-
-  /** Returns a function that advances the SDK's clock, as a pause of the process would. */
-  function clock(t: TestContext): (leases: number) => void {
-    const now = performance.now.bind(performance);
-    let aheadMs = 0;
-    t.mock.method(performance, "now", () => now() + aheadMs);
-    return (leases) => (aheadMs += leases * leaseMs);
-  }
-
-  /** Acquires a lock whose first renewal is due at once, because the reply took half of the lease. */
-  async function acquireSlowly(t: TestContext) {
-    const [client, node] = await oneNode(t);
-    const advance = clock(t);
-    node.handle = hang;
-    const acquiring = client.lock("k", "a", { leaseMs, owner: "worker 1" });
-    const first = await received(node, 0);
-    advance(0.5);
-    grant(7n)(first);
-    return { node, advance, first, lock: await acquiring };
-  }
-
-  test("renewals extend the lease and keep the fence", async (t) => {
-    const { node, advance, first, lock } = await acquireSlowly(t);
-    assert.match(Buffer.from(cas(first).value ?? []).toString(), /^hansa-lock\/1 [0-9a-f]{32} worker 1$/);
-    timeOut(await received(node, 1));
-    const renewal = await received(node, 2);
-    assert.deepEqual([cas(renewal).expect.value, cas(renewal).ttlMs], [cas(first).value, BigInt(leaseMs)]);
-    advance(0.35);
-    grant(8n)(renewal);
-    const last = await received(node, 3);
-    advance(0.35);
-    assert.deepEqual([lock.held, lock.fence], [true, 7n]);
-    conflict(last);
-    await eventually(() => assert.ok(lock.signal.aborted && !lock.held));
-  });
-
-  test("a late renewal does not restore a lost lock", async (t) => {
-    const { node, advance, lock } = await acquireSlowly(t);
-    const renewal = await received(node, 1);
-    advance(0.45);
-    grant(8n)(renewal);
-    await eventually(() => assert.ok(lock.signal.aborted));
-    assert.ok(!lock.held);
-  });
-
-  test("an unconfirmed attempt is recognized by its value, and the lock is released after the work", async (t) => {
-    const [client, node] = await oneNode(t);
-    const requests = script([node], timeOut, (it) => conflict(it, cas(it).value), grant(8n));
-    assert.equal(await client.withLock("k", "a", (lock) => lock.fence, { leaseMs }), 8n);
-    assert.deepEqual(cas(requests[2]).expect.value, cas(requests[0]).value);
-    assert.ok(isRelease(await received(node, 3), await received(node, 0)));
-  });
-
-  test("a lock that stays held reports its value, but does not log it", async (t) => {
-    const [client, node] = await oneNode(t);
-    node.handle = (it) => conflict(it, Buffer.from("other"));
-    const error = await failure(client.lock("k", "a", { waitMs: 0 }), { reason: "CONDITION_FAILED" });
-    assert.equal(error.current?.value?.toString(), "other");
-    assert.doesNotMatch(inspect(error), /Buffer/);
-  });
-
-  test("a cancelled attempt and a reply without a fence are released", async (t) => {
-    const [client, node] = await oneNode(t);
-    script([node], hang);
-    const cancel = new AbortController();
-    const cancelled = failure(client.lock("k", "a", { signal: cancel.signal }), { reason: "CANCELLED" });
-    const first = await received(node, 0);
-    cancel.abort();
-    await cancelled;
-    assert.ok(isRelease(await received(node, 1), first));
-    await failure(client.lock("k", "a"), { reason: "NOT_SERVED" });
-    assert.ok(isRelease(await received(node, 3), await received(node, 2)));
-  });
-});
-
-describe("arguments", TIMEOUT, () => {
-  test("invalid arguments are rejected and do not break the connection", async (t) => {
-    const [client, node] = await oneNode(t);
-    for (const call of [
-      () => client.increment("k", "a", 2 ** 53),
-      () => client.increment("k", "a", 1.5),
-      () => client.increment("k", "a", 1n << 63n),
-      () => client.put("k", "a", 5 as never),
-      () => client.put("k", "a", Buffer.alloc(5 << 20)),
-      () => client.put("k", "a", "v", { ttlMs: 0 }),
-      () => client.put("k", "a", "v", { level: "quorum" as never }),
-      () => client.put("k", "a", "v", { repeat: "0-1-1/strong/n" }),
-      () => client.get("k", "a", { deadlineMs: NaN }),
-      () => client.cas("k", "a", undefined as never, { ifAbsent: true }),
-      () => client.cas("k", "a", "v", { ifEtag: undefined as never }),
-      () => client.atomic("k", "a", [{ put: "v", delete: true }]),
-      async () => client.scan("k", { key: "" }),
-      async () => client.scan("k", { key: "a", gte: "a", gt: "b" }),
-      async () => client.members("k", "a", { limit: 0 }),
-      () => client.clear("k", "a", { repeat: "1-1-1/strong/n" } as never),
-      () => client.lock("k", "a", { leaseMs: 500 }),
-      () => client.lock("k", "a", { waitMs: -1 }),
-      () => Client.connect({ endpoints: [] }),
-      () => Client.connect({ endpoints: [node.url.replace("http://", "")] }),
-      () => Client.connect({ endpoints: [node.url], stayInRegion: true }),
-    ]) {
-      await failure(call(), { reason: "INVALID", applied: "no" });
-    }
-    await client.increment("k", "a", -(1n << 63n));
-    const amounts = node.requests.map(({ body }) => body.case === "update" && body.value.change.value);
-    assert.deepEqual(amounts, [-(1n << 63n)]);
-  });
-
-  test("the caller may reuse a buffer as soon as the call has been made", async (t) => {
-    const [client, node] = await oneNode(t);
-    const value = Buffer.from("one");
-    const call = client.put("k", "a", value);
-    value.fill(0);
-    await call;
-    const { body } = await received(node, 0);
-    assert.equal(body.case === "put" && Buffer.from(body.value.value).toString(), "one");
   });
 });

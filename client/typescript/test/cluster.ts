@@ -8,6 +8,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import type { TestContext } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
@@ -39,18 +40,46 @@ for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exi
 
 const usedPorts = new Set<number>();
 
-/** The port is below the ephemeral range, so no outgoing connection can take it while a node restarts. */
-async function freeAddress(): Promise<string> {
+async function claim(port: number): Promise<boolean> {
+  if (usedPorts.has(port)) return false;
+  usedPorts.add(port);
+  const server = createServer().listen(port, "127.0.0.1");
+  if (!(await once(server, "listening").catch(() => undefined))) return false;
+  await once(server.close(), "close");
+  return true;
+}
+
+/** Returns the first of several free ports. They are below the ephemeral range, so no outgoing connection can take one. */
+async function freePorts(count: number): Promise<number> {
   for (;;) {
-    const port = randomInt(10_000, 30_000);
-    if (usedPorts.has(port)) continue;
-    usedPorts.add(port);
-    const server = createServer().listen(port, "127.0.0.1");
-    if (await once(server, "listening").catch(() => undefined)) {
-      await once(server.close(), "close");
-      return `127.0.0.1:${port}`;
-    }
+    const first = randomInt(10_000, 30_000);
+    let free = 0;
+    while (free < count && (await claim(first + free))) free += 1;
+    if (free === count) return first;
   }
+}
+
+async function freeAddress(): Promise<string> {
+  return `127.0.0.1:${await freePorts(1)}`;
+}
+
+/** Runs `hansa demo` until the test ends, and returns the value of `HANSA_ENDPOINTS` that it prints. */
+export async function startDemo(t: TestContext): Promise<string> {
+  const args = ["demo", "--port-base", `${await freePorts(300)}`];
+  const demo = spawn(BINARY, args, { env: ENVIRONMENT, stdio: ["ignore", "pipe", "inherit"] });
+  const exited = once(demo, "exit");
+  // The demo stops its nodes when it is interrupted.
+  const interrupt = () => demo.kill("SIGINT");
+  process.on("exit", interrupt);
+  t.after(() => (interrupt(), exited));
+  let output = "";
+  return new Promise((resolve, reject) => {
+    demo.stdout.on("data", (text: Buffer) => {
+      const endpoints = /HANSA_ENDPOINTS=(\S+)\n/.exec((output += text.toString()))?.[1];
+      if (endpoints) resolve(endpoints);
+    });
+    exited.then(() => reject(new Error(`the demo has exited:\n${output}`)), reject);
+  });
 }
 
 export class Node {

@@ -19,6 +19,9 @@ type Fields = Record<string, unknown>;
 
 const LIMIT_MS = 30_000;
 
+// A correct call must not cause a warning.
+process.on("warning", (warning) => assert.notEqual(warning.name, "HansaWarning", warning.message));
+
 const cluster = new Cluster();
 const clients = new Map<string, hansa.Client>();
 
@@ -136,7 +139,13 @@ class Arguments {
 
   /** Returns arguments as the SDK's options, which have the same names in camel case. */
   options<T>(...names: string[]): T {
-    return Object.fromEntries(names.map((it) => [camelCase(it), this.get(it)])) as T;
+    const entries = [
+      ...names.map((it) => [it, this.get(it)] as const),
+      ...Object.entries(this.get<Fields>("extra") ?? {}),
+    ];
+    return Object.fromEntries(
+      entries.filter(([, it]) => it !== undefined).map(([name, it]) => [camelCase(name), it]),
+    ) as T;
   }
 
   read<T>(...more: string[]): T {
@@ -174,8 +183,8 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
   const at = () => [keyspace(), args.get("key")] as const;
   const row = ["sort", "field"];
   const range = ["page_size", "gte", "gt", "lte", "lt", "descending", "limit"];
-  const list = async (name: string, pages: hansa.Pages<unknown>) =>
-    args.get("count") ? { count: await pages.count() } : { [name]: await pages.toArray() };
+  const list = async (name: string, pages: () => hansa.Pages<unknown>) =>
+    args.get("count") ? { count: await pages().count() } : { [name]: await pages().toArray() };
   const lock = () => (target as { lock: hansa.Lock }).lock;
   const open = async (stream: hansa.Changes): Promise<Stream> => ({ stream, page: await stream.next() });
   switch (op) {
@@ -207,13 +216,24 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
     case "overlap":
       return on.overlap(...at(), args.get("other_key"), args.read("at_least"));
     case "scan":
-      return list("rows", on.scan(keyspace(), args.read("key", "sort_prefix", "key_prefix", "keys_only", ...range)));
+      return list("rows", () =>
+        on.scan(keyspace(), args.read("key", "sort_prefix", "key_prefix", "keys_only", ...range)),
+      );
+    case "query":
+      return list("rows", () => on.query(...at(), args.read("sort_prefix", "keys_only", ...range)));
+    case "page": {
+      const { value } = await on
+        .query(...at(), args.read("page_size", "page_token"))
+        .pages()
+        .next();
+      return { rows: value?.items, next: value?.nextPageTokenText ?? "" };
+    }
     case "fields":
-      return list("rows", on.fields(...at(), args.read("sort", "keys_only", ...range)));
+      return list("rows", () => on.fields(...at(), args.read("sort", "keys_only", ...range)));
     case "members":
-      return list("elements", on.members(...at(), args.read(...row, ...range)));
+      return list("elements", () => on.members(...at(), args.read(...row, ...range)));
     case "partition_keys":
-      return list("keys", on.partitionKeys(keyspace(), args.read("key_prefix", "page_size")));
+      return list("keys", () => on.partitionKeys(keyspace(), args.read("key_prefix", "page_size")));
     case "lock":
       try {
         return { acquired: true, lock: await client.lock(...at(), args.options("lease_ms", "wait_ms", "owner")) };
@@ -227,14 +247,16 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return lock().signal.aborted || event(lock().signal, "abort");
     case "release":
       return lock().release();
+    case "end_block":
+      return lock()[Symbol.asyncDispose]();
     case "session":
-      return client.session(args.get("token"));
+      return client.session(args.get("token") ?? args.get("token_text"));
     case "resume":
       return client.resume(args.get("text"));
     case "export":
       return { text: await session.export(args.options("ahead")) };
     case "token":
-      return { token: await session.token() };
+      return { token: await session.token(), text: await session.tokenText() };
     case "changes": {
       const cursor = args.get<string | undefined>("cursor");
       const options = args.options<hansa.ChangesOptions>("key", "key_prefix", "level", "keys_only");

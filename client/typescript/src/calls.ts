@@ -1,0 +1,113 @@
+// The boundary of a public method: it checks the options, and makes errors name the call as the user wrote it.
+
+import { amend, HansaError, invalid, type Origin } from "./errors.js";
+import { checkOptions, SHAPES, warnOnce, type Shape, type ShapeName } from "./options.js";
+
+/** The calls whose first argument is not a keyspace. */
+const WITHOUT_KEYSPACE = /^(connect|export|consumers|\w+Consumer)$/;
+
+type Method<This, Args extends unknown[], Result> = (this: This, ...args: Args) => Result;
+
+/** Decorates a method that returns a promise. */
+export function asyncCall<This, Args extends unknown[], Result>(
+  method: Method<This, Args, Promise<Result>>,
+  { name }: { name: ShapeName },
+): Method<This, Args, Promise<Result>> {
+  return async function (...args) {
+    try {
+      checkArguments(name, args);
+      return await method.apply(this, args);
+    } catch (error) {
+      throw attribute(error, originOf(name, args));
+    }
+  };
+}
+
+/** Decorates a method that sends nothing yet. Its result must attribute its own errors. */
+export function syncCall<This, Args extends unknown[], Result>(
+  method: Method<This, Args, Result>,
+  { name }: { name: ShapeName },
+): Method<This, Args, Result> {
+  return function (...args) {
+    try {
+      checkArguments(name, args);
+      return method.apply(this, args);
+    } catch (error) {
+      throw attribute(error, originOf(name, args));
+    }
+  };
+}
+
+/** Runs work whose errors belong to a call. */
+export async function asPartOf<T>(origin: Origin, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (error) {
+    throw attribute(error, origin);
+  }
+}
+
+/** Adds the call to an error, unless the error already belongs to a call. */
+export function attribute(error: unknown, origin: Origin): unknown {
+  if (!(error instanceof HansaError) || error.call !== undefined) return error;
+  return amend(error, { ...origin, description: respell(error, origin) });
+}
+
+function checkArguments(name: ShapeName, args: unknown[]): void {
+  const { at = 0 }: Shape = SHAPES[name];
+  if (!WITHOUT_KEYSPACE.test(name) && typeof args[0] !== "string") {
+    throw invalid("the first argument must be the name of a keyspace", "keyspace");
+  }
+  if (args[at] !== undefined || name === "connect") checkOptions(name, args[at]);
+  if (args.slice(at + 1).some((it) => it !== undefined)) {
+    throw invalid(`too many arguments: pass all options in one object, as argument ${at + 1}`, "options");
+  }
+  if (name === "scan" && args.length > at && args[at] === undefined) {
+    const text = "the second argument of `scan` is undefined, so it covers all partition keys: `query` requires a key";
+    warnOnce("HANSA_MISSING_OPTION", text);
+  }
+}
+
+function originOf(call: ShapeName, [first, second]: unknown[]): Origin {
+  const inSpec = call === "createConsumer" ? (second as { keyspace?: unknown } | undefined)?.keyspace : undefined;
+  const keyspace = WITHOUT_KEYSPACE.test(call) ? inSpec : first;
+  return { call, keyspace: typeof keyspace === "string" ? keyspace : undefined };
+}
+
+/** The arguments whose name is not their request field in camel case. `CALL.FIELD` applies to one call. */
+const ARGUMENTS = new Map([
+  ["expect_absent", "ifAbsent"],
+  ["expect_etag", "ifEtag"],
+  ["expect_value", "ifValue"],
+  ["unless_etag", "etag"],
+  ["session_token", "token"],
+  ["request_id", "repeat"],
+  ["answer_ms", "answerWithinMs"],
+  ["time_ms", "from"],
+  ["increment.increment", "by"],
+  ["add.add", "element"],
+  ["remove.remove", "element"],
+  ["turn.turn", "enabled"],
+  ["fields.sort_prefix", "sort"],
+  ["lock.ttl_ms", "leaseMs"],
+  ["lock.value", "owner"],
+  ["withLock.ttl_ms", "leaseMs"],
+  ["withLock.value", "owner"],
+  ["rewindConsumer.from", "to"],
+  ["rewindConsumer.time_ms", "to"],
+]);
+
+/** Replaces the request field that a node names with the argument from which it came. */
+function respell({ description, field }: HansaError, { call, keyspace }: Origin): string {
+  // The SDK's own errors already use the caller's spelling, and are not the result of an attempt.
+  if (field === undefined || !/^[a-z_.]+$/.test(field) || description.includes(`option \`${field}\``))
+    return description;
+  const last = field.replace(/^(options|range|create)\./, "");
+  const camel = last.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+  const argument = ARGUMENTS.get(`${call}.${last}`) ?? ARGUMENTS.get(last) ?? camel;
+  // Without quotes, a single word may be ordinary prose.
+  return description.replace(/`([^`]*)`|\b[a-z]+(?:[._][a-z]+)+\b/g, (text, quoted: string | undefined) => {
+    const word = quoted ?? text;
+    return (word === field || word === last) && word !== keyspace ? `\`${argument}\`` : text;
+  });
+}

@@ -1,0 +1,302 @@
+// The options of every call, and the check that keeps a call from ignoring one of them.
+//
+// The compiler finds a wrong option only in an object literal of a TypeScript file. A call that ignored a condition, a bound,
+// a time to live or a level would do more than its caller meant, so it fails. Any other unknown option causes a warning.
+
+import { invalid } from "./errors.js";
+
+export interface Shape {
+  /** The position of the options among the call's arguments. */
+  at?: number;
+  has: readonly string[];
+  /** Options that the call does not have, with the value that describes what it does anyway. */
+  implied?: Readonly<Record<string, unknown>>;
+  /** Replaces the advice of a guard. */
+  advice?: Readonly<Record<string, string>>;
+  /** Options whose absence widens the call. If one is present but undefined, the caller probably lost its value. */
+  narrowing?: Readonly<Record<string, { effect: string; unless?: string }>>;
+}
+
+const CALL = ["deadlineMs", "signal", "traceparent"];
+const READ = [...CALL, "level", "maxStalenessMs", "wishes"];
+const WRITE = [...CALL, "level", "ackRegions", "repeat"];
+const ROW = ["sort", "field"];
+const PAGE = [...READ, "pageSize", "pageToken", "limit"];
+const RANGE = [...PAGE, "gte", "gt", "lte", "lt", "descending"];
+const FILTER = ["key", "sortPrefix", "keyPrefix", "keysOnly"];
+const WATCH = [...FILTER, "level", "ends", "slice", "withoutParts", "signal", "onError"];
+/** The other properties of a row or a change, which can be passed as a batch key. */
+const RESULT = [
+  "value",
+  "total",
+  "siblings",
+  "etag",
+  "expiresAt",
+  "kind",
+  "registers",
+  "current",
+  "writtenAt",
+  "region",
+];
+
+const every = (guards: string[], advice: string) => Object.fromEntries(guards.map((it) => [it, advice]));
+const CONDITIONS = ["ifAbsent", "ifEtag", "ifValue", "conditions", "condition"];
+const BOUNDS = ["gte", "gt", "lte", "lt", "range"];
+
+const ALL_KEYS = "covers all partition keys";
+const STREAM = { key: { effect: ALL_KEYS, unless: "keyPrefix" }, keyPrefix: { effect: ALL_KEYS, unless: "key" } };
+const BY_SORT = "use `sortPrefix`, or `get` for one row";
+const UPDATE = {
+  at: 3,
+  has: [...WRITE, ...ROW],
+  advice: { ttlMs: "set `ttl` on the keyspace, because only a register has its own time to live" },
+};
+const LOCK = {
+  has: ["leaseMs", "owner", "waitMs", "signal"],
+  implied: { level: "strong" },
+  advice: {
+    ...every(["sort", "field"], "put the whole name of the lock into its key"),
+    ...every(CONDITIONS, "to try only once, use `waitMs: 0`"),
+    ttlMs: "use `leaseMs`",
+    level: "a lock always uses level strong",
+  },
+};
+const IN_SPEC = every(["key", "keyPrefix", "prefix", "level", "from"], "set it in the spec of `createConsumer`");
+const MANAGE = { has: CALL, advice: IN_SPEC };
+
+/** Calls have their method's name. The other entries are objects within a call's arguments. */
+export const SHAPES = {
+  connect: {
+    at: 0,
+    has: [
+      ...["endpoints", "region", "stayInRegion", "discover", "discoverEveryMs", "certs", "token", "tokenFile"],
+      ...["deadlineMs", "connectTimeoutMs", "keepaliveTimeoutMs", "signal"],
+    ],
+    advice: every(["level", "ttlMs", "keyPrefix", "prefix", "keyspace"], "pass it to each call that needs it"),
+  },
+  get: { at: 2, has: [...READ, ...ROW], advice: every(CONDITIONS, "use `getUnless` for a conditional read") },
+  getUnless: { at: 3, has: [...READ, ...ROW] },
+  contains: { at: 3, has: [...READ, ...ROW] },
+  batchGet: { at: 2, has: READ, advice: every([...ROW, "element"], "set it in each key, as in `{ key, sort }`") },
+  overlap: { at: 3, has: [...READ, "atLeast"] },
+  scan: {
+    at: 1,
+    has: [...RANGE, ...FILTER],
+    advice: { sort: BY_SORT, field: "use `fields`" },
+    narrowing: {
+      key: { effect: `${ALL_KEYS} (\`query\` requires a key)`, unless: "keyPrefix" },
+      keyPrefix: STREAM.keyPrefix,
+    },
+  },
+  query: {
+    at: 2,
+    has: [...RANGE, "sortPrefix", "keysOnly"],
+    advice: { sort: BY_SORT, field: "use `fields`", prefix: "use `sortPrefix`" },
+  },
+  fields: { at: 2, has: [...RANGE, "sort", "keysOnly"], advice: { field: "use `get` or `members` for one field" } },
+  members: { at: 2, has: [...RANGE, ...ROW], advice: { prefix: "use `gte` and `lt`" } },
+  partitionKeys: {
+    at: 1,
+    has: [...PAGE, "keyPrefix"],
+    advice: every([...BOUNDS, "prefix", "key"], "use `keyPrefix`"),
+    narrowing: { keyPrefix: { effect: ALL_KEYS } },
+  },
+  put: { at: 3, has: [...WRITE, ...ROW, "ttlMs", "context"] },
+  delete: {
+    at: 2,
+    has: [...WRITE, ...ROW, "context"],
+    advice: every(CONDITIONS, "use `cas` with the value `null` for a conditional delete"),
+  },
+  clear: {
+    at: 2,
+    has: [...CALL, "level", "ackRegions", ...ROW],
+    advice: {
+      ...every([...BOUNDS, "sortPrefix", "prefix", "limit"], "list the rows with `query`, and `delete` each of them"),
+      keyPrefix: "list the keys with `partitionKeys`, and `clear` each of them",
+      repeat: "it has no request ID, so call it again without `repeat`",
+    },
+    narrowing: {
+      sort: { effect: "deletes the whole partition key", unless: "field" },
+      field: { effect: "deletes all fields" },
+    },
+  },
+  cas: {
+    at: 3,
+    has: [...WRITE, ...ROW, "ttlMs", "ifAbsent", "ifEtag", "ifValue"],
+    advice: every(["condition", "context"], "use `ifAbsent`, `ifEtag` or `ifValue`"),
+  },
+  increment: UPDATE,
+  add: UPDATE,
+  remove: UPDATE,
+  turn: UPDATE,
+  atomic: {
+    at: 3,
+    has: [...WRITE, "conditions", "ifEtag", "ttlMs"],
+    advice: { ...every(CONDITIONS, "use `conditions` or `ifEtag`"), sort: "set it in each change" },
+    narrowing: {
+      ifEtag: { effect: "has no condition", unless: "conditions" },
+      conditions: { effect: "has no condition", unless: "ifEtag" },
+    },
+  },
+  lock: { at: 2, ...LOCK },
+  withLock: { at: 3, ...LOCK },
+  changes: {
+    at: 1,
+    has: [...WATCH, "from", "currentOnly"],
+    advice: { ...every(["pageToken", "range"], "use `from`, as in `from: { cursor }`"), sort: "use `sortPrefix`" },
+    narrowing: STREAM,
+  },
+  watch: {
+    at: 1,
+    has: WATCH,
+    implied: { from: "rows", currentOnly: true },
+    advice: { ...every(["pageToken", "from"], "use `changes` to choose the position"), sort: "use `sortPrefix`" },
+    narrowing: STREAM,
+  },
+  next: { has: ["signal"] },
+  consumer: { at: 2, has: ["answerWithinMs"], advice: { ...IN_SPEC, leaseMs: "use `answerWithinMs`" } },
+  pull: { has: ["max", "waitMs", "signal"], advice: { ...IN_SPEC, limit: "use `max`" } },
+  ack: { has: CALL },
+  createConsumer: { at: 2, ...MANAGE },
+  rewindConsumer: { at: 2, ...MANAGE },
+  retryConsumer: { at: 1, ...MANAGE },
+  deleteConsumer: { at: 1, ...MANAGE },
+  consumers: { at: 0, has: CALL, advice: every(["keyspace", "prefix"], "filter the result") },
+  export: { at: 0, has: ["ahead"] },
+
+  "the consumer's spec": {
+    has: ["keyspace", "keyPrefix", "withoutParts", "currentOnly", "level", "slices", "tries", "deadLetters", "from"],
+    advice: every(["key", "prefix", "sortPrefix", "sort"], "use `keyPrefix`"),
+    narrowing: { keyPrefix: { effect: ALL_KEYS } },
+  },
+  "an atomic change": {
+    has: ["sort", "put", "delete", "increment", "add", "remove"],
+    advice: {
+      ...every(CONDITIONS, "use the option `conditions` of `atomic`"),
+      ...every(["ttlMs", "level"], "set it in the options of `atomic`"),
+      element: "use `add` or `remove`",
+    },
+  },
+  "an atomic condition": {
+    has: ["sort", "absent", "value"],
+    advice: every(CONDITIONS, "use `absent` or `value`, or the option `ifEtag` of `atomic`"),
+  },
+  "a batch key": {
+    has: ["key", ...ROW, "element", ...RESULT],
+    advice: every(["level", "maxStalenessMs"], "set it in the options of `batchGet`"),
+  },
+  "a wish": { has: ["level", "maxStalenessMs", "withinMs"] },
+  "a failed delivery": { has: ["delivery", "why", "afterMs"] },
+  "an endpoint": { has: ["url", "region"] },
+  "`field`": { has: ["type", "name"] },
+  "`slice`": { has: ["index", "of"] },
+  "`from`": { has: ["cursor"] },
+  "`certs`": { has: ["dir", "user"] },
+} satisfies Record<string, Shape>;
+
+export type ShapeName = keyof typeof SHAPES;
+
+const USE_CAS = "use `cas` for a conditional write";
+const USE_RANGE = "bounds apply to `query`, `scan`, `members` and `fields`";
+const USE_LEVEL = "reads and writes take `level`, and only reads take `maxStalenessMs` or `wishes`";
+
+/**
+ * The options that a call must not ignore: the option, its spellings in lower case without `_` and `-`, and the advice for a
+ * call that does not have it. Without advice, only a misspelling is an error. The first match applies.
+ */
+const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: string])[] = [
+  ["ifAbsent", /^((if|expect)?(absent|notexists?|missing)|nx|create(only)?|(no)?overwrite)$/, USE_CAS],
+  ["ifEtag", /^((if|expect(ed)?)?(etag|version)|ifmatch)$/, USE_CAS],
+  ["ifValue", /^(if|expect(ed)?|old|prev(ious)?)value$/, USE_CAS],
+  ["conditions", /^conditions?$/, "use `cas`, or `atomic` in a bundle keyspace"],
+  ["condition", /^(if|unless|expect|onlyif|condition|precondition)|^(xx|cas|exists|when)$/, USE_CAS],
+  ["context", /^context$/, "only `put` and `delete` replace siblings"],
+  ["fence", /^fenc(e|ing)/, "a write does not check fencing numbers, so use `cas`"],
+  ["dryRun", /^dryrun$/, "no call has a dry run"],
+  ["atLeast", /^atleast$/, "only `overlap` has a minimum"],
+  ["ttlMs", /^(ttl|expir|timetolive|maxage|keepttl)|^[ep]x(at)?$/, "`put`, `cas` and `atomic` take `ttlMs`"],
+  ["leaseMs", /^lease/, "only `lock` and `withLock` have a lease"],
+  ["waitMs", /^(wait(ms|for|seconds)?|block(ing)?)$/],
+  ["gte", /^\$?(gte|ge)$/, USE_RANGE],
+  ["gt", /^\$?gt$/, USE_RANGE],
+  ["lte", /^\$?(lte|le)$/, USE_RANGE],
+  ["lt", /^\$?lt$/, USE_RANGE],
+  ["from", /^(from|since)$/, `${USE_RANGE}, and are named \`gte\`, \`gt\`, \`lte\` and \`lt\``],
+  [
+    "range",
+    /^(range|between|(start|end)(at|key|after|before)?|to|until|before|after|min|max|(lower|upper)(bound)?)$/,
+    `${USE_RANGE}, and are named \`gte\`, \`gt\`, \`lte\` and \`lt\``,
+  ],
+  ["limit", /^(limit|take|first|top|count|max(items|rows|results))$/, "`query` and the other lists take `limit`"],
+  ["descending", /^(desc(ending)?|reversed?|order(by)?)$/, "`query`, `members` and `fields` take `descending`"],
+  ["pageToken", /^((next)?pagetoken(text)?|cursor|offset|skip)$/, "`query` and the other lists take `pageToken`"],
+  ["filter", /^(filter|where|match|pattern)$/, "select rows with the prefixes and bounds of `query` or `scan`"],
+  ["keyspace", /^keyspace$/, "pass the keyspace as an argument"],
+  ["key", /^(keys?|pk|partition(key)?)$/, "pass the partition key as an argument, as in `query(keyspace, key)`"],
+  ["keyPrefix", /^(key|partition)prefix$/, "`scan`, `partitionKeys` and `changes` take `keyPrefix`"],
+  ["sortPrefix", /^sort(key)?prefix$/, "`query` and `changes` take `sortPrefix`"],
+  ["prefix", /^(prefix|(begins|starts)with)$/, "use `keyPrefix` of `scan`, or `sortPrefix` of `query`"],
+  ["sort", /^(sort(key)?|sk|rangekey)$/, "calls for one row, such as `get` and `put`, take `sort`"],
+  ["field", /^fields?$/, "calls for one row, such as `get` and `put`, take `field`"],
+  ["element", /^(element|member)s?$/, "use `contains`, `add` or `remove` for one element"],
+  ["slice", /^slices?$/, "`changes` and `watch` take `slice: { index, of }`"],
+  ["slices", /^slices$/],
+  ["currentOnly", /^currentonly$/, "`changes` takes `currentOnly`"],
+  ["withoutParts", /^withoutparts$/],
+  ["level", /^((read|write|default|consistency)?level|consisten(cy|t|tread)|strong|quorum)$/, USE_LEVEL],
+  ["maxStalenessMs", /^(max)?stale(ness)?(ms)?$/, USE_LEVEL],
+  ["wishes", /^wish(es)?$/, USE_LEVEL],
+  ["withinMs", /^within(ms)?$/, "set `withinMs` in an entry of a read's `wishes`"],
+  ["ackRegions", /^ack(s|regions?)?$/],
+  ["session", /^session(token)?$/, "make the call on `client.session(token)`"],
+  ["repeat", /^(repeat|unfinished|requestid|idempotencykey)$/],
+  ["stayInRegion", /^stay(inregion|home)?$/, "`Client.connect` takes `stayInRegion`"],
+  ["region", /^(home)?region$/],
+];
+
+/** Throws if the options are not an object, or contain something that the call must not ignore. */
+export function checkOptions(name: ShapeName, options: unknown): void {
+  const shape: Shape = SHAPES[name];
+  const subject = /^\w+$/.test(name) ? `\`${name}\`` : name;
+  if (Object.prototype.toString.call(options) !== "[object Object]") {
+    if (subject === name) throw invalid(`${name} must be an object with ${shape.has.slice(0, 3).join(", ")}`);
+    const advice = shape.has.includes("key") ? "pass a partition key as `{ key }`" : "check the order of the arguments";
+    const query = name === "scan" ? ", or use `query(keyspace, key)`" : "";
+    throw invalid(`the options of ${subject} must be an object: ${advice}${query}`, "options");
+  }
+  const values = options as Record<string, unknown>;
+  for (const option in values) {
+    const value = values[option];
+    if (shape.has.includes(option)) {
+      const narrowing = shape.narrowing?.[option];
+      if (value === undefined && narrowing && (!narrowing.unless || values[narrowing.unless] === undefined)) {
+        const text = `\`${option}\` is undefined, so ${subject} ${narrowing.effect}: omit the option if you mean that`;
+        warnOnce("HANSA_MISSING_OPTION", text);
+      }
+    } else if (value !== undefined && value !== shape.implied?.[option]) {
+      rejectOrWarn(subject, shape, option);
+    }
+  }
+}
+
+function rejectOrWarn(subject: string, shape: Shape, option: string): void {
+  const plain = (it: string) => it.toLowerCase().replace(/[_-]/g, "");
+  const spelling = plain(option);
+  const [guarded = "", , general] = GUARDS.find(([, spellings]) => spellings.test(spelling)) ?? [];
+  const similar = [spelling, `${spelling}ms`, plain(guarded), spelling.replace(/^timeout(ms)?$/, "deadlinems")];
+  const meant = shape.has.find((it) => similar.includes(plain(it)));
+  const advice = meant ? `use \`${meant}\`` : (shape.advice?.[guarded] ?? general);
+  const problem = `${subject} does not have the option \`${option}\``;
+  if (guarded && advice) throw invalid(`${problem}: ${advice}`, option);
+  warnOnce("HANSA_UNKNOWN_OPTION", `${problem}, and ignores it${advice ? `: ${advice}` : ""}`);
+}
+
+/** Option names can come from an application's users, so their number must not grow without limit. */
+const WARNINGS_MAX = 1000;
+const warned = new Set<string>();
+
+export function warnOnce(code: string, text: string): void {
+  if (warned.has(text) || warned.size >= WARNINGS_MAX) return;
+  warned.add(text);
+  process.emitWarning(text, { type: "HansaWarning", code });
+}

@@ -1,0 +1,271 @@
+// Arguments, results and errors, against nodes whose replies the tests control.
+
+import assert from "node:assert/strict";
+import { describe, test, type TestContext } from "node:test";
+
+import { Client, jsonReplacer } from "hansa-client";
+
+import { ChangeKind } from "../src/generated/hansa/v1/kv_pb.js";
+import { oneNode, received } from "./fake.js";
+import { failure, TIMEOUT } from "./support.js";
+
+/** The SDK as JavaScript sees it. */
+type Untyped = Record<string, (...args: unknown[]) => unknown>;
+
+const call = async (target: object, name: string, ...args: unknown[]) => (target as Untyped)[name]?.(...args);
+
+function warnings(t: TestContext): string[] {
+  const texts: string[] = [];
+  t.mock.method(process, "emitWarning", (text: string) => texts.push(text));
+  return texts;
+}
+
+/** Each call with the arguments that precede its options. */
+const CALLS: Record<string, unknown[]> = {
+  get: ["k", "a"],
+  getUnless: ["k", "a", "e"],
+  contains: ["k", "a", "e"],
+  batchGet: ["k", ["a"]],
+  overlap: ["k", "a", "b"],
+  scan: ["k"],
+  query: ["k", "a"],
+  fields: ["k", "a"],
+  members: ["k", "a"],
+  partitionKeys: ["k"],
+  put: ["k", "a", "v"],
+  delete: ["k", "a"],
+  clear: ["k", "a"],
+  cas: ["k", "a", "v"],
+  increment: ["k", "a", 1],
+  add: ["k", "a", "e"],
+  remove: ["k", "a", "e"],
+  turn: ["k", "a", true],
+  atomic: ["k", "a", [{ put: "v" }]],
+  lock: ["k", "a"],
+  withLock: ["k", "a", () => {}],
+  changes: ["k"],
+  watch: ["k"],
+  consumer: ["k", "c"],
+  createConsumer: ["c", { keyspace: "k" }],
+  rewindConsumer: ["c", "now"],
+  retryConsumer: ["c"],
+  deleteConsumer: ["c"],
+  consumers: [],
+};
+
+describe("options", TIMEOUT, () => {
+  test("every call rejects a condition, bound, time to live or level that it would ignore", async (t) => {
+    const [client, node] = await oneNode(t);
+    const [worker, stream] = [client.consumer("k", "c"), client.changes("k")];
+    const calls: [object, string, unknown[]][] = [
+      ...Object.entries(CALLS).map(([name, args]): [object, string, unknown[]] => [client, name, args]),
+      [worker, "pull", []],
+      [worker, "ack", [[], []]],
+      [stream, "next", []],
+      [client.session(), "export", []],
+      [Client, "connect", []],
+    ];
+    for (const [target, name, args] of calls) {
+      const invalid = { reason: "INVALID", applied: "no", call: name === "next" ? "changes" : name } as const;
+      for (const field of [
+        "ttl",
+        "TTL_MS",
+        "expiresIn",
+        "if_absent",
+        "IfAbsent",
+        "ifExists",
+        "prefix",
+        "$lt",
+        "consistency",
+      ]) {
+        await failure(call(target, name, ...args, { [field]: 1 }), { ...invalid, field });
+      }
+      for (const options of ["ada", 5, null, ["a"], Buffer.from("ada"), new Map(), AbortSignal.abort(), () => {}]) {
+        await failure(call(target, name, ...args, options), invalid);
+      }
+      if (target === client) await failure(call(target, name, ...args, {}, { ifAbsent: true }), invalid);
+    }
+    assert.deepEqual(node.requests, []);
+  });
+
+  test("the error names the call or option that does what was meant", async (t) => {
+    const [client, node] = await oneNode(t);
+    for (const [name, options, advice] of [
+      ["put", { ifAbsent: true }, "`cas`"],
+      ["put", { ttl: 60 }, "use `ttlMs`"],
+      ["put", { ack_regions: 1 }, "use `ackRegions`"],
+      ["put", { wishes: [] }, "only reads"],
+      ["put", Object.create({ ifEtag: "e" }) as object, "`cas`"],
+      ["delete", { ifValue: "v" }, "`cas` with the value `null`"],
+      ["delete", { element: "e" }, "`remove`"],
+      ["cas", { ifAbsent: true, if_etag: "e" }, "use `ifEtag`"],
+      ["cas", { ifAbsent: "true", ifValue: "v" }, "true or false"],
+      ["clear", { lt: "2026" }, "`query`"],
+      ["clear", { sortPrefix: "2025" }, "`query`"],
+      ["clear", { sortKey: "a" }, "use `sort`"],
+      ["increment", { ttlMs: 60_000 }, "on the keyspace"],
+      ["scan", "ada", "`query(keyspace, key)`"],
+      ["scan", { key: "a", sort: "s" }, "`sortPrefix`"],
+      ["query", { keyPrefix: "a" }, "`scan`"],
+      ["atomic", { ifAbsent: true }, "`conditions`"],
+      ["atomic", { conditions: [{ value: "v", ifEtag: "e" }] }, "`ifEtag` of `atomic`"],
+      ["get", { wishes: [{ level: "strong", within: 5 }] }, "use `withinMs`"],
+      ["lock", { ttlMs: 5000 }, "use `leaseMs`"],
+      ["lock", { wait: 0 }, "use `waitMs`"],
+      ["lock", { level: "eventual" }, "always uses level strong"],
+      ["changes", { cursor: "c" }, "`from: { cursor }`"],
+      ["changes", { slice: { index: 0 } }, "`of`"],
+      ["watch", { from: "now" }, "use `changes`"],
+      ["consumer", { keyPrefix: "a" }, "`createConsumer`"],
+    ] as const) {
+      const { description } = await failure(call(client, name, ...(CALLS[name] ?? []), options), { reason: "INVALID" });
+      assert.ok(description.includes(advice), description);
+    }
+    for (const mistake of [
+      call(client, "atomic", "k", "a", [{ put: "v", ifAbsent: true }]),
+      call(client, "atomic", "k", "a", [{ put: "v", ttlMs: 5000 }]),
+      call(client, "atomic", "k", "a", [{ delete: true, field: { type: "set", name: "n" } }]),
+      call(client, "batchGet", "k", [{ key: "a", level: "strong" }]),
+      call(client, "createConsumer", "c", { keyspace: "k", key: "a" }),
+      call(client, "withLock", "k", "a", {}, undefined),
+      call(client, "scan", { key: "a" }),
+      ...[undefined, null, ""].map((key) => call(client, "query", "k", key)),
+      call(client, "scan", "k", { key: null }),
+      call(Client, "connect", { endpoints: [node.url], stay_in_region: true }),
+    ].map((it) => failure(it, { reason: "INVALID", applied: "no" }))) {
+      await mistake;
+    }
+    assert.deepEqual(node.requests, []);
+  });
+
+  test("another unknown option warns once, and an undefined one asks for nothing", async (t) => {
+    const [client, node] = await oneNode(t);
+    const texts = warnings(t);
+    for (const options of [{ color: 1 }, { color: 2 }, { timeout: 5 }, { ifAbsent: undefined, size: undefined }]) {
+      await call(client, "put", "k", "a", "v", options);
+    }
+    await call(client, "watch", "k", { from: "rows" });
+    await call(client, "batchGet", "k", [{ key: "a", sort: "s", value: "v", etag: "e", expiresAt: new Date() }]);
+    assert.deepEqual(texts, [
+      "`put` does not have the option `color`, and ignores it",
+      "`put` does not have the option `timeout`, and ignores it: use `deadlineMs`",
+    ]);
+    assert.equal(node.requests.length, 5);
+  });
+
+  test("a narrowing option that is undefined keeps its meaning, with a warning", async (t) => {
+    const [client, node] = await oneNode(t);
+    const texts = warnings(t);
+    client.scan("k");
+    client.scan("k", { key: undefined, keyPrefix: "a" });
+    await client.clear("k", "a", { sort: "" });
+    assert.equal(texts.length, 0);
+    await client.scan("k", { key: undefined }).toArray();
+    client.scan("k", undefined);
+    assert.deepEqual(
+      texts.splice(0).map((it) => it.includes("`query`")),
+      [true, true],
+    );
+    await client.clear("k", "a", { sort: undefined });
+    client.changes("k", { key: undefined });
+    client.watch("k", { keyPrefix: undefined });
+    await client.atomic("k", "a", [{ put: "v" }], { ifEtag: undefined });
+    assert.equal(texts.length, 4);
+    const sorts = node.requests.flatMap(({ body }) => (body.case === "clear" ? [body.value.sort?.length] : []));
+    assert.deepEqual(sorts, [0, undefined]);
+  });
+});
+
+describe("results and errors", TIMEOUT, () => {
+  test("every result works with JSON.stringify", async (t) => {
+    const [client, node] = await oneNode(t);
+    const total = (1n << 62n) + 1n;
+    const row = { found: true, key: Buffer.from("é"), etag: Buffer.of(255), content: { case: "total", value: total } };
+    const change = { ...row, kind: ChangeKind.PUT };
+    const consumers = [{ spec: {}, slices: [{ dead: total }] }];
+    const reply = { ...row, total, common: total, rows: [row], changes: [change], deliveries: [{ change }], consumers };
+    node.handle = (it) => it.succeed(reply, { fence: 7n });
+    const got = await client.get("k", "a");
+    for (const result of [
+      got,
+      await client.getUnless("k", "a", Buffer.of(1)),
+      await client.batchGet("k", ["a"]),
+      await client.overlap("k", "a", "b"),
+      await client.increment("k", "a", 1),
+      await client.query("k", "a").toArray(),
+      await client.query("k", "a").pages().next(),
+      await client.changes("k").next(),
+      await client.consumer("k", "c").pull(),
+      await client.consumers(),
+    ]) {
+      assert.ok(JSON.stringify(result).includes(`"${total}"`));
+    }
+    assert.equal(got.total, total);
+    assert.deepEqual(got, { ...got });
+    assert.deepEqual(Buffer.from(JSON.parse(JSON.stringify(got)).etag), got.etag);
+    const [first] = await client.query("k", "a").toArray();
+    const text = JSON.stringify([first?.key, first?.etag, first?.total], jsonReplacer);
+    assert.equal(text, `["é",{"base64":"/w=="},"${total}"]`);
+  });
+
+  test("an error names the call, the keyspace and the argument, but not the key or the value", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = (it) => it.reject("INVALID", { code: 3, field: "ttl_ms", message: "ttl_ms is too long" });
+    const error = await failure(client.put("shop", "secret", "secret"), {
+      call: "put",
+      keyspace: "shop",
+      field: "ttl_ms",
+    });
+    assert.equal(error.message, "INVALID: `put` in keyspace `shop`: `ttlMs` is too long (applied: no)");
+    const json = JSON.parse(JSON.stringify(error));
+    assert.deepEqual([json.message, json.reason, json.call], [error.message, "INVALID", "put"]);
+    await failure(client.lock("shop", "a"), { call: "lock", description: "`leaseMs` is too long" });
+    await failure(client.query("shop", "a").count(), { call: "query", keyspace: "shop" });
+    await failure(client.watch("shop").next(), { call: "watch", keyspace: "shop" });
+    await failure(client.consumer("shop", "c").pull(), { call: "pull", keyspace: "shop" });
+  });
+});
+
+describe("arguments", TIMEOUT, () => {
+  test("invalid arguments are rejected and do not break the connection", async (t) => {
+    const [client, node] = await oneNode(t);
+    for (const call of [
+      () => client.increment("k", "a", 2 ** 53),
+      () => client.increment("k", "a", 1.5),
+      () => client.increment("k", "a", 1n << 63n),
+      () => client.put("k", "a", 5 as never),
+      () => client.put("k", "a", Buffer.alloc(5 << 20)),
+      () => client.put("k", "a", "v", { ttlMs: 0 }),
+      () => client.put("k", "a", "v", { level: "quorum" as never }),
+      () => client.put("k", "a", "v", { repeat: "0-1-1/strong/n" }),
+      () => client.get("k", "a", { deadlineMs: NaN }),
+      () => client.cas("k", "a", undefined as never, { ifAbsent: true }),
+      () => client.cas("k", "a", "v", { ifEtag: undefined as never }),
+      () => client.atomic("k", "a", [{ put: "v", delete: true }]),
+      async () => client.scan("k", { key: "" }),
+      async () => client.scan("k", { key: "a", gte: "a", gt: "b" }),
+      async () => client.members("k", "a", { limit: 0 }),
+      () => client.clear("k", "a", { repeat: "1-1-1/strong/n" } as never),
+      () => client.lock("k", "a", { leaseMs: 500 }),
+      () => client.lock("k", "a", { waitMs: -1 }),
+      () => Client.connect({ endpoints: [] }),
+      () => Client.connect({ endpoints: [node.url.replace("http://", "")] }),
+      () => Client.connect({ endpoints: [node.url], stayInRegion: true }),
+    ]) {
+      await failure(call(), { reason: "INVALID", applied: "no" });
+    }
+    await client.increment("k", "a", -(1n << 63n));
+    const amounts = node.requests.map(({ body }) => body.case === "update" && body.value.change.value);
+    assert.deepEqual(amounts, [-(1n << 63n)]);
+  });
+
+  test("the caller may reuse a buffer as soon as the call has been made", async (t) => {
+    const [client, node] = await oneNode(t);
+    const value = Buffer.from("one");
+    const call = client.put("k", "a", value);
+    value.fill(0);
+    await call;
+    const { body } = await received(node, 0);
+    assert.equal(body.case === "put" && Buffer.from(body.value.value).toString(), "one");
+  });
+});
