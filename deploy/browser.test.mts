@@ -299,13 +299,15 @@ async function editsAndDeletes(page: Page): Promise<void> {
 
   await put("multi", "other", { value: "one" });
   for (const [keyspace, fields] of [["bundle", { sort: "s" }], ["map", { field: { register: "r" } }], ["multi", {}]] as const) {
-    await put(keyspace, "other", { value: "two", ...fields });
+    await put(keyspace, "other", { value: "two", ttl_ms: keyspace === "map" ? 3_600_000 : 0, ...fields });
     await visit(keyspace, "other");
     await begin("Edit");
     if (keyspace === "multi") await shows(page, "#editor-note", "replaces all 2 siblings");
     await page.fill("#draft", "three");
     await commit();
-    await lists(page, "#rows td:nth-last-child(2)", ["three"]);
+    await shows(page, "#rows", "three");
+    assert.equal(await page.locator("#rows .sibling", { hasText: /one|two/ }).count(), 0);
+    assert.equal((await get(keyspace, "other", fields)).expires_at_ms !== "0", keyspace === "map");
     await begin("Delete");
     await commit();
     await shows(page, "#rows", "No rows");

@@ -158,8 +158,6 @@ export async function change(label, keyspace, where, changed) {
   const mine = (editing = {});
   const type = typeOf(keyspace, where);
   const isEdit = label === "Edit";
-  // Only a register or a sibling has a time to live of its own.
-  const canKeepExpiry = isEdit && !where.field;
   let stored, isBase64;
 
   /** Reads the row, and returns whether it can be changed. */
@@ -174,7 +172,7 @@ export async function change(label, keyspace, where, changed) {
     }
     const shown = showsValues || stored.values.length > 1 ? stored.values : [];
     byId("stored").replaceChildren(...shown.map((it) => element("pre", "", it === "" ? tag("empty") : text(it))));
-    byId("keep-label").hidden = !(canKeepExpiry && stored.msLeft);
+    byId("keep-label").hidden = !(isEdit && stored.msLeft);
     if (stored.msLeft) say("keep-text", `Keep the expiration time, which is in ${time(stored.msLeft())}`);
     const notes = [
       stored.values.length > 1 && `This ${isEdit ? "replaces" : "deletes"} all ${stored.values.length} siblings.`,
