@@ -97,17 +97,19 @@ const ARGUMENTS = new Map([
   ["rewindConsumer.time_ms", "to"],
 ]);
 
-/** Replaces the request field that a node names with the argument from which it came. */
-function respell({ description, field }: HansaError, { call, keyspace }: Origin): string {
-  // The SDK's own errors already use the caller's spelling, and are not the result of an attempt.
-  if (field === undefined || !/^[a-z_.]+$/.test(field) || description.includes(`option \`${field}\``))
-    return description;
-  const last = field.replace(/^(options|range|create)\./, "");
-  const camel = last.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
-  const argument = ARGUMENTS.get(`${call}.${last}`) ?? ARGUMENTS.get(last) ?? camel;
-  // Without quotes, a single word may be ordinary prose.
-  return description.replace(/`([^`]*)`|\b[a-z]+(?:[._][a-z]+)+\b/g, (text, quoted: string | undefined) => {
+/** The request fields that a node's advice mentions. */
+const ADVISED = /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag)$/;
+
+/** Replaces the request fields that a node names with the arguments from which they came. */
+function respell({ description, field = "" }: HansaError, { call, keyspace }: Origin): string {
+  // This error already has the caller's spelling.
+  if (description.includes(`option \`${field}\``)) return description;
+  // Without quotes, a single word is prose, unless it introduces the message.
+  return description.replace(/`([^`]*)`|\b[a-z]+(?:[._][a-z]+)+\b|^[a-z]+(?=:)/g, (text, quoted?: string) => {
     const word = quoted ?? text;
-    return (word === field || word === last) && word !== keyspace ? `\`${argument}\`` : text;
+    if (word === keyspace || !(word === field || field.endsWith(`.${word}`) || ADVISED.test(word))) return text;
+    const name = word.replace(/^(options|range|create)\./, "");
+    const camel = name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+    return `\`${ARGUMENTS.get(`${call}.${name}`) ?? ARGUMENTS.get(name) ?? camel}\``;
   });
 }

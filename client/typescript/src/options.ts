@@ -11,6 +11,8 @@ export interface Shape {
   has: readonly string[];
   /** Options that the call does not have, with the value that describes what it does anyway. */
   implied?: Readonly<Record<string, unknown>>;
+  /** The only guards that apply. By default, all do. */
+  guards?: readonly string[];
   /** Replaces the advice of a guard. */
   advice?: Readonly<Record<string, string>>;
   /** Options whose absence widens the call. If one is present but undefined, the caller probably lost its value. */
@@ -62,6 +64,7 @@ const LOCK = {
   },
 };
 const IN_SPEC = every(["key", "keyPrefix", "prefix", "level", "from"], "set it in the spec of `createConsumer`");
+const PER_CALL = ["level", "maxStalenessMs", "wishes", "ackRegions", "ttlMs", "leaseMs", "keyPrefix", "prefix"];
 const MANAGE = { has: CALL, advice: IN_SPEC };
 
 /** Calls have their method's name. The other entries are objects within a call's arguments. */
@@ -72,7 +75,9 @@ export const SHAPES = {
       ...["endpoints", "region", "stayInRegion", "discover", "discoverEveryMs", "certs", "token", "tokenFile"],
       ...["deadlineMs", "connectTimeoutMs", "keepaliveTimeoutMs", "signal"],
     ],
-    advice: every(["level", "ttlMs", "keyPrefix", "prefix", "keyspace"], "pass it to each call that needs it"),
+    // An application's configuration has other entries, such as `version`, that mean nothing to a call.
+    guards: [...PER_CALL, "region", "stayInRegion"],
+    advice: every(PER_CALL, "pass it to each call that needs it"),
   },
   get: { at: 2, has: [...READ, ...ROW], advice: every(CONDITIONS, "use `getUnless` for a conditional read") },
   getUnless: { at: 3, has: [...READ, ...ROW] },
@@ -187,11 +192,11 @@ export const SHAPES = {
   },
   "a wish": { has: ["level", "maxStalenessMs", "withinMs"] },
   "a failed delivery": { has: ["delivery", "why", "afterMs"] },
-  "an endpoint": { has: ["url", "region"] },
+  "an endpoint": { has: ["url", "region"], guards: ["region"] },
   "`field`": { has: ["type", "name"] },
   "`slice`": { has: ["index", "of"] },
   "`from`": { has: ["cursor"] },
-  "`certs`": { has: ["dir", "user"] },
+  "`certs`": { has: ["dir", "user"], guards: [] },
 } satisfies Record<string, Shape>;
 
 export type ShapeName = keyof typeof SHAPES;
@@ -240,7 +245,6 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
   ["field", /^fields?$/, "calls for one row, such as `get` and `put`, take `field`"],
   ["element", /^(element|member)s?$/, "use `contains`, `add` or `remove` for one element"],
   ["slice", /^slices?$/, "`changes` and `watch` take `slice: { index, of }`"],
-  ["slices", /^slices$/],
   ["currentOnly", /^currentonly$/, "`changes` takes `currentOnly`"],
   ["withoutParts", /^withoutparts$/],
   ["level", /^((read|write|default|consistency)?level|consisten(cy|t|tread)|strong|quorum)$/, USE_LEVEL],
@@ -282,7 +286,8 @@ export function checkOptions(name: ShapeName, options: unknown): void {
 function rejectOrWarn(subject: string, shape: Shape, option: string): void {
   const plain = (it: string) => it.toLowerCase().replace(/[_-]/g, "");
   const spelling = plain(option);
-  const [guarded = "", , general] = GUARDS.find(([, spellings]) => spellings.test(spelling)) ?? [];
+  const [guarded = "", , general] =
+    GUARDS.find(([name, spellings]) => spellings.test(spelling) && (shape.guards?.includes(name) ?? true)) ?? [];
   const similar = [spelling, `${spelling}ms`, plain(guarded), spelling.replace(/^timeout(ms)?$/, "deadlinems")];
   const meant = shape.has.find((it) => similar.includes(plain(it)));
   const advice = meant ? `use \`${meant}\`` : (shape.advice?.[guarded] ?? general);

@@ -78,6 +78,8 @@ describe("options", TIMEOUT, () => {
         "$lt",
         "consistency",
       ]) {
+        // The client's own options have no conditions or bounds.
+        if (target === Client && /if|lt/i.test(field)) continue;
         await failure(call(target, name, ...args, { [field]: 1 }), { ...invalid, field });
       }
       for (const options of ["ada", 5, null, ["a"], Buffer.from("ada"), new Map(), AbortSignal.abort(), () => {}]) {
@@ -145,10 +147,13 @@ describe("options", TIMEOUT, () => {
       await call(client, "put", "k", "a", "v", options);
     }
     await call(client, "watch", "k", { from: "rows" });
+    await using other = (await call(Client, "connect", { endpoints: node.url, version: 2 })) as Client;
+    assert.equal(other.endpoints().length, 1);
     await call(client, "batchGet", "k", [{ key: "a", sort: "s", value: "v", etag: "e", expiresAt: new Date() }]);
     assert.deepEqual(texts, [
       "`put` does not have the option `color`, and ignores it",
       "`put` does not have the option `timeout`, and ignores it: use `deadlineMs`",
+      "`connect` does not have the option `version`, and ignores it",
     ]);
     assert.equal(node.requests.length, 5);
   });
@@ -220,7 +225,13 @@ describe("results and errors", TIMEOUT, () => {
     const json = JSON.parse(JSON.stringify(error));
     assert.deepEqual([json.message, json.reason, json.call], [error.message, "INVALID", "put"]);
     await failure(client.lock("shop", "a"), { call: "lock", description: "`leaseMs` is too long" });
-    await failure(client.query("shop", "a").count(), { call: "query", keyspace: "shop" });
+    node.handle = (it) =>
+      it.reject("INVALID", { code: 3, field: "range", message: "range: use `key_prefix` in `my_shop`" });
+    await failure(client.query("shop", "a").count(), {
+      call: "query",
+      keyspace: "shop",
+      description: "`range`: use `keyPrefix` in `my_shop`",
+    });
     await failure(client.watch("shop").next(), { call: "watch", keyspace: "shop" });
     await failure(client.consumer("shop", "c").pull(), { call: "pull", keyspace: "shop" });
   });
