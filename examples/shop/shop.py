@@ -77,9 +77,9 @@ def main(client: hansa.Client) -> None:
 
     print("items left in the cart:", session.members("shop-carts", ada).count())
     print("the last two orders:")
-    for order in session.scan("shop-orders", ada, descending=True, limit=2):
+    for order in session.query("shop-orders", ada, descending=True, limit=2):
         print(" ", describe(order))
-    print("orders from March to May:", session.scan("shop-orders", ada, gte="2026-03", lt="2026-06").count())
+    print("orders from March to May:", session.query("shop-orders", ada, gte="2026-03", lt="2026-06").count())
 
 
 if __name__ == "__main__":

@@ -38,6 +38,15 @@ def patiently(call):
     return eventually(attempt, "a call to succeed")[0]
 
 
+def program_environment(*paths):
+    """The environment of a test program. HANSA_OLDEST can name a directory with older dependencies of the SDK."""
+    paths = [*map(str, paths), *filter(None, [os.environ.get("HANSA_OLDEST")])]
+    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": os.pathsep.join(paths)}
+    return environment | {
+        name: it for name, it in os.environ.items() if name.startswith("PYTHON") and name != "PYTHONPATH"
+    }
+
+
 def reserve_port():
     """Returns a socket that holds a port without listening. It refuses connections until a node also binds the port."""
     holder = socket.socket()
@@ -53,11 +62,9 @@ def topology(regions, keyspaces):
         node = f"{region}-1"
         addresses = f'peer_address = "{{peer:{node}}}", client_address = "{{client:{node}}}"'
         text += f'[[regions]]\nname = "{region}"\nnodes = [{{ name = "{node}", {addresses} }}]\n'
-    return text + keyspace_tables(keyspaces)
-
-
-def keyspace_tables(keyspaces):
-    return "".join(f'[[keyspaces]]\nname = "{name}"\ntype = "{kind}"\nshards = 1\n' for name, kind in keyspaces.items())
+    return text + "".join(
+        f'[[keyspaces]]\nname = "{name}"\ntype = "{kind}"\nshards = 1\n' for name, kind in keyspaces.items()
+    )
 
 
 class Cluster(contextlib.AbstractContextManager):

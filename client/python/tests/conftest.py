@@ -5,25 +5,22 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import hansa
-from cluster import CONFORMANCE, PATIENCE, Cluster, eventually, keyspace_tables
+from cluster import CONFORMANCE, PATIENCE, Cluster, eventually
 from fake_node import FakeCluster
-from hansa._pipe import _CHANNEL_OPTIONS
 
 
 @pytest.fixture(scope="session", autouse=True)
 def patient_keepalive():
     """On a busy machine, a late reply to an HTTP/2 ping would break a connection that a test depends on."""
-    options = [(name, PATIENCE * 1000 if name.endswith("timeout_ms") else it) for name, it in _CHANNEL_OPTIONS]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("hansa._pipe._CHANNEL_OPTIONS", options)
+        patch.setattr("hansa._grpc.KEEPALIVE_TIMEOUT", PATIENCE)
         yield
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
-    """The conformance suite's cluster, with the keyspaces of the quick start and the manual."""
-    keyspaces = {"profiles": "register", "carts": "set", "stock": "counter"}
-    template = (CONFORMANCE / "topology.toml").read_text() + keyspace_tables(keyspaces)
+    """The conformance suite's cluster."""
+    template = (CONFORMANCE / "topology.toml").read_text()
     with Cluster(tmp_path_factory.mktemp("cluster"), template) as running:
         yield running
 
@@ -48,6 +45,7 @@ def connect(fakes, background, monkeypatch):
     """Returns a client for all fake nodes. It prefers the region `eu`, and closes before `background` waits."""
     # On a busy machine, these timers would change the order of the endpoints. A test that needs one restores it.
     monkeypatch.setattr("hansa._pipe.SILENT_AFTER", PATIENCE)
+    monkeypatch.setattr("hansa._pipe.CONFIRMED_FOR", 10 * PATIENCE)
     monkeypatch.setattr("hansa._endpoint.SILENT_AFTER", PATIENCE)
     monkeypatch.setattr("hansa._call.HEDGE_AFTER", PATIENCE)
     monkeypatch.setattr("hansa._write_health.STALLED_AFTER", PATIENCE)

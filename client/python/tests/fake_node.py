@@ -48,6 +48,9 @@ class FakeNode:
         self.inbox = inbox
         self.cancelled = queue.SimpleQueue()
         self.answers_pings = True
+        self.pings = queue.SimpleQueue()
+        """The pings that the node did not answer."""
+        self.metadata = {}
         self.outboxes = []
         pipe = grpc.stream_stream_rpc_method_handler(
             self._pipe, pb.PipeRequest.FromString, pb.PipeReply.SerializeToString
@@ -67,7 +70,11 @@ class FakeNode:
     def next_cancellation(self):
         return self.cancelled.get(timeout=PATIENCE)
 
+    def next_ping(self):
+        return self.pings.get(timeout=PATIENCE)
+
     def _pipe(self, requests, context):
+        self.metadata = dict(context.invocation_metadata())
         outbox = queue.SimpleQueue()
         self.outboxes.append(outbox)
 
@@ -80,6 +87,8 @@ class FakeNode:
                         self.inbox.put(Received(self, request, outbox))
                     elif self.answers_pings:
                         outbox.put(pb.PipeReply(id=request.id, hello=self.hello))
+                    else:
+                        self.pings.put(Received(self, request, outbox))
             except grpc.RpcError:
                 pass
             outbox.put(())

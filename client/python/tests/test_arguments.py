@@ -1,8 +1,12 @@
 """Arguments that the client rejects before it sends anything."""
 
 import asyncio
+import contextlib
 import inspect
+import warnings
+from datetime import timedelta
 
+import grpc
 import pytest
 
 import hansa
@@ -22,6 +26,14 @@ import hansa
         lambda client: client.put("k", "a", "v", level="eventual", repeat=hansa.Unfinished.parse("1-1-1/strong/n")),
         lambda client: client.cas("k", "a", "v"),
         lambda client: client.cas("k", "a", "v", if_absent=True, if_value=""),
+        lambda client: client.put("k", "a", "v", level=""),
+        lambda client: client.put("k", "a", "v", ttl=timedelta(0)),
+        lambda client: client.query("k", None),
+        lambda client: client.query("k", ""),
+        lambda client: client.query("k", "a", page_token="AB"),
+        lambda client: client.fields("k", ""),
+        lambda client: client.changes("k", ""),
+        lambda client: client.session("AA=="),
         lambda client: client.scan("k", ""),
         lambda client: client.scan("k", "a", gte="a", gt="b"),
         lambda client: client.members("k", "a", limit=0),
@@ -35,9 +47,89 @@ import hansa
 )
 def test_invalid_call_is_not_sent(fakes, connect, call):
     fakes.add("eu-1")
-    with pytest.raises(hansa.InvalidError):
+    with pytest.raises(hansa.InvalidError) as raised:
+        call(connect())
+    assert raised.value.call or "fencing" in raised.value.message
+    assert fakes.inbox.empty()
+
+
+@pytest.mark.parametrize(
+    ("call", "advice"),
+    [
+        (lambda client: client.put("k", "a", "v", if_absent=True), "put.*`cas`"),
+        (lambda client: client.clear("k", "a", lt="b"), "clear.*`query`"),
+        (lambda client: client.add("k", "a", "e", ttl=5), "add.*`put`"),
+        (lambda client: client.query("k", "a", key_prefix="a"), "query.*`scan`"),
+        (lambda client: client.scan("k", sort="a"), "scan.*`get`"),
+        (lambda client: client.scan("k", {"key": "a"}), "bytes or str"),
+        (lambda client: client.clear("k", None), "bytes or str"),
+        (lambda client: client.query("k", "a", page_token=None), "page_token"),
+    ],
+)
+def test_misplaced_argument_is_not_sent(fakes, connect, call, advice):
+    fakes.add("eu-1")
+    with pytest.raises(TypeError, match=advice):
         call(connect())
     assert fakes.inbox.empty()
+
+
+def test_explicit_none_that_widens_a_request_warns_at_the_callers_line(fakes, connect):
+    node = fakes.add("eu-1")
+    client, asynchronous = connect(), hansa.AsyncClient(node.url)
+    for call in (
+        lambda: client.scan("k", None),
+        lambda: asynchronous.scan("k", key=None),
+        lambda: client.changes("k", None),
+        lambda: client.watch("k", None),
+        lambda: client.clear("k", "a", sort=None, timeout=0),
+        lambda: client.clear("k", "a", field=None, timeout=0),
+        lambda: client.delete("k", "a", context=None, timeout=0),
+    ):
+        with pytest.warns(UserWarning, match="=None") as caught, contextlib.suppress(hansa.InvalidError):
+            call()
+        assert [it.filename for it in caught] == [__file__]
+    with warnings.catch_warnings(action="error"):
+        client.scan("k"), client.changes("k"), client.watch("k")
+
+
+def test_every_duration_can_be_a_timedelta(fakes, connect, background):
+    fakes.add("eu-1")
+    minute, second = timedelta(minutes=1), timedelta(seconds=1)
+    client = connect(timeout=minute, connect_timeout=minute, discover_every=minute)
+    worker = client.consumer("k", "c", ack_timeout=minute)
+    failed = hansa.Failed(hansa.Delivery(change=None, attempt=1, handle="h", node="eu-1"), after=minute)
+    wish = hansa.Wish("bounded", within=second, max_staleness=minute)
+    for call, sent in (
+        (lambda: client.put("k", "a", "v", ttl=minute, timeout=minute), lambda it: it.ttl_ms),
+        (lambda: client.get("k", "a", max_staleness=minute), lambda it: it.options.max_staleness_ms),
+        (lambda: client.get("k", "a", wishes=[wish]), lambda it: 60 * it.options.wishes[0].within_ms),
+        (lambda: worker.pull(wait=second), lambda it: it.answer_ms * it.wait_ms / 1000),
+        (lambda: worker.ack(failed=[failed]), lambda it: it.failed[0].after_ms),
+    ):
+        result, request = background(call), fakes.next()
+        assert sent(request.body) == 60_000
+        request.reply()
+        result.result()
+    lock = client.lock("k", "a", lease=60 * minute, wait=minute)
+    result = background(lock.acquire)
+    fakes.next().reply()
+    request = fakes.next()
+    request.reply(fence=1)
+    assert (request.body.ttl_ms, result.result(), lock.wait_lost(timedelta(0))) == (3_600_000, True, False)
+
+
+def test_error_names_the_argument_instead_of_the_request_field(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().lock("k", "a").acquire)
+    for _ in range(2):
+        fakes.next().reject("INVALID", grpc.StatusCode.INVALID_ARGUMENT, field="ttl_ms")
+    assert "`lease`" in str(call.exception()) and "ttl" not in str(call.exception())
+
+
+def test_endpoints_can_be_one_string(fakes):
+    eu, us = fakes.add("eu-1"), fakes.add("us-1")
+    client = hansa.AsyncClient(f"eu={eu.url}, {us.url}")
+    assert [(it.region, it.url) for it in client.endpoints()] == [("eu", eu.url), (None, us.url)]
 
 
 def test_number_is_not_a_value(fakes, connect):
@@ -60,13 +152,13 @@ def test_invalid_settings_are_rejected(fakes):
             hansa.Client(endpoints, **settings)
 
 
-def test_asyncio_client_belongs_to_one_loop(fakes):
-    client = hansa.AsyncClient(fakes.add("eu-1").url, connect_timeout=60)
+def test_session_belongs_to_one_loop_at_a_time(fakes):
+    session = hansa.AsyncClient(fakes.add("eu-1").url).session()
     with asyncio.Runner() as loop:
-        loop.run(client.connect())
+        loop.run(session.token())
         with pytest.raises(hansa.InvalidError, match="another event loop"):
-            asyncio.run(client.get("k", "a"))
-        loop.run(client.close())
+            asyncio.run(session.export())
+    assert asyncio.run(session.token()) == b""
 
 
 @pytest.mark.parametrize("text", ["", "0-1-1/strong/n", "1-4294967296-1/strong/n", "1-1-1/bounded/n", "1-1-1/strong/"])

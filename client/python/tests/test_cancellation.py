@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import signal
+import sys
 import threading
 
 import grpc
@@ -193,13 +194,12 @@ def test_close_ends_calls_in_flight_with_their_outcome(fakes, connect, backgroun
 
 
 def test_garbage_collection_closes_a_client(fakes):
-    before = set(threading.enumerate())
     client = hansa.Client(fakes.add("eu-1").url, connect_timeout=PATIENCE)
-    threads = [it for it in set(threading.enumerate()) - before if it.name.startswith("hansa")]
-    assert threads
+    thread = client._thread._worker().thread
+    assert thread in sys._current_frames()
     del client
     gc.collect()
-    eventually(lambda: not any(it.is_alive() for it in threads), "the client's threads to end")
+    eventually(lambda: thread not in sys._current_frames(), "the client's thread to end")
 
 
 @pytest.mark.parametrize("retry", [False, True])
@@ -216,6 +216,21 @@ def test_stream_continues_after_a_temporary_error(fakes, connect, background, mo
     assert request.body.cursor == "one"
     request.reply(cursor="two")
     assert page.result().cursor == "two"
+
+
+def test_stream_continues_in_the_next_event_loop(fakes):
+    stream = hansa.AsyncClient(fakes.add("eu-1").url, timeout=PATIENCE, connect_timeout=PATIENCE).changes(
+        "k", cursor="one"
+    )
+
+    async def resume():
+        task, request = await send(fakes, anext(stream))
+        assert request.body.cursor == "one"
+        request.reply(cursor="two")
+        return await task
+
+    asyncio.run(send(fakes, anext(stream)))
+    assert asyncio.run(resume()).cursor == "two"
 
 
 def test_watch_restarts_after_lost_writes(fakes, connect, background):

@@ -18,7 +18,7 @@ CASES = {
     for case in json.loads(path.read_text())
 }
 assert CASES, "the conformance suite is missing"
-LISTINGS = {"scan": "rows", "fields": "rows", "members": "elements", "partition_keys": "keys"}
+LISTINGS = {"scan": "rows", "query": "rows", "fields": "rows", "members": "elements", "partition_keys": "keys"}
 
 
 class Runner:
@@ -81,8 +81,22 @@ class Runner:
             self.named[name] = results[0]
 
     async def perform(self, target, operation, arguments):
+        if extra := arguments.pop("extra", None):
+            try:
+                return await self.perform(target, operation, arguments | extra)
+            except TypeError as error:
+                assert any(f"unexpected keyword argument '{it}'" in str(error) for it in extra)
+                raise hansa.InvalidError("INVALID", str(error)) from error
         arguments = python_arguments(arguments)
         match operation:
+            case "page":
+                page = await self.next(target.query(**arguments).pages())
+                return {"rows": page.items, "next": page.next_token_text}
+            case "end_block":
+                lock = target["lock"]
+                await self.call(lock.__exit__ if self.blocking else lock.__aexit__, None, None, None)
+            case "session" if "token_text" in arguments:
+                return target.session(arguments.pop("token_text"), **arguments)
             case _ if operation in LISTINGS:
                 counts, items = arguments.pop("count", False), getattr(target, operation)(**arguments)
                 if counts:
@@ -108,7 +122,7 @@ class Runner:
             case "export":
                 return {"text": await self.call(target.export, **arguments)}
             case "token":
-                return {"token": await self.call(target.token, **arguments)}
+                return {"token": await self.call(target.token, **arguments), "text": await self.call(target.token_text)}
             case "changes" | "watch":
                 stream = getattr(target, operation)(**arguments)
                 self.streams.append(stream)

@@ -1,29 +1,31 @@
-"""Runs the documented programs: the quick start, the manual's examples and the shop.
+"""Runs the documented programs against `hansa demo`: the quick start, the manual's examples and the shop.
 
-Each runs in its own process. HANSA_OLDEST can name a directory with other versions of the SDK's dependencies for them.
+Each runs in its own process. Only the port numbers differ from the documents.
 """
 
 import os
+import random
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from cluster import PATIENCE
+from cluster import PATIENCE, eventually, program_environment
 
 ROOT = Path(__file__).parents[3]
-DEMO = {"http://127.0.0.1:7101": "us-east", "http://127.0.0.1:7102": "eu-central"}
 # A program that stops with one of these errors runs again, because a busy machine can cause them.
 TEMPORARY = re.compile(r"\.(Unreachable|Unavailable|Overloaded|Indeterminate)Error: ")
 
 # Calls the functions that the manual only defines. The loops end with an error when the client closes.
 MANUAL_END = """
-import asyncio, threading
+import threading, wsgiref.util
 
-asyncio.run(main())
+wsgiref.util.setup_testing_defaults(request := {})
+assert int(b"".join(app(request, lambda *_: None))) >= 1
 assert pay(client).total >= 5
 
 
@@ -55,16 +57,40 @@ def blocks(path, language):
     return found
 
 
+@pytest.fixture(scope="module")
+def demo(tmp_path_factory):
+    """Starts the demo, and returns its lowest port."""
+    directory = tmp_path_factory.mktemp("demo")
+    environment = {"PATH": os.environ["PATH"], "HOME": str(directory), "TMPDIR": str(directory)}
+    # The demo needs fixed offsets from one port. These ports are below the range that the system assigns.
+    for base in random.sample(range(21000, 21600, 10), 10):
+        with open(directory / "log", "w") as log:
+            command = [os.environ["HANSA_BINARY"], "demo", "--engine", "memory", "--port-base", str(base)]
+            process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+        def has_settled(process=process):
+            return process.poll() is not None or "regions are up" in (directory / "log").read_text()
+
+        try:
+            eventually(has_settled, "the demo")
+            if process.poll() is None:
+                yield base
+                return
+        finally:
+            process.send_signal(signal.SIGINT)
+            process.wait()
+        assert "in use" in (directory / "log").read_text(), (directory / "log").read_text()
+    pytest.fail("the demo found no free ports")
+
+
 @pytest.fixture
-def run(cluster, tmp_path):
-    """Returns a function that runs a program against the test cluster instead of the demo, and returns its output."""
-    environment = {name: it for name, it in os.environ.items() if name not in ("HANSA_URL", "PYTHONDONTWRITEBYTECODE")}
-    if "HANSA_OLDEST" in environment:
-        environment["PYTHONPATH"] = environment["HANSA_OLDEST"]
+def run(demo, tmp_path):
+    """Returns a function that runs a program and returns its output."""
+    environment = program_environment()
 
     def run(program):
-        assert set(re.findall(r"https?://[\w.:]+", program)) <= DEMO.keys()
-        program = re.sub(r"http://[\w.:]+", lambda it: cluster.url(DEMO[it[0]]), program)
+        assert all(re.fullmatch(r"http://127\.0\.0\.1:710[123]", it) for it in re.findall(r"https?://[\w.:]+", program))
+        program = re.sub(r"(?<=127\.0\.0\.1:)710([123])", lambda it: str(demo + int(it[1])), program)
         for _ in range(3):
             done = subprocess.run(
                 [sys.executable, "-c", program],
@@ -89,16 +115,15 @@ def test_quick_start_prints_what_the_readme_shows(run):
 
 
 def test_manual_examples_run(run):
-    first, *others = blocks("docs/build/python-sdk.md", "python")
-    connect = f"client = hansa.Client(endpoints, region='eu-central', stay_in_region=True, timeout={PATIENCE})\n"
-    run("\n".join([first, connect, *others, MANUAL_END]))
+    run("\n".join([*blocks("docs/build/python-sdk.md", "python"), MANUAL_END]))
 
 
-def test_shop_prints_what_its_readme_shows(cluster, run):
+def test_shop_prints_what_its_readme_shows(demo, run, tmp_path):
     readme = "examples/shop/README.md"
     for command in blocks(readme, "sh")[0].splitlines():
         if command.startswith("hansa "):
-            cluster.run(*shlex.split(command)[1:], "--endpoint", cluster.url("us-east"), "--timeout", "60s")
+            arguments = [*shlex.split(command)[1:], "--endpoint", f"http://127.0.0.1:{demo + 1}", "--timeout", "60s"]
+            subprocess.run([os.environ["HANSA_BINARY"], *arguments], env={"HOME": str(tmp_path)}, check=True)
     assert run((ROOT / "examples/shop/shop.py").read_text()) == blocks(readme, "text")[0]
 
 

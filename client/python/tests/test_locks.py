@@ -45,9 +45,20 @@ def time_out(request):
     request.reject("DEADLINE_EXCEEDED", grpc.StatusCode.DEADLINE_EXCEEDED, pb.APPLIED_MAYBE)
 
 
+def read(fakes, level, value=None):
+    request = fakes.next()
+    assert (request.message.WhichOneof("body"), request.body.options.level) == ("get", level)
+    request.reply(found=value is not None, value=value)
+
+
+def first_write(fakes):
+    read(fakes, pb.LEVEL_EVENTUAL)
+    return fakes.next()
+
+
 def acquire(fakes, background, lock):
     call = background(lock.acquire)
-    request = fakes.next()
+    request = first_write(fakes)
     request.reply(fence=7)
     assert call.result()
     return request.body
@@ -102,7 +113,7 @@ def test_late_renewal_does_not_restore_a_lost_lock(fakes, client, background, cl
 def test_unconfirmed_attempt_is_recognized_by_its_value(fakes, client, background, clock, is_late):
     lock = client.lock("k", "a", lease=LEASE)
     call = background(lock.acquire)
-    first = fakes.next()
+    first = first_write(fakes)
     if is_late:
         clock.ahead = 0.95 * LEASE
         first.reply(fence=7)
@@ -117,14 +128,70 @@ def test_unconfirmed_attempt_is_recognized_by_its_value(fakes, client, backgroun
 
 def test_context_fails_if_the_lock_stays_held(fakes, client, background):
     call = background(client.lock("k", "a", wait=0).__enter__)
-    conflict(fakes.next(), b"secret")
+    conflict(first_write(fakes), b"secret")
     assert call.exception().current.value == b"secret"
     assert "secret" not in repr(call.exception())
 
 
+def test_waiter_writes_nothing_while_the_lock_is_held(fakes, client, background, monkeypatch):
+    monkeypatch.setattr("hansa._lock.PAUSE_MIN", 0)
+    call = background(client.lock("k", "a", lease=LEASE).acquire)
+    for _ in range(3):
+        read(fakes, pb.LEVEL_EVENTUAL, b"other")
+    fakes.next().reject("LEVEL_NOT_SUPPORTED", grpc.StatusCode.INVALID_ARGUMENT)
+    read(fakes, pb.LEVEL_STRONG, b"other")
+    read(fakes, pb.LEVEL_EVENTUAL)
+    read(fakes, pb.LEVEL_STRONG)
+    fakes.next().reply(fence=7)
+    assert call.result()
+
+
+@pytest.mark.parametrize("holder", [None, b"other"])
+def test_stale_replica_does_not_decide_the_last_attempt(fakes, client, background, clock, holder):
+    call = background(client.lock("k", "a", lease=LEASE, wait=600).__enter__)
+    request = fakes.next()
+    clock.ahead = 600
+    request.reply(found=True, value=b"stale")
+    read(fakes, pb.LEVEL_EVENTUAL, b"stale")
+    read(fakes, pb.LEVEL_STRONG, holder)
+    if holder:
+        assert (call.exception().reason, call.exception().current.value) == ("CONDITION_FAILED", holder)
+    else:
+        fakes.next().reply(fence=7)
+        assert call.result().held
+
+
+@pytest.mark.parametrize("cause", ["lease", "release", "close"])
+@pytest.mark.parametrize("failure", [None, KeyError])
+def test_block_reports_a_lost_lock_unless_it_failed(fakes, client, background, clock, cause, failure):
+    lock = client.lock("k", "nightly", lease=LEASE)
+    acquire(fakes, background, lock)
+    clock.ahead = LEASE if cause == "lease" else 0
+    if cause == "close":
+        client.close()
+    call = background(lock.__exit__, failure, None, None)
+    if cause != "close":
+        fakes.next().reply() if cause == "lease" else conflict(fakes.next())
+    error = call.exception()
+    if failure:
+        assert error is None
+    else:
+        assert (type(error), error.reason, error.applied) == (hansa.ConflictError, "LOCK_LOST", "maybe")
+        assert "`lock` of `nightly` in keyspace `k`" in str(error)
+
+
+def test_block_reports_nothing_after_an_explicit_release(fakes, client, background):
+    lock = client.lock("k", "a", lease=LEASE)
+    acquire(fakes, background, lock)
+    for end in (lock.release, lambda: lock.__exit__(None, None, None)):
+        call = background(end)
+        conflict(fakes.next())
+        call.result()
+
+
 def test_reply_without_a_fence_is_released(fakes, client, background):
     call = background(client.lock("k", "a").acquire)
-    request = fakes.next()
+    request = first_write(fakes)
     request.reply()
     assert call.exception().reason == "NOT_SERVED"
     expect_release(fakes, request.body.value)
@@ -143,7 +210,7 @@ def test_cancelled_attempt_is_released(fakes):
     async def scenario():
         async with hansa.AsyncClient(fakes.add("eu-1").url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
             task = asyncio.create_task(client.lock("k", "a").acquire())
-            request = await asyncio.to_thread(fakes.next)
+            request = await asyncio.to_thread(first_write, fakes)
             task.cancel()
             await asyncio.to_thread(expect_release, fakes, request.body.value)
 

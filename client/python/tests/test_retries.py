@@ -24,7 +24,13 @@ def two_regions(fakes, connect):
 
 @pytest.mark.parametrize(
     ("operation", "level", "expected"),
-    [("put", "strong", "us-1"), ("put", "eventual", "eu-1"), ("increment", "strong", "eu-1")],
+    [
+        ("put", "strong", "us-1"),
+        ("put", "eventual", "eu-1"),
+        ("increment", "strong", "us-1"),
+        ("increment", "eventual", "eu-1"),
+        ("increment", None, "eu-1"),
+    ],
 )
 def test_interrupted_write_is_retried_only_where_it_is_recognized(
     fakes, two_regions, background, operation, level, expected
@@ -43,13 +49,14 @@ def test_interrupted_write_is_retried_only_where_it_is_recognized(
     assert call.result().receipt.attempts == 2
 
 
-def test_interrupted_eventual_increment_is_left_to_the_caller(fakes, two_regions, background):
+def test_increment_with_an_unknown_outcome_can_be_repeated(fakes, two_regions, background):
     client, eu, _ = two_regions
     call = background(client.increment, "k", "a", level="eventual")
     first = fakes.next()
-    first.break_stream()
+    first.reject("DEADLINE_EXCEEDED", grpc.StatusCode.DEADLINE_EXCEEDED, pb.APPLIED_MAYBE)
     error = pickle.loads(pickle.dumps(call.exception()))
-    assert (type(error), error.reason, error.applied) == (hansa.IndeterminateError, "CONNECTION_BROKEN", "maybe")
+    assert (type(error), error.reason, error.applied) == (hansa.IndeterminateError, "DEADLINE_EXCEEDED", "maybe")
+    assert (error.call, error.keyspace) == ("increment", "k") and "`increment` in keyspace `k`" in str(error)
 
     # A write with the same lane would replace the node's record of the interrupted write.
     call = background(client.increment, "k", "a", level="eventual")
@@ -69,7 +76,7 @@ def test_interrupted_eventual_increment_is_left_to_the_caller(fakes, two_regions
 @pytest.mark.parametrize(
     ("reason", "code", "expected"),
     [
-        ("QUORUM_UNREACHABLE", grpc.StatusCode.UNAVAILABLE, ("UNKNOWN_OUTCOME", "maybe")),
+        ("SESSION_UNAVAILABLE", grpc.StatusCode.UNAVAILABLE, ("UNKNOWN_OUTCOME", "maybe")),
         ("CONDITION_FAILED", grpc.StatusCode.ABORTED, ("CONDITION_FAILED", "no")),
     ],
 )
@@ -80,6 +87,38 @@ def test_rejected_retry_keeps_the_outcome_unknown_unless_it_is_the_outcome(
     fakes.next().break_stream()
     fakes.next().reject(reason, code)
     assert (call.exception().reason, call.exception().applied) == expected
+
+
+@pytest.mark.parametrize("level", ["strong", None])
+@pytest.mark.parametrize("operation", ["get", "increment"])
+@pytest.mark.parametrize("last", ["OK", "QUORUM_UNREACHABLE", "SHUTTING_DOWN"])
+def test_call_without_a_quorum_tries_each_other_region_once(fakes, connect, background, operation, level, last):
+    for name in ("eu-1", "eu-2", "us-1", "ap-1", "sa-1"):
+        fakes.add(name)
+    fakes.nodes[-1].server.stop(None).wait()
+    call = background(getattr(connect(), operation), "k", "a", level=level)
+    regions = []
+    for outcome in ("QUORUM_UNREACHABLE", "QUORUM_UNREACHABLE", last):
+        request = fakes.next()
+        regions.append(request.node.hello.region)
+        request.reply() if outcome == "OK" else request.reject(outcome)
+    assert sorted(regions) == ["ap", "eu", "us"]
+    if last == "OK":
+        assert call.result().receipt.attempts == 3
+    else:
+        error = call.exception()
+        assert (error.reason, error.applied, error.attempts) == ("QUORUM_UNREACHABLE", "no", 3)
+
+
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [({"stay_in_region": True}, {"level": "strong"}), ({}, {"ack_regions": 1}), ({}, {"level": "session"})],
+)
+def test_call_that_relies_on_its_region_stays_without_a_quorum(fakes, connect, background, settings, options):
+    fakes.add("eu-1"), fakes.add("us-1")
+    call = background(connect(**settings).put, "k", "a", "v", **options)
+    fakes.next().reject("QUORUM_UNREACHABLE")
+    assert (call.exception().reason, call.exception().attempts) == ("QUORUM_UNREACHABLE", 1)
 
 
 @pytest.mark.parametrize("by_trailer", [False, True])

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import socket
 
 import pytest
 
@@ -101,6 +102,20 @@ def test_node_from_another_authority_is_not_trusted(node):
     with (
         hansa.Client(node.url("eu"), certs=hansa.Certs(node.directory / "other"), **SETTINGS) as client,
         pytest.raises(hansa.UnreachableError, match="(?i)certificate"),
+    ):
+        client.get("registers", "shop/a")
+
+
+def test_node_must_have_a_certificate_for_the_host(node, monkeypatch):
+    async def resolve(_, port):
+        return [(socket.AF_INET, ("127.0.0.1", port))]
+
+    monkeypatch.setattr("hansa._dial._resolve", resolve)
+    with (
+        hansa.Client(
+            node.url("eu").replace("127.0.0.1", "other.invalid"), certs=node.certs("root"), **SETTINGS
+        ) as client,
+        pytest.raises(hansa.UnreachableError, match="mismatch"),
     ):
         client.get("registers", "shop/a")
 

@@ -1,5 +1,6 @@
 """Checked by mypy and never run. Strict mode fails if an ignored error does not occur."""
 
+from datetime import timedelta
 from typing import assert_type
 
 import hansa
@@ -11,6 +12,8 @@ def blocking(client: hansa.Client) -> None:
     assert_type(next(client.scan("k")), hansa.Row)
     assert_type(next(client.members("k", "a").pages()), hansa.Page[bytes])
     assert_type(client.scan("k", "a", gte="b", descending=True).count(), int)
+    assert_type(next(client.query("k", "a", timeout=timedelta(seconds=1)).pages()).next_token_text, str)
+    client.query("k", None)  # type: ignore[arg-type]
     assert_type(client.clear("k", "a").deleted, int)
     with client.lock("k", "a") as lock:
         assert_type(lock.fence, int)

@@ -7,8 +7,11 @@
 `Client` blocks, and `AsyncClient` has the same methods for asyncio. Every error is a `HansaError`.
 
 To read the source, start with `_operations`, which builds the requests. `_core` runs each request as a `_call`, which
-selects an `_endpoint` through the `_router` and sends the request on a `_pipe`. `_sync_client` wraps all of this.
+selects an `_endpoint` through the `_router` and sends the request on a `_pipe`, which is a `_grpc` stream. A client has
+one `_runtime` with these parts for each process and event loop. `_sync_client` wraps all of this.
 """
+
+import pkgutil as _pkgutil
 
 from ._async_client import AsyncClient, AsyncSession
 from ._atomic import Atomic
@@ -44,6 +47,7 @@ from ._types import (
     Content,
     Data,
     Delivery,
+    Duration,
     EndpointInfo,
     Failed,
     Field,
@@ -67,6 +71,11 @@ from ._types import (
     WriteOptions,
     WriteResult,
 )
+
+__version__ = "0.3.0"
+
+# protoc writes an application's own stubs to `hansa/v1`, which this package would otherwise hide.
+__path__ = _pkgutil.extend_path(__path__, __name__)
 
 __all__ = [
     "Applied",
@@ -97,6 +106,7 @@ __all__ = [
     "Data",
     "Delivery",
     "DeniedError",
+    "Duration",
     "EndpointInfo",
     "Failed",
     "Field",

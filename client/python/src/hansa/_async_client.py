@@ -7,25 +7,38 @@ from collections.abc import Callable, Iterable
 from typing import Self
 
 from . import _wire
+from ._arguments import operation, token_bytes
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
 from ._core import Core
 from ._credentials import Certs, Credentials
 from ._endpoint import SharedState
-from ._errors import invalid
+from ._errors import invalid, naming
 from ._lock import AsyncLock
 from ._operations import AsyncOperations, partition_key
 from ._router import Router
 from ._session_state import TOKEN_BYTES_MAX, SessionState
-from ._types import ConsumerStatus, Data, EndpointInfo, Start, StreamLevel, to_bytes
+from ._types import (
+    ConsumerStatus,
+    Data,
+    Duration,
+    EndpointInfo,
+    Start,
+    StreamLevel,
+    to_bytes,
+    to_seconds,
+    token_to_text,
+)
 from .generated import kv_pb2 as pb
+
+_WITHOUT_KEY = {"key": "follows every partition key"}
 
 
 class AsyncSession(AsyncOperations):
     """A sequence of calls that reads its own writes, and never sees older data than before, in any region.
 
     Calls use level `session` by default, and run one at a time. The guarantees do not cover a write that was cancelled
-    or whose outcome is unknown.
+    or whose outcome is unknown. In a forked process, the object is a separate session that starts from the same token.
     """
 
     def __init__(self, core: Core, state: SessionState) -> None:
@@ -34,9 +47,14 @@ class AsyncSession(AsyncOperations):
 
     async def token(self) -> bytes:
         """Returns the record of what the session has seen. Pass it to `session` to start a separate session."""
-        async with self._state.lock:
+        async with self._state.turns.take():
             return self._state.token
 
+    async def token_text(self) -> str:
+        """Returns `token` as text that is safe in a URL or a cookie. `session` accepts both forms."""
+        return token_to_text(await self.token())
+
+    @operation()
     async def export(self, *, ahead: int = 0) -> str:
         """Returns a string with which any SDK can `resume` the session. Never continue a session in two places.
 
@@ -45,21 +63,23 @@ class AsyncSession(AsyncOperations):
         """
         if ahead < 0:
             raise invalid("`ahead` must not be negative", "ahead")
-        async with self._state.lock:
+        async with self._state.turns.take():
             return self._state.export(ahead)
 
 
 class AsyncClient(AsyncOperations):
-    """The asyncio client for one cluster. Share it among all tasks of one event loop, and close it at the end.
+    """The asyncio client for one cluster. Share it among all tasks, and close it at the end.
+
+    It has separate connections in each process and event loop. A duration is a timedelta or a number of seconds.
 
     Args:
         endpoints: Addresses of nodes, each as `URL` or `REGION=URL`. A single string may list several, with commas.
         region: The home region, whose endpoints the client tries first.
         stay_in_region: Never sends a request to another region.
         discover: Also uses the cluster's other nodes. With access control, this needs the `status` permission.
-        discover_every: The interval in seconds at which discovery fetches the topology.
-        timeout: The default time limit of a call in seconds, including all retries. At most 60.
-        connect_timeout: The time limit of one connection attempt in seconds.
+        discover_every: The interval at which discovery fetches the topology.
+        timeout: The default time limit of a call, including all retries. At most 60 s.
+        connect_timeout: The time limit of one connection attempt.
         certs: The certificates for `https` endpoints.
         token: A bearer token, or a function that returns one. It runs in a thread for each connection attempt.
         token_file: A file that contains a bearer token. It is read for each connection attempt.
@@ -72,28 +92,31 @@ class AsyncClient(AsyncOperations):
         region: str | None = None,
         stay_in_region: bool = False,
         discover: bool = False,
-        discover_every: float = 10.0,
-        timeout: float = 5.0,
-        connect_timeout: float = 2.0,
+        discover_every: Duration = 10.0,
+        timeout: Duration = 5.0,
+        connect_timeout: Duration = 2.0,
         certs: Certs | None = None,
         token: str | Callable[[], str] | None = None,
         token_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        for name, seconds in (("connect_timeout", connect_timeout), ("discover_every", discover_every)):
+        connect_seconds, discover_seconds = to_seconds(connect_timeout), to_seconds(discover_every)
+        for name, seconds in (("connect_timeout", connect_seconds), ("discover_every", discover_seconds)):
             if not seconds > 0:
                 raise invalid(f"`{name}` must be greater than 0", name)
-        shared = SharedState(Credentials(certs, token, token_file), connect_timeout)
-        router = Router(
-            shared, endpoints.split(",") if isinstance(endpoints, str) else endpoints, region, stay_in_region
-        )
-        super().__init__(Core(router, timeout, discover_every if discover else None), None)
+        credentials = Credentials(certs, token, token_file)
+        urls = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+
+        def new_router() -> Router:
+            return Router(SharedState(credentials, connect_seconds), urls, region, stay_in_region)
+
+        super().__init__(Core(new_router, timeout, discover_seconds if discover else None), None)
 
     async def connect(self) -> None:
         """Loads the credentials and connects. `async with` and the first call do this automatically.
 
         An unreachable endpoint is not an error here: the client keeps trying it in the background.
         """
-        await self._core.start()
+        await self._core.runtime().start()
 
     async def close(self) -> None:
         """Closes all connections. Calls in flight fail, and report whether they may have been applied."""
@@ -114,31 +137,37 @@ class AsyncClient(AsyncOperations):
         """Returns the state of each endpoint, in the order in which a read would try them."""
         return [
             EndpointInfo(url=it.address.url, region=it.region, node=it.node, round_trip=it.round_trip, down=it.down)
-            for it in self._core.router.order()
+            for it in self._core.router().order()
         ]
 
-    def session(self, token: bytes = b"") -> AsyncSession:
+    @operation()
+    def session(self, token: bytes | str = b"") -> AsyncSession:
         """Starts a new session. With another session's token, it sees everything that that session has seen."""
+        token = token_bytes(token, "token")
         if len(token) > TOKEN_BYTES_MAX:
             raise invalid("invalid session token: a token has at most 160 bytes", "token")
         return AsyncSession(self._core, SessionState(token=token))
 
+    @operation()
     def resume(self, exported: str) -> AsyncSession:
         """Continues an exported session."""
         return AsyncSession(self._core, SessionState.parse(exported))
 
     def lock(
-        self, keyspace: str, key: Data, *, lease: float = 10.0, owner: str = "", wait: float | None = None
+        self, keyspace: str, key: Data, *, lease: Duration = 10.0, owner: str = "", wait: Duration | None = None
     ) -> AsyncLock:
         """Returns a lock that is stored in a register keyspace. It is not acquired yet.
 
         Args:
-            lease: The time in seconds after which the lock becomes free if its holder stops renewing it. At least 1.
+            lease: The time after which the lock becomes free if its holder stops renewing it. At least 1 s.
             owner: Text that is stored with the lock, to identify the holder to people.
-            wait: The time in seconds for which acquiring keeps trying. 0 tries once, and None has no limit.
+            wait: The time for which acquiring keeps trying. 0 tries once, and None has no limit.
         """
-        return AsyncLock(self._core, keyspace, key, lease, owner, wait)
+        encoded = to_bytes(key)
+        with naming("lock", keyspace, encoded):
+            return AsyncLock(self._core, keyspace, encoded, lease, owner, wait)
 
+    @operation(if_none=_WITHOUT_KEY)
     def changes(
         self,
         keyspace: str,
@@ -185,6 +214,7 @@ class AsyncClient(AsyncOperations):
             request.cursor = cursor
         return AsyncChanges(self._core, request, level, resets=False, retry=retry)
 
+    @operation(if_none=_WITHOUT_KEY)
     def watch(
         self,
         keyspace: str,
@@ -207,7 +237,7 @@ class AsyncClient(AsyncOperations):
         """
         stream = self.changes(
             keyspace,
-            key,
+            *(() if key is None else (key,)),
             sort_prefix=sort_prefix,
             key_prefix=key_prefix,
             start="rows",
@@ -221,10 +251,12 @@ class AsyncClient(AsyncOperations):
         )
         return AsyncChanges(self._core, stream._request, level, resets=True, retry=retry)
 
-    def consumer(self, keyspace: str, name: str, *, ack_timeout: float = 30.0) -> AsyncConsumer:
+    @operation()
+    def consumer(self, keyspace: str, name: str, *, ack_timeout: Duration = 30.0) -> AsyncConsumer:
         """Returns a worker for an existing consumer. A change that it does not acknowledge in time has failed."""
         return AsyncConsumer(self._core, keyspace, name, ack_timeout)
 
+    @operation()
     async def create_consumer(
         self,
         keyspace: str,
@@ -258,20 +290,24 @@ class AsyncClient(AsyncOperations):
         _wire.set_start(request, start)
         await self._core.change_consumer(request)
 
+    @operation()
     async def rewind_consumer(self, name: str, start: Start) -> None:
         """Moves a consumer to `"now"`, to the existing `"rows"`, or to a time."""
         request = pb.ConsumersRequest(name=name, rewind=True)
         _wire.set_start(request, start)
         await self._core.change_consumer(request)
 
+    @operation()
     async def retry_consumer(self, name: str) -> None:
         """Redelivers a consumer's dead letters."""
         await self._core.change_consumer(pb.ConsumersRequest(name=name, retry=True))
 
+    @operation()
     async def delete_consumer(self, name: str) -> None:
         """Deletes a consumer. Its dead letters are kept."""
         await self._core.change_consumer(pb.ConsumersRequest(name=name, delete=True))
 
+    @operation()
     async def consumers(self) -> list[ConsumerStatus]:
         """Lists all consumers by name, as known to the nearest region."""
         reply, _ = await self._core.read(pb.PipeRequest(consumers=pb.ConsumersRequest()), None)

@@ -18,7 +18,7 @@ from ._errors import (
     closed,
     unreachable,
 )
-from ._pipe import Broken, NotSent, Pipe
+from ._pipe import Broken, NotSent, Pipe, Unconfirmed
 from ._retry import Effect, Failure, Target
 from ._router import HEDGE_AFTER, Router
 from ._tasks import abandon, jitter, log, wait_for_event
@@ -53,7 +53,6 @@ class FirstAttempt:
 
     endpoint: Endpoint
     node: str
-    region: str
 
 
 @dataclass(eq=False)
@@ -86,6 +85,11 @@ class Call:
     _pauses: int = 0
     _target: Target = Target.ANYWHERE
     _first: FirstAttempt | None = None
+    _has_reconnected: bool = False
+    _next: Endpoint | None = None
+    _no_quorum: HansaError | None = None
+    """Set while the call looks for a region that has a quorum."""
+    _cut_off: set[str] = field(default_factory=set)
     _residency: HansaError | None = None
     _tried: set[Endpoint] = field(default_factory=set)
     _unreached: dict[Endpoint, str] = field(default_factory=dict)
@@ -118,7 +122,10 @@ class Call:
                 too_old = error
             if await self._prepare_retry(endpoint, failure, error):
                 continue
-            if isinstance(error, UnreachableError):
+            is_answer = failure in (Failure.PERMANENT, Failure.RATE_LIMITED) and not isinstance(error, UnavailableError)
+            if self._no_quorum and not is_answer and error.applied == "no":
+                error = self._no_quorum
+            elif isinstance(error, UnreachableError):
                 error = unreachable("; ".join(self._unreached.values()))
                 error.endpoint = endpoint.address.url
             # Otherwise an endpoint that is down would hide an expired cursor indefinitely.
@@ -141,12 +148,16 @@ class Call:
         if self.unknown:
             message = f"the timeout passed before the outcome was known: {self._advice}"
             return IndeterminateError("DEADLINE_EXCEEDED", message, "maybe")
+        if self._no_quorum:
+            return self._no_quorum
         if self._was_sent:
             why = "before a reply arrived: increase the timeout or choose another consistency level"
         elif self.waits_for_session:
             why = "while an earlier call of the session was running: increase the timeout or use a separate session"
         elif self._waits_for_slot:
-            why = "while the connection had its maximum number of requests in flight: run fewer calls at once"
+            why = (
+                "while the node was silent or had its maximum number of requests in flight: try again, with fewer calls"
+            )
         else:
             return unreachable("; ".join(["no endpoint answered before the timeout", *self._unreached.values()]))
         return UnavailableError("DEADLINE_EXCEEDED", f"the timeout passed {why}")
@@ -160,11 +171,18 @@ class Call:
             if self.router.shared.closed.is_set():
                 raise closed()
             allowed = self._allowed()
+            chosen, self._next = self._next, None
+            if chosen and chosen in allowed:
+                return chosen
             if not allowed:
-                raise self._residency or unreachable(
-                    f"cannot retry: no endpoint is left in region `{self._first.region}`"
-                    if self._first
-                    else "no endpoint is in the home region, and the client is restricted to it: add an endpoint there"
+                raise (
+                    self._no_quorum
+                    or self._residency
+                    or unreachable(
+                        f"cannot retry: node `{self._first.node}` is no longer an endpoint"
+                        if self._first
+                        else "no endpoint is in the home region, and the client is restricted to it: add an endpoint there"
+                    )
                 )
             if endpoint := next((it for it in allowed if it not in self._tried), None):
                 self._tried.add(endpoint)
@@ -175,17 +193,18 @@ class Call:
     def _allowed(self) -> list[Endpoint]:
         order = [it for it in self.router.order(self._write_class) if self._may_hold_the_keys(it)]
         if first := self._first:
-            if self._target is Target.SAME_NODE:
-                return [it for it in order if it is first.endpoint]
-            if self._target is Target.SAME_REGION:
-                return [it for it in order if it.region == first.region]
-            return order
+            order = [it for it in order if it is first.endpoint or self._target is not Target.SAME_NODE]
+        elif self.repeat and self.repeat.level != "strong":
+            order = [it for it in order if it.node == self.repeat.node] or order
+        if self._no_quorum:
+            return [it for it in order if it.is_healthy and it.region not in self._cut_off]
         if self.node is not None:
             # Only the node that delivered a change accepts its acknowledgment, even if that node is silent.
             order.sort(key=lambda it: it.node != self.node or it.down or (it.silent and self._name != "ack"))
-        if self.repeat and self.repeat.level != "strong":
-            return [it for it in order if it.node == self.repeat.node] or order
         return order
+
+    def _has_healthy_alternative(self) -> bool:
+        return any(it.is_healthy and it not in self._tried for it in self._allowed())
 
     def _may_hold_the_keys(self, endpoint: Endpoint) -> bool:
         return self._residency is None or endpoint.region is None or endpoint.region in self._residency.regions
@@ -193,13 +212,19 @@ class Call:
     async def _prepare_retry(self, endpoint: Endpoint, failure: Failure, error: HansaError) -> bool:
         """Returns whether to make another attempt, after waiting as long as the failure requires."""
         if self.unknown:
-            self._target = _retry.target_after_unknown(self.effect, self.level, self.repeat is not None)
+            self._target = _retry.target_after_unknown(self.effect, self.level)
         if failure is Failure.PERMANENT or self._target is Target.NOWHERE:
             return False
         if failure is Failure.UNAUTHENTICATED:
             self._tried.discard(endpoint)
             is_first, self._has_reauthenticated = not self._has_reauthenticated, True
             return is_first
+        if self._no_quorum:
+            return failure is not Failure.RATE_LIMITED and (
+                self._next in self._allowed() or self._has_healthy_alternative()
+            )
+        if self._next:
+            return True
         if failure is Failure.RATE_LIMITED:
             # The random part keeps the waiting calls from all returning at once.
             wait = (error.retry_after or 0) + jitter(min(PAUSE_MIN * self.attempts, PAUSE_MAX), 0)
@@ -240,8 +265,8 @@ class Call:
             raise AttemptFailed(Failure.ENDPOINT, violation)
         if first and self._target is Target.SAME_NODE and first.node != hello.node:
             raise AttemptFailed(Failure.PERMANENT, unreachable("a different node has taken over this address"))
-        if first and self._target is Target.SAME_REGION and first.region != hello.region:
-            raise AttemptFailed(Failure.ENDPOINT, unreachable("a node in another region has taken over this address"))
+        if self._no_quorum and hello.region in self._cut_off:
+            raise AttemptFailed(Failure.ENDPOINT, unreachable(f"region `{hello.region}` has no quorum"))
         self._waits_for_slot = True
         return pipe
 
@@ -268,11 +293,20 @@ class Call:
         elif self._name == "changes" and error.reason == "QUORUM_UNREACHABLE":
             # A cursor is valid in every region, and a stream in a cut-off region would never advance.
             failure = Failure.ENDPOINT
+        elif error.reason == "QUORUM_UNREACHABLE" and self._may_change_region():
+            error.endpoint, self._no_quorum = endpoint.address.url, error
+            self._cut_off.add(pipe.hello.region)
+            failure = Failure.NO_QUORUM
         elif error.reason == "UNAUTHENTICATED" and endpoint.reauthenticate(pipe):
             failure = Failure.UNAUTHENTICATED
         else:
             failure = _retry.classify(error.reason)
         raise AttemptFailed(failure, error)
+
+    def _may_change_region(self) -> bool:
+        """With `ack_regions` or a weaker level, the caller relies on this region. A worker stays with its node."""
+        is_strong = self.options.level in (pb.LEVEL_STRONG, pb.LEVEL_UNSPECIFIED)
+        return is_strong and not self.options.ack_regions and self._name not in ("pull", "ack")
 
     async def _read(self, endpoint: Endpoint) -> pb.PipeReply:
         """Reads at one endpoint, and also at a second one if the first is slow."""
@@ -321,9 +355,9 @@ class Call:
         self.router.hedges.answered()
         return reply
 
-    def _not_sent(self, endpoint: Endpoint) -> AttemptFailed:
+    def _not_sent(self, endpoint: Endpoint, why: str = "the connection broke") -> AttemptFailed:
         self._waits_for_slot = False
-        return AttemptFailed(Failure.ENDPOINT, unreachable(f"{endpoint.address.url}: the connection broke"))
+        return AttemptFailed(Failure.ENDPOINT, unreachable(f"{endpoint.address.url}: {why}"))
 
     async def _write(self, endpoint: Endpoint) -> pb.PipeReply:
         assert self._write_class is not None
@@ -354,11 +388,20 @@ class Call:
 
         reply = None
         try:
-            reply = await pipe.call(self.request, before_send)
+            reply = await pipe.call(
+                self.request, before_send, lambda: endpoint.silent and self._has_healthy_alternative()
+            )
         except NotSent:
+            # A healthy node closes the connection of a client that was paused.
+            if not self._has_reconnected:
+                self._has_reconnected, self._next = True, endpoint
             raise self._not_sent(endpoint) from None
+        except Unconfirmed:
+            raise self._not_sent(endpoint, "the node does not respond") from None
         except Broken as why:
-            self._first = self._first or FirstAttempt(endpoint, pipe.hello.node, pipe.hello.region)
+            # Resolving the outcome is worth pauses and further rounds.
+            self._no_quorum = None
+            self._first = self._first or FirstAttempt(endpoint, pipe.hello.node)
             error = IndeterminateError("CONNECTION_BROKEN", f"{why}; {self._advice}", "maybe")
             raise AttemptFailed(Failure.ENDPOINT, error) from None
         finally:

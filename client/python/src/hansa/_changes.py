@@ -7,8 +7,8 @@ from typing import Self
 
 from . import _wire
 from ._core import TIMEOUT_MAX, Core
-from ._errors import HansaError
-from ._tasks import log, wait_for_event
+from ._errors import HansaError, naming
+from ._tasks import Place, Turns, log, wait_for_event
 from ._types import ChangePage, Lost, StreamLevel
 from .generated import kv_pb2 as pb
 
@@ -37,13 +37,16 @@ class AsyncChanges:
         self._was_reset = self._has_failed = self._is_closed = False
         # The next page is fetched in its own task, so that it survives a cancelled caller.
         self._pending: asyncio.Task[ChangePage] | None = None
-        self._lock = asyncio.Lock()
+        self._place: Place | None = None
+        self._turns = Turns()
+        self._call = "watch" if resets else "changes"
 
     async def __aenter__(self) -> Self:
         try:
-            pending = await self._wait_for_page()
-            if not pending.cancelled():
-                pending.result()
+            with naming(self._call, self._request.keyspace):
+                pending = await self._wait_for_page()
+                if not pending.cancelled():
+                    pending.result()
         except BaseException:
             await self.close()
             raise
@@ -55,14 +58,18 @@ class AsyncChanges:
     async def close(self) -> None:
         """Ends the stream and cancels its request."""
         self._is_closed = True
-        if self._pending:
-            self._pending.cancel()
+        if self._pending and self._place and not self._place.has_ended:
+            self._place.loop.call_soon_threadsafe(self._pending.cancel)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> ChangePage:
-        async with self._lock:
+        with naming(self._call, self._request.keyspace):
+            return await self._take_page()
+
+    async def _take_page(self) -> ChangePage:
+        async with self._turns.take():
             if self._is_closed:
                 raise StopAsyncIteration
             pending = await self._wait_for_page()
@@ -70,7 +77,7 @@ class AsyncChanges:
             if pending.cancelled():
                 if not self._is_closed:
                     # Closing the client cancels the task. That is an error, not the end of the changes.
-                    self._core.check_usable()
+                    self._core.runtime()
                 raise StopAsyncIteration
             try:
                 return pending.result()
@@ -79,18 +86,23 @@ class AsyncChanges:
                 raise
 
     async def _wait_for_page(self) -> asyncio.Task[ChangePage]:
-        if self._pending is None:
-            self._core.check_usable()
-            self._pending = self._core.shared.tasks.spawn(self._next_page())
         pending = self._pending
-        await asyncio.wait([pending])
+        if pending and self._place and self._place.has_ended and (not pending.done() or pending.cancelled()):
+            # The request ended with its event loop, and did not advance the cursor.
+            pending = None
+        if pending is None:
+            runtime = self._core.runtime()
+            pending = self._pending = runtime.shared.tasks.spawn(self._next_page())
+            self._place = runtime.place
+        if not pending.done():
+            await asyncio.wait([pending])
         return pending
 
     async def _next_page(self) -> ChangePage:
         core, request = self._core, self._request
         while True:
             if self._has_failed:
-                await wait_for_event(core.shared.closed, PAUSE)
+                await wait_for_event(core.runtime().shared.closed, PAUSE)
             timeout = min(request.wait_ms / 1000 + core.timeout, TIMEOUT_MAX)
             try:
                 reply, receipt = await core.read(

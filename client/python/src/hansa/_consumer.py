@@ -11,9 +11,9 @@ from typing import Self
 
 from . import _wire
 from ._core import TIMEOUT_MAX, Core
-from ._errors import HansaError, invalid
+from ._errors import HansaError, invalid, naming
 from ._tasks import join, log, wait_for_event
-from ._types import Delivery, Failed
+from ._types import Delivery, Duration, Failed, to_seconds
 from .generated import kv_pb2 as pb
 
 # The longest time for which a node lets a pull wait, in seconds.
@@ -30,7 +30,7 @@ class AsyncConsumer:
     Iterating over it yields batches of deliveries indefinitely. Acknowledge each delivery with `ack`.
     """
 
-    def __init__(self, core: Core, keyspace: str, name: str, ack_timeout: float) -> None:
+    def __init__(self, core: Core, keyspace: str, name: str, ack_timeout: Duration) -> None:
         self._core = core
         self._keyspace = keyspace
         self._name = name
@@ -45,32 +45,36 @@ class AsyncConsumer:
             if deliveries := await self.pull():
                 return deliveries
 
-    async def pull(self, limit: int = 100, *, wait: float = 10.0) -> list[Delivery]:
+    async def pull(self, limit: int = 100, *, wait: Duration = 10.0) -> list[Delivery]:
         """Returns up to `limit` changes, at most one per partition key. Waits up to `wait` seconds for the first.
 
         Temporary errors are retried until the wait is over. If the call is cancelled, its changes go back to the node
         and do not use up a try.
         """
+        with naming("pull", self._keyspace):
+            return await self._pull_or_abandon(limit, to_seconds(wait))
+
+    async def _pull_or_abandon(self, limit: int, wait: float) -> list[Delivery]:
         if not 0 <= wait <= WAIT_MAX:
             raise invalid("`wait` must be between 0 and 30 s", "wait")
-        self._core.check_usable()
+        runtime = self._core.runtime()
         pull_id = secrets.randbits(64) or 1
         request = pb.PullRequest(
             keyspace=self._keyspace, consumer=self._name, max=limit, answer_ms=self._answer_ms, pull_id=pull_id
         )
         node, abandoned = self._node, asyncio.Event()
-        pulling = self._core.shared.tasks.spawn(self._pull(request, wait, node, abandoned))
+        pulling = runtime.shared.tasks.spawn(self._pull(request, wait, node, abandoned))
         try:
             return await join(pulling)
         except asyncio.CancelledError:
             abandoned.set()
-            self._core.cleanup.spawn(self._abandon(pulling, pull_id, node))
+            runtime.cleanup.spawn(self._abandon(pulling, pull_id, node))
             raise
         except HansaError as error:
             self._node = None
             if error.temporary:
                 # The node may have sent changes in a reply that never arrived.
-                self._core.cleanup.spawn(self._give_back(node, pb.AckRequest(cancel_pull=pull_id)))
+                runtime.cleanup.spawn(self._give_back(node, pb.AckRequest(cancel_pull=pull_id)))
             raise
 
     async def _pull(
@@ -118,8 +122,11 @@ class AsyncConsumer:
         Returns the deliveries whose acknowledgment came too late or whose node has failed. Their changes are delivered
         again. Once the call has started, the acknowledgment is sent even if the call is cancelled.
         """
+        with naming("ack", self._keyspace):
+            return await self._ack(list(done), list(failed), list(released))
+
+    async def _ack(self, done: list[Delivery], failed: list[Failed], released: list[Delivery]) -> list[Delivery]:
         requests: defaultdict[str, pb.AckRequest] = defaultdict(pb.AckRequest)
-        done, failed, released = list(done), list(failed), list(released)
         for delivery in done:
             requests[delivery.node].done.append(delivery.handle)
         for delivery in released:
@@ -127,8 +134,8 @@ class AsyncConsumer:
         for it in failed:
             after_ms = None if it.after is None else _wire.milliseconds(it.after, "after")
             requests[it.delivery.node].failed.add(handle=it.delivery.handle, why=it.why, after_ms=after_ms)
-        self._core.check_usable()
-        sending = {node: self._core.cleanup.spawn(self._send(node, request)) for node, request in requests.items()}
+        runtime = self._core.runtime()
+        sending = {node: runtime.cleanup.spawn(self._send(node, request)) for node, request in requests.items()}
         lost = {node: await join(task) for node, task in sending.items()}
         return [it for it in (*done, *(it.delivery for it in failed), *released) if it.handle in lost[it.node]]
 

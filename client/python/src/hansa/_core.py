@@ -3,92 +3,75 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import time
-from collections.abc import Sequence
+import weakref
+from collections.abc import Callable, Sequence
 
 from . import _wire
 from ._call import Call
-from ._discovery import Discovery
 from ._errors import HansaError, closed, invalid
 from ._retry import Effect
 from ._router import Router
+from ._runtime import Runtime
 from ._session_state import Lane, SessionState
-from ._tasks import Tasks, join
-from ._types import ReadLevel, Receipt, StreamLevel, Unfinished, Wish, WriteLevel
+from ._tasks import Place
+from ._types import Duration, ReadLevel, Receipt, StreamLevel, Unfinished, Wish, WriteLevel, to_seconds
 from .generated import kv_pb2 as pb
 
 # The longest timeout that a node accepts, in seconds.
 TIMEOUT_MAX = 60.0
-# The time for which `close` waits for acknowledgments and for the release of pulled changes, in seconds.
-CLOSE_GRACE = 2.0
 # A longer trace context is invalid. The client omits it, because tracing must not fail a call.
 TRACEPARENT_MAX = 512
 
 
-def check_timeout(timeout: float) -> float:
-    if not 0 < timeout <= TIMEOUT_MAX:
-        raise invalid("the timeout must be greater than 0 and at most 60 s", "timeout")
-    return timeout
+def check_timeout(timeout: Duration) -> float:
+    seconds = to_seconds(timeout)
+    if not 0 < seconds <= TIMEOUT_MAX:
+        raise invalid("`timeout` must be greater than 0 and at most 60 s", "timeout")
+    return seconds
+
+
+def _close_soon(runtimes: dict[Place, Runtime]) -> None:
+    for runtime in list(runtimes.values()):
+        runtime.close_soon()
 
 
 class Core:
-    def __init__(self, router: Router, timeout: float, discover_every: float | None) -> None:
-        self.router = router
-        self.shared = router.shared
+    def __init__(self, new_router: Callable[[], Router], timeout: Duration, discover_every: float | None) -> None:
+        # Creating a router checks the endpoints.
+        self._newest_router = new_router()
         self.timeout = check_timeout(timeout)
-        # Work that must finish even though its caller was cancelled.
-        self.cleanup = Tasks()
+        self._new_router = new_router
         self._discover_every = discover_every
-        self._idle_lanes: list[Lane] = []
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._starting: asyncio.Task[None] | None = None
-        self._is_started = False
+        # A child keeps its parent's runtimes, because finalizing their tasks would run their cleanup code.
+        self._runtimes: dict[Place, Runtime] = {}
+        self._is_closed = False
+        weakref.finalize(self, _close_soon, self._runtimes).atexit = False
 
-    def check_usable(self) -> None:
-        if self.shared.closed.is_set():
+    def runtime(self) -> Runtime:
+        """Returns the runtime of this process and event loop. Raises an error if the client is closed."""
+        runtime = self._runtimes.get(Place.current())
+        if runtime is None and not self._is_closed:
+            for place in list(self._runtimes):
+                if place.loop.is_closed() and not place.is_inherited and (ended := self._runtimes.pop(place, None)):
+                    ended.close_soon()
+            runtime = self._runtimes[Place.current()] = Runtime(self._new_router(), self._discover_every)
+            self._newest_router = runtime.router
+        if runtime is None or runtime.shared.closed.is_set():
             raise closed()
-        self._loop = self._loop or asyncio.get_running_loop()
-        if self._loop is not asyncio.get_running_loop():
-            raise invalid("the client belongs to another event loop: create one client for each loop")
+        return runtime
 
-    async def start(self) -> None:
-        self.check_usable()
-        if self._is_started:
-            return
-        if self._starting is None or self._starting.done():
-            self._starting = self.shared.tasks.spawn(self._start())
-        try:
-            await join(self._starting)
-        except HansaError as error:
-            raise copy.copy(error) from error.__cause__
-
-    async def _start(self) -> None:
-        # Without this check, wrong credentials would look like an unreachable cluster.
-        secure = any(it.address.secure for it in self.router.endpoints)
-        try:
-            async with asyncio.timeout(self.shared.connect_timeout):
-                await self.shared.credentials.load(secure)
-        except TimeoutError:
-            raise invalid("loading the credentials took longer than `connect_timeout`: increase it", "token") from None
-        await self.router.connect()
-        if self._discover_every is not None:
-            await Discovery(self.router, self._discover_every).start()
-        self._is_started = True
+    def router(self) -> Router:
+        """Returns the router of this event loop if there is one, and otherwise the newest."""
+        return next((it.router for it in list(self._runtimes.values()) if it.place.is_current), self._newest_router)
 
     async def close(self) -> None:
-        shared = self.shared
-        try:
-            await self.cleanup.finish(CLOSE_GRACE)
-        finally:
-            shared.closed.set()
-            shared.tasks.cancel()
-            for pipe in shared.pipes:
-                pipe.close()
-        await shared.tasks.finish()
-        await self.cleanup.finish()
-        if shared.pipes:
-            await asyncio.wait([pipe.thread_ended for pipe in shared.pipes])
+        self._is_closed = True
+        for runtime in list(self._runtimes.values()):
+            if not runtime.place.is_current:
+                runtime.close_soon()
+        if current := self._runtimes.get(Place.current()):
+            await current.close()
 
     async def read(
         self,
@@ -97,9 +80,9 @@ class Core:
         /,
         *,
         level: ReadLevel | StreamLevel | None = None,
-        max_staleness: float | None = None,
+        max_staleness: Duration | None = None,
         wishes: Sequence[Wish] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         traceparent: str = "",
         node: str | None = None,
     ) -> tuple[pb.PipeReply, Receipt]:
@@ -110,11 +93,12 @@ class Core:
             options.level = pb.LEVEL_SLA
             options.wishes.extend(_wire.encode_wishes(wishes))
         else:
-            level = level or ("session" if session else None)
+            level = "session" if level is None and session else level
             options.level = _wire.encode_level(level)
         options.max_staleness_ms = _wire.milliseconds(max_staleness, "max_staleness")
-        call = Call(self.router, request, Effect.READ, self._timeout(timeout), level, node=node)
-        return await self._run(call, session, traceparent)
+        runtime = self.runtime()
+        call = Call(runtime.router, request, Effect.READ, self._timeout(timeout), level, node=node)
+        return await self._run(runtime, call, session, traceparent)
 
     async def write(
         self,
@@ -127,25 +111,26 @@ class Core:
         level: WriteLevel | None = None,
         ack_regions: int = 0,
         repeat: Unfinished | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         traceparent: str = "",
     ) -> tuple[pb.PipeReply, Receipt]:
         if repeat is None:
-            level = level or default_level or ("session" if session else None)
+            level = (default_level or ("session" if session else None)) if level is None else level
         elif level in (None, repeat.level):
             level = repeat.level
         else:
             raise invalid("a repeated write must use the level of its first attempt: remove `level`", "level")
         options: pb.RequestOptions = _wire.body(request).options
         options.level, options.ack_regions = _wire.encode_level(level), ack_regions
-        call = Call(self.router, request, effect, self._timeout(timeout), level, repeat)
+        runtime = self.runtime()
+        call = Call(runtime.router, request, effect, self._timeout(timeout), level, repeat)
         if repeat or session or effect is Effect.CLEAR:
-            return await self._run(call, session, traceparent)
-        lane = self._idle_lanes.pop() if self._idle_lanes else Lane()
+            return await self._run(runtime, call, session, traceparent)
+        lane = runtime.idle_lanes.pop() if runtime.idle_lanes else Lane()
         call.sequence = lane.take()
         is_known = False
         try:
-            result = await self._run(call, None, traceparent)
+            result = await self._run(runtime, call, None, traceparent)
             is_known = True
             return result
         except HansaError as error:
@@ -155,36 +140,42 @@ class Core:
             # Nodes remember a limited number of lanes, so lanes are reused. After an unknown outcome, the lane's next
             # write to the same row would replace the record that `repeat` needs.
             if is_known or not call.unknown:
-                self._idle_lanes.append(lane)
+                runtime.idle_lanes.append(lane)
 
     async def change_consumer(self, request: pb.ConsumersRequest) -> None:
         """Such a request has no level and no request ID, and can be retried anywhere like a strong put."""
-        call = Call(self.router, pb.PipeRequest(consumers=request), Effect.IDEMPOTENT, self.timeout, "strong")
-        await self._run(call, None, "")
+        runtime = self.runtime()
+        call = Call(runtime.router, pb.PipeRequest(consumers=request), Effect.IDEMPOTENT, self.timeout, "strong")
+        await self._run(runtime, call, None, "")
 
-    def _timeout(self, timeout: float | None) -> float:
+    def _timeout(self, timeout: Duration | None) -> float:
         return self.timeout if timeout is None else check_timeout(timeout)
 
-    async def _run(self, call: Call, session: SessionState | None, traceparent: str) -> tuple[pb.PipeReply, Receipt]:
+    async def _run(
+        self, runtime: Runtime, call: Call, session: SessionState | None, traceparent: str
+    ) -> tuple[pb.PipeReply, Receipt]:
         started = time.monotonic()
         call.options.traceparent = traceparent if len(traceparent) <= TRACEPARENT_MAX else ""
         if (size := call.request.ByteSize()) > _wire.MESSAGE_BYTES_MAX:
             raise invalid(f"the request is too large ({size} bytes) and was not sent: a value can have at most 1 MiB")
+        runtime.calls_in_flight += 1
         try:
             async with asyncio.timeout(call.timeout):
-                await self.start()
+                await runtime.start()
                 reply = await (self._execute_in_session(call, session) if session else call.execute())
         except TimeoutError:
             raise call.final_error(call.timeout_error()) from None
         except HansaError as error:
             raise call.final_error(error) from error.__cause__
+        finally:
+            runtime.calls_in_flight -= 1
         request_id = call.identity.id if call.identity else None
         return reply, _wire.receipt(_wire.header(reply), call.attempts, time.monotonic() - started, request_id)
 
     async def _execute_in_session(self, call: Call, session: SessionState) -> pb.PipeReply:
         # Calls take turns, because only a server can merge two tokens.
         call.waits_for_session = True
-        async with session.lock:
+        async with session.turns.take():
             call.waits_for_session = False
             if call.effect not in (Effect.READ, Effect.CLEAR) and call.repeat is None:
                 call.sequence = session.lane.take()
@@ -192,5 +183,5 @@ class Core:
             try:
                 return await call.execute()
             finally:
-                session.issued = max(session.issued, self.shared.newest_hlc)
+                session.issued = max(session.issued, call.router.shared.newest_hlc)
                 session.token = call.session_token or session.token

@@ -5,13 +5,13 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
+import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import grpc
-
 from ._errors import invalid
+from ._fork import delaying_forks
 from ._tasks import in_thread
 
 # A token has about 50 characters. The limit catches a path that names the wrong file.
@@ -38,6 +38,8 @@ class Address:
     target: str
     """The host and port."""
     secure: bool
+    host: str
+    port: int
 
 
 @dataclass(frozen=True)
@@ -70,22 +72,31 @@ class Credentials:
         if has_token and not secure and not _is_loopback(found[3].strip("[]")):
             message = f"cannot send the token to `{url}` in plain text: use https with the cluster's ca.crt"
             raise invalid(message, "endpoints")
-        return Address(f"{found[1]}://{found[2]}", found[2], secure)
+        return Address(f"{found[1]}://{found[2]}", found[2], secure, found[3].strip("[]"), int(found[4]))
 
-    async def load(self, secure: bool) -> tuple[grpc.ChannelCredentials | None, Metadata]:
+    async def load(self, secure: bool) -> tuple[ssl.SSLContext | None, Metadata]:
         """Reads the files and runs the token callback, without blocking the event loop."""
         if not secure and not self.renewable:
             return None, self._load_token()
         return await in_thread(lambda: (self._load_tls() if secure else None, self._load_token()))
 
-    def _load_tls(self) -> grpc.ChannelCredentials:
+    def _load_tls(self) -> ssl.SSLContext:
         assert self.certs is not None
         directory, user = Path(self.certs.directory), self.certs.user
-        authorities = _read_pem(directory / "ca.crt")
-        if user is None:
-            return grpc.ssl_channel_credentials(authorities)
-        key, certificate = _read_pem(directory / f"{user}.key"), _read_pem(directory / f"{user}.crt")
-        return grpc.ssl_channel_credentials(authorities, key, certificate)
+        with delaying_forks():
+            # This context verifies the host name, and trusts none of the system's certificate authorities.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.set_alpn_protocols(["h2"])
+            try:
+                context.load_verify_locations(_pem_file(directory / "ca.crt"))
+                if user is not None:
+                    key, certificate = _pem_file(directory / f"{user}.key"), _pem_file(directory / f"{user}.crt")
+                    # Without a password, OpenSSL would prompt for one if the key is encrypted.
+                    context.load_cert_chain(certificate, key, password="")
+            except OSError as error:
+                message = f"cannot load the certificates in {directory} ({error}): use those that `hansa certs` created"
+                raise invalid(message, "certs") from None
+        return context
 
     def _load_token(self) -> Metadata:
         if self.token_file is not None:
@@ -109,15 +120,15 @@ class Credentials:
         return (("authorization", f"Bearer {found[1]}"),)
 
 
-def _read_pem(path: Path) -> bytes:
+def _pem_file(path: Path) -> Path:
+    """Checks a file first, because the errors of OpenSSL do not name it."""
     try:
         text = path.read_bytes()
     except OSError as error:
         raise invalid(f"cannot read {path}: {error.strerror}", "certs") from None
-    # gRPC would replace an empty list of authorities with the system's.
     if b"-----BEGIN " not in text:
         raise invalid(f"{path} is not a PEM file: use the files that `hansa certs` created", "certs")
-    return text
+    return path
 
 
 def _is_loopback(host: str) -> bool:

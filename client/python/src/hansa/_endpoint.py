@@ -14,8 +14,9 @@ import time
 
 from ._credentials import Address, Credentials
 from ._errors import HansaError, InvalidError, closed, unreachable
+from ._grpc import Connection
 from ._pipe import SILENT_AFTER, Pipe
-from ._tasks import Tasks, jitter, join
+from ._tasks import SilenceTimer, Tasks, jitter, join
 from ._write_health import WriteClass, WriteHealth
 from .generated import admin_pb2
 from .generated import kv_pb2 as pb
@@ -86,6 +87,10 @@ class Endpoint:
         self._is_probed = False
         self._reauthenticated_at = -math.inf
 
+    @property
+    def is_healthy(self) -> bool:
+        return not self.down and not self.silent
+
     async def pipe(self) -> Pipe:
         """Returns the endpoint's stream, and connects first if there is none."""
         if self._shared.closed.is_set():
@@ -139,8 +144,10 @@ class Endpoint:
             self.retire(pipe)
         return True
 
-    def on_message(self, header: pb.ReplyHeader) -> None:
+    def on_bytes(self) -> None:
         self.silent = False
+
+    def on_message(self, header: pb.ReplyHeader) -> None:
         self._shared.observe(header.server_hlc, header.epoch)
 
     def on_silence(self) -> None:
@@ -166,7 +173,8 @@ class Endpoint:
         self._pipe = pipe
 
     async def _open(self) -> Pipe:
-        silence = asyncio.get_running_loop().call_later(SILENT_AFTER, self.on_silence)
+        silence = SilenceTimer(self.on_silence)
+        silence.start(SILENT_AFTER)
         try:
             pipe = await self._dial()
         except HansaError:
@@ -197,9 +205,9 @@ class Endpoint:
             try:
                 async with asyncio.timeout(shared.connect_timeout):
                     tls, metadata = await shared.credentials.load(self.address.secure)
-                    pipe = opened = Pipe(self.address, tls, metadata)
+                    pipe = opened = Pipe(await Connection.open(self.address, tls), metadata)
                     shared.pipes.add(opened)
-                    opened.thread_ended.add_done_callback(lambda _: shared.pipes.discard(opened))
+                    opened.connection.closed.add_done_callback(lambda _: shared.pipes.discard(opened))
                     await pipe.handshake()
             except TimeoutError:
                 raise unreachable(f"{url}: no handshake from a node within the connect timeout") from None

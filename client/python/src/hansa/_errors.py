@@ -2,15 +2,40 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
+from collections.abc import Iterator
 from typing import Literal, Self
 
 from ._types import Lookup, Unfinished
 
 Applied = Literal["no", "maybe"]
 
+# The arguments whose names differ from those of their request fields.
+_ARGUMENTS = {
+    "after_ms": "after",
+    "answer_ms": "ack_timeout",
+    "deadline_ms": "timeout",
+    "expect_absent": "if_absent",
+    "expect_etag": "if_etag",
+    "expect_value": "if_value",
+    "max_staleness_ms": "max_staleness",
+    "session_token": "token",
+    "time_ms": "start",
+    "ttl_ms": "ttl",
+    "wait_ms": "wait",
+    "within_ms": "within",
+}
+_ARGUMENTS_OF_CALL = {
+    "increment": {"change": "by", "increment": "by"},
+    "fields": {"sort_prefix": "sort"},
+    "pull": {"max": "limit"},
+    "lock": {"ttl_ms": "lease", "value": "owner"},
+}
+
 
 class HansaError(Exception):
-    """The base class of all errors. Messages never contain keys or values."""
+    """The base class of all errors. Their text contains no values, and no keys except that of a lock."""
 
     reason: str
     """The stable name of the cause, such as `QUORUM_UNREACHABLE`."""
@@ -18,6 +43,10 @@ class HansaError(Exception):
     """A description of the problem and how to fix it."""
     applied: Applied
     """`no` if the call was not applied and never will be; `maybe` if the outcome of a write is unknown."""
+    call: str = ""
+    """The method that failed, such as `increment`. Empty if the client could not be created."""
+    keyspace: str = ""
+    """The keyspace of the call, if it has one."""
     field: str = ""
     """The request field or client setting that caused the error."""
     etag: bytes = b""
@@ -34,6 +63,7 @@ class HansaError(Exception):
     """The number of attempts, including those that could not connect."""
     unfinished: Unfinished | None = None
     """For a write that may have been applied, the value to pass as `repeat` to retry it safely."""
+    _subject: str = ""
 
     def __init__(self, reason: str, message: str, applied: Applied = "no") -> None:
         super().__init__(reason, message, applied)
@@ -42,7 +72,7 @@ class HansaError(Exception):
         self.applied = applied
 
     def __str__(self) -> str:
-        return f"{self.reason}: {self.message} (applied: {self.applied})"
+        return f"{self.reason}: {self._subject}{self.message} (applied: {self.applied})"
 
     @property
     def temporary(self) -> bool:
@@ -75,7 +105,7 @@ class IndeterminateError(HansaError):
 
 
 class ConflictError(HansaError):
-    """A condition failed. After `cas`, `current` is the row's current state."""
+    """A condition failed, or a block lost its lock. After `cas`, `current` is the row's current state."""
 
 
 class CorruptError(HansaError):
@@ -88,6 +118,30 @@ class InternalError(HansaError):
 
 class UnreachableError(HansaError):
     """The client could not reach any endpoint that it is allowed to use."""
+
+
+@contextlib.contextmanager
+def naming(call: str, keyspace: str = "", lock: bytes | None = None) -> Iterator[None]:
+    """Names the application's call in the errors of a block. The outermost name wins."""
+    try:
+        yield
+    except HansaError as error:
+        error.call, error.keyspace = call, keyspace
+        of_lock = "" if lock is None else f" of `{lock.decode(errors='backslashreplace')}`"
+        error._subject = f"`{call}`{of_lock}" + (f" in keyspace `{keyspace}`: " if keyspace else ": ")
+        _name_argument(error)
+        raise
+
+
+def _name_argument(error: HansaError) -> None:
+    """Replaces the request field in a node's message with the argument that the application passed."""
+    last = error.field.rpartition(".")[2]
+    argument = (_ARGUMENTS | _ARGUMENTS_OF_CALL.get(error.call, {})).get(last, last)
+    if error.field and argument != error.field:
+        # A field such as `value` is also an ordinary word, which must stay.
+        field = re.escape(error.field)
+        error.message = re.sub(f"^{field}(?=:)|`{field}`", f"`{argument}`", error.message)
+    error.args = (error.reason, error.message, error.applied)
 
 
 def invalid(message: str, field: str = "") -> InvalidError:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar, Unpack, cast
 
 from . import _wire
+from ._arguments import operation, token_bytes
 from ._atomic import Atomic
 from ._core import Core
 from ._errors import HansaError, IndeterminateError, InvalidError, invalid
@@ -19,6 +20,7 @@ from ._types import (
     ClearResult,
     ContainsResult,
     Data,
+    Duration,
     Field,
     GetResult,
     OverlapResult,
@@ -47,10 +49,14 @@ def _optional(data: Data | None) -> bytes | None:
 
 def partition_key(key: Data | None) -> bytes:
     """Encodes an optional filter. The protocol would read an empty key as a request for the whole keyspace."""
+    return b"" if key is None else _required_key(key)
+
+
+def _required_key(key: Data | None) -> bytes:
     encoded = _optional(key)
-    if encoded == b"":
-        raise invalid("the partition key is empty: pass a key of 1 to 4096 bytes", "key")
-    return encoded or b""
+    if not encoded:
+        raise invalid("`key` is missing or empty: pass a partition key of 1 to 4096 bytes", "key")
+    return encoded
 
 
 class AsyncOperations:
@@ -60,6 +66,7 @@ class AsyncOperations:
         self._core = core
         self._session = session
 
+    @operation(ReadOptions)
     async def get(
         self,
         keyspace: str,
@@ -81,6 +88,7 @@ class AsyncOperations:
         fence = row.header.fence or None
         return GetResult(found=row.found, fence=fence, unchanged=unchanged, receipt=receipt, **_wire.content(row))
 
+    @operation(ReadOptions)
     async def batch_get(
         self, keyspace: str, keys: Iterable[Data | tuple[Data, Data]], **options: Unpack[ReadOptions]
     ) -> BatchResult:
@@ -96,6 +104,7 @@ class AsyncOperations:
             raise _wire.bad_reply()
         return BatchResult(rows=tuple(map(_wire.lookup, reply.batch_get.rows)), receipt=receipt)
 
+    @operation(ReadOptions)
     async def contains(
         self,
         keyspace: str,
@@ -111,6 +120,7 @@ class AsyncOperations:
         reply, receipt = await self._core.read(pb.PipeRequest(get=body), self._session, **options)
         return ContainsResult(member=reply.get.found, receipt=receipt)
 
+    @operation(ReadOptions)
     async def overlap(
         self, keyspace: str, key: Data, other_key: Data, *, at_least: int = 0, **options: Unpack[ReadOptions]
     ) -> OverlapResult:
@@ -119,6 +129,28 @@ class AsyncOperations:
         reply, receipt = await self._core.read(pb.PipeRequest(overlap=body), self._session, **options)
         return OverlapResult(common=reply.overlap.common, receipt=receipt)
 
+    @operation(RangeOptions)
+    def query(
+        self,
+        keyspace: str,
+        key: Data,
+        *,
+        sort_prefix: Data = b"",
+        keys_only: bool = False,
+        page_size: int = 100,
+        page_token: bytes | str = b"",
+        **options: Unpack[RangeOptions],
+    ) -> AsyncItems[Row]:
+        """Iterates over the rows of one partition key in sort key order. A missing or empty key is an error.
+
+        With `keys_only`, the rows have no contents. The timeout applies to each page.
+        """
+        body = pb.ScanRequest(
+            keyspace=keyspace, key=_required_key(key), sort_prefix=to_bytes(sort_prefix), page_size=page_size
+        )
+        return self._rows("query", body, keys_only, page_token, options)
+
+    @operation(RangeOptions, if_none={"key": "reads every partition key, whereas `query` requires a key"})
     def scan(
         self,
         keyspace: str,
@@ -128,10 +160,10 @@ class AsyncOperations:
         key_prefix: Data = b"",
         keys_only: bool = False,
         page_size: int = 100,
-        page_token: bytes = b"",
+        page_token: bytes | str = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
-        """Iterates over the rows of one partition key in sort key order, or over a keyspace shard by shard.
+        """Iterates over a keyspace shard by shard. With `key`, it does the same as `query`.
 
         `sort_prefix`, `descending` and the bounds on the sort key require `key`, and `key_prefix` excludes it. With
         `keys_only`, the rows have no contents. The timeout applies to each page.
@@ -143,8 +175,9 @@ class AsyncOperations:
             key_prefix=to_bytes(key_prefix),
             page_size=page_size,
         )
-        return self._rows(body, keys_only, page_token, options)
+        return self._rows("scan", body, keys_only, page_token, options)
 
+    @operation(RangeOptions)
     def fields(
         self,
         keyspace: str,
@@ -153,15 +186,20 @@ class AsyncOperations:
         sort: Data = b"",
         keys_only: bool = False,
         page_size: int = 100,
-        page_token: bytes = b"",
+        page_token: bytes | str = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
         """Iterates over the fields of one map. A set field has one row for each element. Bounds apply to field names."""
         body = pb.ScanRequest(
-            keyspace=keyspace, key=to_bytes(key), sort_prefix=to_bytes(sort), whole_sort=True, page_size=page_size
+            keyspace=keyspace,
+            key=_required_key(to_bytes(key)),
+            sort_prefix=to_bytes(sort),
+            whole_sort=True,
+            page_size=page_size,
         )
-        return self._rows(body, keys_only, page_token, options)
+        return self._rows("fields", body, keys_only, page_token, options)
 
+    @operation(RangeOptions)
     def members(
         self,
         keyspace: str,
@@ -170,14 +208,17 @@ class AsyncOperations:
         sort: Data = b"",
         field: Field | None = None,
         page_size: int = 100,
-        page_token: bytes = b"",
+        page_token: bytes | str = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[bytes]:
         """Iterates over the elements of a set in byte order. The timeout applies to each page."""
         request = pb.PipeRequest(members=pb.MembersRequest(**_row(keyspace, key, sort, field), page_size=page_size))
-        pages = self._pages(request, pb.RANGE_SELECT_UNSPECIFIED, options, page_token, lambda reply: reply.elements)
-        return AsyncItems(pages, lambda: self._count(request, options))
+        pages = self._pages(
+            "members", request, pb.RANGE_SELECT_UNSPECIFIED, options, page_token, lambda reply: reply.elements
+        )
+        return AsyncItems(pages, lambda: self._count("members", request, options))
 
+    @operation(ReadOptions)
     def partition_keys(
         self,
         keyspace: str,
@@ -185,16 +226,18 @@ class AsyncOperations:
         key_prefix: Data = b"",
         limit: int | None = None,
         page_size: int = 100,
-        page_token: bytes = b"",
+        page_token: bytes | str = b"",
         **options: Unpack[ReadOptions],
     ) -> AsyncItems[bytes]:
         """Iterates over the partition keys that have at least one row, shard by shard."""
         body = pb.ScanRequest(keyspace=keyspace, key_prefix=to_bytes(key_prefix), page_size=page_size)
         request, ranged = pb.PipeRequest(scan=body), cast(RangeOptions, {**options, "limit": limit})
 
-        def pages(token: bytes) -> AsyncPages[bytes]:
+        def pages(token: bytes | str) -> AsyncPages[bytes]:
             select = pb.RANGE_SELECT_PARTITION_KEYS
-            return self._pages(request, select, ranged, token, lambda reply: (it.key for it in reply.rows))
+            return self._pages(
+                "partition_keys", request, select, ranged, token, lambda reply: (it.key for it in reply.rows)
+            )
 
         async def count() -> int:
             # A node can count rows, but not partition keys.
@@ -202,26 +245,29 @@ class AsyncOperations:
 
         return AsyncItems(pages(page_token), count)
 
-    def _rows(self, body: pb.ScanRequest, keys_only: bool, page_token: bytes, options: RangeOptions) -> AsyncItems[Row]:
+    def _rows(
+        self, call: str, body: pb.ScanRequest, keys_only: bool, page_token: bytes | str, options: RangeOptions
+    ) -> AsyncItems[Row]:
         def rows(reply: pb.ScanReply) -> Iterable[Row]:
             # Nodes of version 0.1.0 ignore the key prefix.
             return (_wire.row(it) for it in reply.rows if it.key.startswith(body.key_prefix))
 
         request = pb.PipeRequest(scan=body)
         select = pb.RANGE_SELECT_KEYS if keys_only else pb.RANGE_SELECT_UNSPECIFIED
-        pages = self._pages(request, select, options, page_token, rows)
-        return AsyncItems(pages, lambda: self._count(request, options))
+        pages = self._pages(call, request, select, options, page_token, rows)
+        return AsyncItems(pages, lambda: self._count(call, request, options))
 
-    async def _count(self, request: pb.PipeRequest, options: RangeOptions) -> int:
-        pages: AsyncPages[int] = self._pages(request, pb.RANGE_SELECT_COUNT, options, b"", lambda it: [it.count])
+    async def _count(self, call: str, request: pb.PipeRequest, options: RangeOptions) -> int:
+        pages: AsyncPages[int] = self._pages(call, request, pb.RANGE_SELECT_COUNT, options, b"", lambda it: [it.count])
         return sum([page.items[0] async for page in pages])
 
     def _pages(
         self,
+        call: str,
         template: pb.PipeRequest,
         select: pb.RangeSelect,
         options: RangeOptions,
-        page_token: bytes,
+        page_token: bytes | str,
         items: Callable[[Any], Iterable[T]],
     ) -> AsyncPages[T]:
         """Returns the pages of a scan or a set. `items` extracts the items from the body of a reply."""
@@ -240,8 +286,9 @@ class AsyncOperations:
                 raise InvalidError("NOT_SERVED", message)
             return Page(items=tuple(items(body)), next_token=body.next_page_token, receipt=receipt)
 
-        return AsyncPages(fetch, page_token)
+        return AsyncPages(fetch, token_bytes(page_token, "page_token"), call, _wire.body(template).keyspace)
 
+    @operation(WriteOptions)
     async def put(
         self,
         keyspace: str,
@@ -250,7 +297,7 @@ class AsyncOperations:
         *,
         sort: Data = b"",
         field: Field | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         context: bytes | None = None,
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
@@ -263,6 +310,7 @@ class AsyncOperations:
         body = pb.PutRequest(**row, value=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl), context=context)
         return await self._write(pb.PipeRequest(put=body), Effect.IDEMPOTENT, options)
 
+    @operation(WriteOptions, if_none={"context": "deletes all siblings in a multi keyspace"})
     async def delete(
         self,
         keyspace: str,
@@ -277,6 +325,11 @@ class AsyncOperations:
         body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=context)
         return await self._write(pb.PipeRequest(delete=body), Effect.IDEMPOTENT, options)
 
+    # `repeat` passes this check, so that the method can explain why it does not take one.
+    @operation(
+        WriteOptions,
+        if_none={"sort": "is not limited to one sort key", "field": "is not limited to one field"},
+    )
     async def clear(
         self,
         keyspace: str,
@@ -311,6 +364,7 @@ class AsyncOperations:
             if not body.page_token:
                 return ClearResult(deleted=deleted, receipt=receipt)
 
+    @operation(WriteOptions)
     async def cas(
         self,
         keyspace: str,
@@ -322,7 +376,7 @@ class AsyncOperations:
         if_value: Data | None = None,
         sort: Data = b"",
         field: Field | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
         """Compare-and-set at level strong: writes a register, or deletes it if `value` is None.
@@ -342,6 +396,7 @@ class AsyncOperations:
             body.expect_absent = True
         return await self._write(pb.PipeRequest(compare_and_set=body), Effect.ONCE, options, "strong")
 
+    @operation(WriteOptions)
     async def increment(
         self,
         keyspace: str,
@@ -359,6 +414,7 @@ class AsyncOperations:
         body = pb.UpdateRequest(**_row(keyspace, key, sort, field), increment=by)
         return await self._write(pb.PipeRequest(update=body), Effect.ONCE, options)
 
+    @operation(WriteOptions)
     async def add(
         self,
         keyspace: str,
@@ -373,6 +429,7 @@ class AsyncOperations:
         body = pb.UpdateRequest(**_row(keyspace, key, sort, field), add=to_bytes(element))
         return await self._write(pb.PipeRequest(update=body), Effect.IDEMPOTENT, options)
 
+    @operation(WriteOptions)
     async def remove(
         self,
         keyspace: str,
@@ -387,6 +444,7 @@ class AsyncOperations:
         body = pb.UpdateRequest(**_row(keyspace, key, sort, field), remove=to_bytes(element))
         return await self._write(pb.PipeRequest(update=body), Effect.IDEMPOTENT, options)
 
+    @operation(WriteOptions)
     async def turn(
         self, keyspace: str, key: Data, on: bool, *, field: Field, sort: Data = b"", **options: Unpack[WriteOptions]
     ) -> WriteResult:
@@ -394,8 +452,9 @@ class AsyncOperations:
         body = pb.UpdateRequest(**_row(keyspace, key, sort, field), turn=on)
         return await self._write(pb.PipeRequest(update=body), Effect.IDEMPOTENT, options)
 
+    @operation(WriteOptions)
     async def atomic(
-        self, keyspace: str, key: Data, changes: Atomic, *, ttl: float | None = None, **options: Unpack[WriteOptions]
+        self, keyspace: str, key: Data, changes: Atomic, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
     ) -> WriteResult:
         """Changes several rows of one partition key. Either all changes are applied or none.
 

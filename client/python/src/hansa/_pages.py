@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Generic, Self, TypeVar
 
+from ._errors import naming
+from ._tasks import Turns
 from ._types import Page
 
 T = TypeVar("T")
@@ -15,19 +16,21 @@ T = TypeVar("T")
 class AsyncPages(Generic[T]):
     """An iterator over pages. After an error or a cancellation, the next call requests the same page again."""
 
-    def __init__(self, fetch: Callable[[bytes], Awaitable[Page[T]]], token: bytes) -> None:
+    def __init__(self, fetch: Callable[[bytes], Awaitable[Page[T]]], token: bytes, call: str, keyspace: str) -> None:
+        self._call, self._keyspace = call, keyspace
         self._fetch = fetch
         self._token: bytes | None = token
-        self._lock = asyncio.Lock()
+        self._turns = Turns()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Page[T]:
-        async with self._lock:
+        async with self._turns.take():
             if self._token is None:
                 raise StopAsyncIteration
-            page = await self._fetch(self._token)
+            with naming(self._call, self._keyspace):
+                page = await self._fetch(self._token)
             self._token = page.next_token or None
             return page
 

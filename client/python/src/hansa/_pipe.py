@@ -1,8 +1,7 @@
 """One `Kv.Pipe` stream to a node: many requests at once, with replies in any order.
 
-The stream uses grpcio's blocking API in a thread, which hands each reply to the event loop. `grpc.aio` shares one
-poller among all event loops of a process, whereas here every client can have its own loop. Only `_requests` and
-`_receive` run outside the event loop.
+A node closes a connection whose client has been paused for long. A write that is sent before the client notices would
+have an unknown outcome. A write therefore needs a *confirmed* stream: the node has answered a recent request or ping.
 """
 
 from __future__ import annotations
@@ -10,18 +9,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import queue
-import threading
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any, Protocol
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Protocol
 
-import grpc
+from google.protobuf.message import DecodeError
 
 from . import _wire
-from ._credentials import Address, Metadata
+from ._credentials import Metadata
 from ._errors import from_status, unreachable
-from ._tasks import in_thread
+from ._grpc import Code, Connection, Status, Stream
+from ._tasks import SilenceTimer
 from .generated import admin_pb2
 from .generated import kv_pb2 as pb
 
@@ -31,23 +30,19 @@ PING_AFTER = 1.0
 SILENT_AFTER = 1.0
 # The number of requests in flight if the node states no limit.
 IN_FLIGHT_DEFAULT = 1024
+# A stream stays confirmed for this many seconds, plus its round trip.
+CONFIRMED_FOR = 3.0
 
-_CHANNEL_OPTIONS = [
-    # HTTP/2 pings close a connection that a partition or a firewall has cut.
-    ("grpc.keepalive_time_ms", 1000),
-    ("grpc.keepalive_timeout_ms", 2000),
-    ("grpc.http2.ping_timeout_ms", 2000),
-    ("grpc.http2.max_pings_without_data", 0),
-    # Each stream gets a new connection, with current certificates and without gRPC's own backoff and retries.
-    ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.enable_retries", 0),
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.max_receive_message_length", 16 << 20),
-]
+# Makes the node send empty replies while it receives a large request, behind which the pings wait.
+_PROGRESS = ("hansa-progress", "1")
 
 
 class NotSent(Exception):
     """The stream ended before the request was queued."""
+
+
+class Unconfirmed(Exception):
+    """The caller gave up on a silent node before the write was queued."""
 
 
 class Broken(Exception):
@@ -57,10 +52,26 @@ class Broken(Exception):
 class Observer(Protocol):
     """Receives facts about the node, whether or not a caller is waiting for a reply."""
 
+    def on_bytes(self) -> None: ...
     def on_message(self, header: pb.ReplyHeader) -> None: ...
     def on_silence(self) -> None: ...
     def on_shutdown(self) -> None: ...
     def on_broken(self, pipe: Pipe, lived: float) -> None: ...
+
+
+@dataclass(frozen=True, order=True)
+class _Moment:
+    """Includes the wall clock, because the monotonic clock stops while the machine is suspended."""
+
+    monotonic: float
+    wall: float
+
+    @classmethod
+    def now(cls) -> _Moment:
+        return cls(time.monotonic(), time.time())
+
+    def age(self) -> float:
+        return max(time.monotonic() - self.monotonic, time.time() - self.wall)
 
 
 @dataclass
@@ -68,39 +79,36 @@ class _OpenRequest:
     reply: asyncio.Future[pb.PipeReply | None]
     """None means that the stream ended."""
     slots: list[asyncio.Semaphore]
+    ticket: int = -1
+    sent: _Moment = field(default_factory=_Moment.now)
 
 
 class Pipe:
-    def __init__(self, address: Address, tls: grpc.ChannelCredentials | None, metadata: Metadata) -> None:
-        """Starts to connect. Call `handshake` next, and `close` in any case."""
+    def __init__(self, connection: Connection, metadata: Metadata) -> None:
+        """Call `handshake` next, and `close` in any case."""
+        self.connection = connection
         self.hello = pb.Hello()
         self.round_trip = 0.0
         self.is_open = True
         self._loop = asyncio.get_running_loop()
-        self.thread_ended: asyncio.Future[None] = self._loop.create_future()
         self._metadata = metadata
         self._observer: Observer | None = None
         self._why_closed = ""
         self._is_retired = self._has_pinged = self._is_shutting_down = False
         self._opened_at = self._heard_at = self._loop.time()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = SilenceTimer(self._check_silence)
         self._ids = itertools.count(1)
         self._greeting: asyncio.Future[pb.PipeReply | None] = self._loop.create_future()
         self._open = {0: _OpenRequest(self._greeting, [])}
-        # The outbox holds the ID of a request, so that a cancellation can still withdraw it from `_unsent`.
-        self._outbox: queue.SimpleQueue[int | bytes | None] = queue.SimpleQueue()
-        self._unsent: dict[int, bytes] = {}
-        target = f"dns:///{address.target}"
-        if tls is None:
-            self._channel = grpc.insecure_channel(target, _CHANNEL_OPTIONS)
-        else:
-            self._channel = grpc.secure_channel(target, tls, _CHANNEL_OPTIONS)
-        method: Any = self._channel.stream_stream("/hansa.v1.Kv/Pipe", response_deserializer=pb.PipeReply.FromString)
-        self._stream = method(self._requests(), metadata=metadata)
-        threading.Thread(target=self._receive, name="hansa-pipe", daemon=True).start()
+        self._pings: dict[int, _Moment] = {}
+        self._confirmed = self._pinged = _Moment.now()
+        # Wakes the writes that wait for a confirmation.
+        self._changed = asyncio.Event()
+        self._stream = Stream(self._deliver, self._ended, self._hear)
 
     async def handshake(self) -> None:
         """Waits for the node's `Hello`, and measures the round trip. The caller limits the time."""
+        self.connection.start("/hansa.v1.Kv/Pipe", (*self._metadata, _PROGRESS), self._stream)
         greeting = await self._greeting
         if greeting is None:
             raise unreachable(self._why_closed)
@@ -121,12 +129,16 @@ class Pipe:
     def monitor(self, observer: Observer) -> None:
         """Starts to ping the node whenever the stream is quiet."""
         self._observer = observer
-        self._timer = self._loop.call_later(PING_AFTER, self._check_silence)
+        self._timer.start(PING_AFTER)
+        self.connection.keep_alive()
 
-    async def call(self, request: pb.PipeRequest, before_send: Callable[[], None]) -> pb.PipeReply:
+    async def call(
+        self, request: pb.PipeRequest, before_send: Callable[[], None], gives_up: Callable[[], bool] | None = None
+    ) -> pb.PipeReply:
         """Waits for capacity, runs `before_send`, sends the request and returns the reply.
 
         `before_send` may change the request or raise an exception. Cancelling the caller cancels the request.
+        A write passes `gives_up`. It then also waits for a confirmed stream, unless that function returns true.
         """
         needed = [self._slots]
         if _wire.body_name(request) in ("changes", "pull"):
@@ -136,19 +148,45 @@ class Pipe:
             for slot in needed:
                 await slot.acquire()
                 held.callback(slot.release)
+            if gives_up:
+                await self._confirm(gives_up)
             if not self.is_open:
                 raise NotSent
             before_send()
             held.pop_all()
         return await self._exchange(request, needed)
 
+    async def _confirm(self, gives_up: Callable[[], bool]) -> None:
+        limit = CONFIRMED_FOR + self.round_trip
+        if not self.is_open or self._confirmed.age() <= limit:
+            return
+        if self._pinged.age() > limit:
+            self._ping()
+        # On a slow link, the reply can take longer than the limit. It still confirms the stream for this write.
+        pinged = self._pinged
+        while self.is_open and self._confirmed < pinged and self._confirmed.age() > limit:
+            if gives_up():
+                raise Unconfirmed
+            await self._changed.wait()
+
+    def _wake_writes(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+    def _ping(self) -> None:
+        # A node that does not know pings replies with an error, which also shows that it is alive.
+        request_id = next(self._ids)
+        self._pings[request_id] = self._pinged = _Moment.now()
+        self._send(pb.PipeRequest(id=request_id, ping=True))
+
+    def _send(self, request: pb.PipeRequest) -> int:
+        return self.connection.send(self._stream, request.SerializeToString())
+
     async def _exchange(self, request: pb.PipeRequest, slots: list[asyncio.Semaphore]) -> pb.PipeReply:
         if not self.is_open:
             raise NotSent
         request.id = request_id = next(self._ids)
-        entry = self._open[request_id] = _OpenRequest(self._loop.create_future(), slots)
-        self._unsent[request_id] = request.SerializeToString()
-        self._outbox.put(request_id)
+        entry = self._open[request_id] = _OpenRequest(self._loop.create_future(), slots, self._send(request))
         try:
             reply = await entry.reply
         finally:
@@ -160,12 +198,12 @@ class Pipe:
     def _cancel(self, request_id: int) -> None:
         if request_id not in self._open:
             return
-        if self._unsent.pop(request_id, None) is None:
+        if not self.connection.withdraw(self._stream, self._open[request_id].ticket):
             if not self.hello.supports_cancel:
                 # The node counts the request until it replies, so the slot stays taken.
                 return
             # The node reads this before any request that reuses the slot.
-            self._outbox.put(pb.PipeRequest(id=request_id, cancel=True).SerializeToString())
+            self._send(pb.PipeRequest(id=request_id, cancel=True))
         self._finish(request_id, None)
 
     def _finish(self, request_id: int, reply: pb.PipeReply | None) -> None:
@@ -179,20 +217,26 @@ class Pipe:
 
     async def topology(self, timeout: float) -> admin_pb2.TopologyReply:
         """Fetches the topology over this stream's connection."""
-
-        def fetch() -> admin_pb2.TopologyReply:
-            try:
-                method: Any = self._channel.unary_unary("/hansa.v1.Admin/Topology")
-                return admin_pb2.TopologyReply.FromString(method(b"", timeout=timeout, metadata=self._metadata))
-            except ValueError:
-                raise unreachable("the connection broke") from None
-            except grpc.RpcError as error:
-                code = error.code()
-                reason = "ACCESS_DENIED" if code == grpc.StatusCode.PERMISSION_DENIED else code.name
-                message = f"cannot fetch the topology for discovery: {error.details()}"
-                raise from_status(code.value[0], reason, message, "no") from None
-
-        return await in_thread(fetch)
+        replies: list[bytes] = []
+        ended: asyncio.Future[Status] = self._loop.create_future()
+        stream = Stream(replies.append, ended.set_result)
+        self.connection.start("/hansa.v1.Admin/Topology", self._metadata, stream)
+        try:
+            self.connection.send(stream, b"", is_last=True)
+            await asyncio.wait([ended], timeout=timeout)
+        finally:
+            self.connection.cancel(stream)
+        status = (
+            ended.result() if ended.done() else Status(Code.DEADLINE_EXCEEDED, "no reply within the connect timeout")
+        )
+        if status.code != Code.OK:
+            message = f"cannot fetch the topology for discovery: {status.message}"
+            reason = "ACCESS_DENIED" if status.code is Code.PERMISSION_DENIED else status.code.name
+            raise from_status(status.code, reason, message, "no")
+        try:
+            return admin_pb2.TopologyReply.FromString(replies[0])
+        except (IndexError, DecodeError):
+            raise _wire.bad_reply() from None
 
     def retire(self) -> None:
         """Closes the stream once its requests in flight have ended."""
@@ -205,10 +249,9 @@ class Pipe:
         if not self.is_open:
             return
         self.is_open, self._why_closed = False, why
-        if self._timer:
-            self._timer.cancel()
-        self._unsent.clear()
-        self._stream.cancel()
+        self._timer.cancel()
+        self.connection.close(why)
+        self._wake_writes()
         for request_id in list(self._open):
             self._finish(request_id, unanswered if request_id else None)
 
@@ -218,53 +261,44 @@ class Pipe:
         if delay <= 0:
             if self._has_pinged:
                 self._observer.on_silence()
+                self._wake_writes()
             else:
-                # A node that does not know pings replies with an error, which also shows that it is alive.
-                self._outbox.put(pb.PipeRequest(id=next(self._ids), ping=True).SerializeToString())
+                self._ping()
             self._has_pinged, delay = True, SILENT_AFTER
-        self._timer = self._loop.call_later(delay, self._check_silence)
+        self._timer.start(delay)
 
-    def _deliver(self, reply: pb.PipeReply) -> None:
+    def _hear(self) -> None:
         self._heard_at, self._has_pinged = self._loop.time(), False
-        if self._observer and self.is_open:
+        if self._observer:
+            self._observer.on_bytes()
+
+    def _deliver(self, message: bytes) -> None:
+        try:
+            reply = pb.PipeReply.FromString(message)
+        except DecodeError:
+            self._ended(Status(Code.INTERNAL, "the server sent an invalid message"))
+            return
+        entry = self._open.get(reply.id)
+        if sent := entry.sent if entry else self._pings.pop(reply.id, None):
+            self._confirmed = max(self._confirmed, sent)
+            self._wake_writes()
+        if self._observer:
             self._observer.on_message(_wire.header(reply))
-            if reply.id in self._open:
+            if entry:
                 was_shutting_down = self._is_shutting_down
                 self._is_shutting_down = reply.error.reason == "SHUTTING_DOWN"
                 if self._is_shutting_down and not was_shutting_down:
                     self._observer.on_shutdown()
         self._finish(reply.id, reply)
 
-    def _ended(self, code: grpc.StatusCode, details: str, none_applied: bool) -> None:
-        self.thread_ended.set_result(None)
+    def _ended(self, status: Status) -> None:
         if not self.is_open:
             return
-        why = details or f"the server ended the stream with status {code.name}"
-        if not self.hello.node and code in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL):
+        why = status.message
+        if not self.hello.node and status.code in (Code.UNIMPLEMENTED, Code.INTERNAL):
             why = f"this address is not the client port of a Hansa node ({why}): use the node's `listen` address"
-        unavailable = grpc.StatusCode.UNAVAILABLE.value[0]
-        rejection = pb.Error(code=unavailable, reason="SHUTTING_DOWN", applied=pb.APPLIED_NO, message=why)
+        rejection = pb.Error(code=Code.UNAVAILABLE, reason="SHUTTING_DOWN", applied=pb.APPLIED_NO, message=why)
+        none_applied = status.trailers.get("hansa-unanswered") == "not-applied"
         self.close(why, pb.PipeReply(error=rejection) if none_applied else None)
         if self._observer:
             self._observer.on_broken(self, self._loop.time() - self._opened_at)
-
-    def _requests(self) -> Iterator[bytes]:
-        while (item := self._outbox.get()) is not None:
-            if message := self._unsent.pop(item, None) if isinstance(item, int) else item:
-                yield message
-
-    def _receive(self) -> None:
-        stream = self._stream
-        try:
-            for reply in stream:
-                self._loop.call_soon_threadsafe(self._deliver, reply)
-        except grpc.RpcError:
-            pass
-        except RuntimeError:
-            # The event loop was closed before the client.
-            stream.cancel()
-        none_applied = any(tuple(it) == ("hansa-unanswered", "not-applied") for it in stream.trailing_metadata() or ())
-        self._outbox.put(None)
-        self._channel.close()
-        with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._ended, stream.code(), stream.details(), none_applied)

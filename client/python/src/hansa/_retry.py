@@ -21,7 +21,6 @@ class Target(enum.Enum):
     """The endpoints that the next attempt may use, relative to the first attempt that may have been applied."""
 
     ANYWHERE = enum.auto()
-    SAME_REGION = enum.auto()
     SAME_NODE = enum.auto()
     NOWHERE = enum.auto()
 
@@ -37,10 +36,12 @@ class Failure(enum.Enum):
     """The user has to wait. Other nodes must not be used to evade the limit."""
     UNAUTHENTICATED = enum.auto()
     """A new connection may have newer credentials."""
+    NO_QUORUM = enum.auto()
+    """The region is cut off from the majority. Another region may succeed."""
     PERMANENT = enum.auto()
 
 
-# QUORUM_UNREACHABLE and SESSION_UNAVAILABLE are permanent, so that the caller can choose another level or region.
+# SESSION_UNAVAILABLE is permanent, so that the caller can choose another level or region.
 _FAILURES = {
     "OVERLOADED": Failure.OVERLOADED,
     "RATE_LIMITED": Failure.RATE_LIMITED,
@@ -63,13 +64,11 @@ def classify(reason: str) -> Failure:
     return _FAILURES.get(reason, Failure.PERMANENT)
 
 
-def target_after_unknown(effect: Effect, level: str | None, is_repeat: bool) -> Target:
+def target_after_unknown(effect: Effect, level: str | None) -> Target:
     """Returns where a write may be retried once it may have been applied.
 
     At level strong, every node recognizes the duplicate by its request ID. Otherwise, only the original node does.
     """
     if effect is Effect.CLEAR:
         return Target.NOWHERE
-    if level == "strong":
-        return Target.SAME_REGION if effect is Effect.ONCE else Target.ANYWHERE
-    return Target.NOWHERE if effect is Effect.ONCE and not is_repeat else Target.SAME_NODE
+    return Target.ANYWHERE if level == "strong" else Target.SAME_NODE

@@ -65,7 +65,7 @@ class Router:
         now = time.monotonic()
 
         def rank(it: Endpoint) -> tuple[bool, bool, bool, float]:
-            failed = it.down or it.silent or (write is not None and it.writes[write].is_stalled(now))
+            failed = not it.is_healthy or (write is not None and it.writes[write].is_stalled(now))
             round_trip = ROUND_TRIP_UNKNOWN if it.round_trip is None else it.round_trip
             return failed, it.role is Role.STANDBY, not self._is_home(it), round_trip
 

@@ -12,7 +12,6 @@ All SDKs share this format.
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import re
 import secrets
@@ -20,6 +19,9 @@ import struct
 from dataclasses import dataclass, field
 
 from ._errors import InvalidError
+from ._fork import ProcessId, process_id
+from ._tasks import Turns
+from ._types import token_to_text
 
 TOKEN_BYTES_MAX = 160
 
@@ -36,6 +38,12 @@ def _random_session() -> int:
 class Lane:
     session: int = field(default_factory=_random_session)
     next_seq: int = 1
+    process: ProcessId = field(default_factory=process_id)
+
+    def leave_parent(self) -> None:
+        """In a forked process, continues under a new ID. A node would take two writes with one ID for duplicates."""
+        if self.process != process_id():
+            self.session, self.next_seq, self.process = _random_session(), 1, process_id()
 
     def skip(self, count: int) -> None:
         """Skips request numbers. When they run out, the lane continues under a new ID."""
@@ -45,6 +53,7 @@ class Lane:
 
     def take(self) -> tuple[int, int]:
         """Returns the next ID and number. The number is used up, whatever becomes of the write."""
+        self.leave_parent()
         taken = self.session, self.next_seq
         self.skip(1)
         return taken
@@ -56,13 +65,14 @@ class SessionState:
     issued: int = 0
     """The newest server clock value that the session has seen."""
     token: bytes = b""
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    turns: Turns = field(default_factory=Turns)
 
     def export(self, ahead: int) -> str:
+        self.lane.leave_parent()
         lane = Lane(self.lane.session, self.lane.next_seq)
         lane.skip(ahead)
         data = _FIXED.pack(lane.session, lane.next_seq, self.issued) + self.token
-        return "hansa1." + base64.urlsafe_b64encode(data + _checksum(data)).decode().rstrip("=")
+        return "hansa1." + token_to_text(data + _checksum(data))
 
     @classmethod
     def parse(cls, text: str) -> SessionState:

@@ -6,8 +6,9 @@ import functools
 import os
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
+from ._arguments import Operation
 from ._async_client import AsyncClient, AsyncSession
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
@@ -17,10 +18,11 @@ from ._lock import AsyncLock
 from ._loop_thread import LoopThread
 from ._operations import AsyncOperations
 from ._pages import AsyncItems
-from ._types import ChangePage, Delivery, EndpointInfo, Page
+from ._types import ChangePage, Delivery, Duration, EndpointInfo, Page
 
 P = ParamSpec("P")
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _Wrapper:
@@ -29,26 +31,34 @@ class _Wrapper:
         self._inner = inner
 
 
+def _unchecked(method: F) -> tuple[F, Callable[[Any], Any]]:
+    """Separates a method from its checks. They must run in the caller's thread, so that a warning names the caller."""
+    operation: Operation | None = getattr(method, "_operation", None)
+    return (cast(F, operation.method), operation.wrap) if operation else (method, lambda it: it)
+
+
 def _blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[_Wrapper, P], T]:
     """Turns a coroutine method into a blocking method with the same signature and documentation."""
+    method, check = _unchecked(method)
 
     @functools.wraps(method)
     def call(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._thread.call(lambda: method(self._inner, *args, **kwargs))
 
-    return call
+    return cast("Callable[Concatenate[_Wrapper, P], T]", check(call))
 
 
 def _wrapping(
     method: Callable[Concatenate[Any, P], Any], wrapper: Callable[[LoopThread, Any], T]
 ) -> Callable[Concatenate[_Wrapper, P], T]:
     """Adapts a method that only constructs an object, so that it returns the object's blocking wrapper."""
+    method, check = _unchecked(method)
 
     @functools.wraps(method)
     def call(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return wrapper(self._thread, method(self._inner, *args, **kwargs))
 
-    return call
+    return cast("Callable[Concatenate[_Wrapper, P], T]", check(call))
 
 
 def _iterating(method: Callable[Concatenate[Any, P], AsyncItems[T]]) -> Callable[Concatenate[_Wrapper, P], Items[T]]:
@@ -133,7 +143,6 @@ class Lock(_Wrapper):
     @property
     def held(self) -> bool:
         """Whether the lock was acquired and has been neither released nor lost."""
-        # A forked process has a copy of the lock's state, but does not hold the lock.
         return self._thread.is_running and self._inner.held
 
     def acquire(self) -> bool:
@@ -145,7 +154,7 @@ class Lock(_Wrapper):
 
     release = _blocking(AsyncLock.release)
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is no longer held. Returns false if it is still held after `timeout` seconds."""
         return not self.held or self._thread.call(lambda: self._inner.wait_lost(timeout))
 
@@ -153,18 +162,20 @@ class Lock(_Wrapper):
         self._acquire_with(self._inner.__aenter__)
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         if self._thread.is_running:
-            self._thread.call(self._inner.__aexit__)
+            self._thread.call(lambda: self._inner.__aexit__(kind))
+        elif kind is None and self._inner._is_expected():
+            self._inner._report_loss()
 
     def _acquire_with(self, acquire: Callable[[], Awaitable[T]]) -> T:
         try:
             return self._thread.call(acquire)
         except HansaError:
             raise
-        except BaseException:
+        except BaseException as error:
             # An interrupt can arrive after the lock was acquired. The client would then renew it indefinitely.
-            self.__exit__()
+            self.__exit__(type(error))
             raise
 
 
@@ -175,6 +186,7 @@ class Operations(_Wrapper):
     batch_get = _blocking(AsyncOperations.batch_get)
     contains = _blocking(AsyncOperations.contains)
     overlap = _blocking(AsyncOperations.overlap)
+    query = _iterating(AsyncOperations.query)
     scan = _iterating(AsyncOperations.scan)
     fields = _iterating(AsyncOperations.fields)
     members = _iterating(AsyncOperations.members)
@@ -194,18 +206,22 @@ class Session(Operations):
     __doc__ = AsyncSession.__doc__
 
     token = _blocking(AsyncSession.token)
+    token_text = _blocking(AsyncSession.token_text)
     export = _blocking(AsyncSession.export)
 
 
 @functools.wraps(AsyncClient.endpoints)
 async def _endpoints(client: AsyncClient) -> list[EndpointInfo]:
+    # In a forked process, this can be the first call.
+    await client.connect()
     return client.endpoints()
 
 
 class Client(Operations):
     """The blocking client for one cluster. Share it among all threads, and close it at the end.
 
-    The constructor connects. See `AsyncClient` for its arguments.
+    The constructor connects, and a forked process connects again with its first call.
+    See `AsyncClient` for its arguments.
     """
 
     def __init__(
@@ -215,9 +231,9 @@ class Client(Operations):
         region: str | None = None,
         stay_in_region: bool = False,
         discover: bool = False,
-        discover_every: float = 10.0,
-        timeout: float = 5.0,
-        connect_timeout: float = 2.0,
+        discover_every: Duration = 10.0,
+        timeout: Duration = 5.0,
+        connect_timeout: Duration = 2.0,
         certs: Certs | None = None,
         token: str | Callable[[], str] | None = None,
         token_file: str | os.PathLike[str] | None = None,

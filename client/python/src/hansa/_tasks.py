@@ -3,19 +3,91 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import contextlib
 import logging
 import random
-import threading
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ._errors import HansaError, closed
+from ._errors import HansaError, closed, invalid
+from ._fork import ProcessId, process_id
+from ._native import start_thread
 
 T = TypeVar("T")
 
 log = logging.getLogger("hansa")
+
+# A timer that is late by more than this many seconds shows that the process or its event loop was paused.
+PAUSED_AFTER = 0.25
+
+
+@dataclass(frozen=True)
+class Place:
+    """The process and event loop to which a task, future or lock belongs."""
+
+    process: ProcessId
+    loop: asyncio.AbstractEventLoop
+
+    @classmethod
+    def current(cls) -> Place:
+        return cls(process_id(), asyncio.get_running_loop())
+
+    @property
+    def is_current(self) -> bool:
+        try:
+            return self == Place.current()
+        except RuntimeError:
+            return False
+
+    @property
+    def is_inherited(self) -> bool:
+        return self.process != process_id()
+
+    @property
+    def has_ended(self) -> bool:
+        return self.is_inherited or self.loop.is_closed()
+
+    def require(self) -> None:
+        if not self.is_current:
+            raise invalid("this object belongs to another event loop: create one for each loop")
+
+
+class Turns:
+    """A mutex that moves to another event loop when its loop has ended or its process was forked."""
+
+    def __init__(self) -> None:
+        self._place: Place | None = None
+        self._lock = asyncio.Lock()
+
+    def take(self) -> asyncio.Lock:
+        if self._place is None or self._place.has_ended:
+            self._place, self._lock = Place.current(), asyncio.Lock()
+        self._place.require()
+        return self._lock
+
+
+class SilenceTimer:
+    """A timer for the silence of a node. After a pause of this process, it first gives the node time to be heard."""
+
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._callback = callback
+        self._handle: asyncio.TimerHandle | None = None
+
+    def start(self, delay: float) -> None:
+        self._handle = self._loop.call_later(delay, self._expire, self._loop.time() + delay, delay)
+
+    def cancel(self) -> None:
+        if self._handle:
+            self._handle.cancel()
+
+    def _expire(self, due: float, delay: float) -> None:
+        if self._loop.time() - due > PAUSED_AFTER:
+            # The wait is repeated only once, so that a loop that is always late still detects a dead node.
+            self._handle = self._loop.call_later(delay, self._callback)
+        else:
+            self._callback()
 
 
 class Tasks:
@@ -72,17 +144,25 @@ async def wait_for_event(event: asyncio.Event, timeout: float | None) -> bool:
 
 async def in_thread(function: Callable[[], T]) -> T:
     """Runs a blocking function. Unlike with `asyncio.to_thread`, one that hangs cannot keep the process alive."""
-    result: concurrent.futures.Future[T] = concurrent.futures.Future()
+    loop = asyncio.get_running_loop()
+    result: asyncio.Future[T] = loop.create_future()
+
+    def deliver(setter: Callable[[Any], None], outcome: object) -> None:
+        if not result.cancelled():
+            setter(outcome)
 
     def run() -> None:
-        if result.set_running_or_notify_cancel():
-            try:
-                result.set_result(function())
-            except Exception as error:  # noqa: BLE001 - the caller receives it
-                result.set_exception(error)
+        outcome: tuple[Callable[[Any], None], object]
+        try:
+            outcome = result.set_result, function()
+        except Exception as error:  # noqa: BLE001 - the caller receives it
+            outcome = result.set_exception, error
+        # The loop may have been closed in the meantime.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(deliver, *outcome)
 
-    threading.Thread(target=run, name="hansa-worker", daemon=True).start()
-    return await asyncio.wrap_future(result)
+    start_thread(run)
+    return await result
 
 
 # A private generator neither depends on nor disturbs the application's `random.seed`.

@@ -1,16 +1,19 @@
-"""Arguments and results. Durations are seconds. A string that is passed as a key or value is encoded as UTF-8."""
+"""Arguments and results. A string that is passed as a key or value is encoded as UTF-8."""
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Generic, Literal, TypeAlias, TypedDict, TypeVar, cast
 
 T = TypeVar("T")
 
 Data: TypeAlias = bytes | bytearray | memoryview | str
+Duration: TypeAlias = float | timedelta
+"""A number is in seconds."""
 WriteLevel: TypeAlias = Literal["eventual", "session", "strong"]
 ReadLevel: TypeAlias = Literal["eventual", "session", "strong", "bounded"]
 StreamLevel: TypeAlias = Literal["eventual", "stable", "strong"]
@@ -25,6 +28,14 @@ def to_bytes(data: Data) -> bytes:
     if not isinstance(data, bytes | bytearray | memoryview):
         raise TypeError(f"expected bytes or str, not {type(data).__name__}")
     return bytes(data)
+
+
+def to_seconds(duration: Duration) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def token_to_text(token: bytes) -> str:
+    return base64.urlsafe_b64encode(token).decode().rstrip("=")
 
 
 @dataclass(frozen=True, init=False)
@@ -45,9 +56,9 @@ class Wish:
 
     level: ReadLevel
     _: KW_ONLY
-    within: float | None = None
+    within: Duration | None = None
     """The time after which the node falls back to the next wish."""
-    max_staleness: float | None = None
+    max_staleness: Duration | None = None
     """Required at level `bounded`."""
 
 
@@ -91,14 +102,14 @@ class ReadOptions(TypedDict, total=False):
     """The keyword arguments that every read accepts."""
 
     level: ReadLevel | None
-    max_staleness: float | None
+    max_staleness: Duration | None
     wishes: Sequence[Wish]
-    timeout: float | None
+    timeout: Duration | None
     traceparent: str
 
 
 class RangeOptions(ReadOptions, total=False):
-    """The keyword arguments of `scan`, `members` and `fields`. Bounds compare bytes."""
+    """The keyword arguments of `query`, `scan`, `members` and `fields`. Bounds compare bytes."""
 
     gte: Data | None
     gt: Data | None
@@ -113,7 +124,7 @@ class ClearOptions(TypedDict, total=False):
 
     level: WriteLevel | None
     ack_regions: int
-    timeout: float | None
+    timeout: Duration | None
     traceparent: str
 
 
@@ -246,6 +257,11 @@ class Page(Generic[T]):
     """The `page_token` for the next page. Empty on the last page."""
     receipt: Receipt
 
+    @property
+    def next_token_text(self) -> str:
+        """`next_token` as text that is safe in a URL or a cookie. `page_token` accepts both forms."""
+        return token_to_text(self.next_token)
+
 
 @dataclass(frozen=True, kw_only=True)
 class Change(Row):
@@ -307,7 +323,7 @@ class Failed:
     delivery: Delivery
     why: str = ""
     """Recorded if the change becomes a dead letter."""
-    after: float | None = None
+    after: Duration | None = None
     """The delay before the next attempt. By default, it starts at 1 s and doubles."""
 
 

@@ -13,6 +13,7 @@ from ._types import (
     Change,
     ConsumerSlice,
     ConsumerStatus,
+    Duration,
     Field,
     FieldType,
     Lookup,
@@ -26,6 +27,7 @@ from ._types import (
     StreamLevel,
     Wish,
     to_bytes,
+    to_seconds,
 )
 from .generated import kv_pb2 as pb
 
@@ -59,18 +61,19 @@ def body(message: pb.PipeRequest | pb.PipeReply) -> Any:
     return getattr(message, name) if name else None
 
 
-def milliseconds(seconds: float | None, name: str, limit: int = 2**32) -> int:
+def milliseconds(duration: Duration | None, name: str, limit: int = 2**32) -> int:
     """Converts a duration. Only None becomes 0, which selects the server's default."""
-    if seconds is None:
+    if duration is None:
         return 0
+    seconds = to_seconds(duration)
     if not 0 <= seconds * 1000 < limit - 1:
-        raise invalid(f"`{name}` is negative or too large: pass a duration in seconds", name)
+        raise invalid(f"`{name}` is negative or too large: pass seconds or a timedelta", name)
     return max(1, round(seconds * 1000))
 
 
-def ttl_ms(ttl: float | None) -> int:
-    if ttl is not None and ttl < 1:
-        raise invalid("the time to live must be at least 1 s", "ttl")
+def ttl_ms(ttl: Duration | None) -> int:
+    if ttl is not None and to_seconds(ttl) < 1:
+        raise invalid("`ttl` must be at least 1 s", "ttl")
     return milliseconds(ttl, "ttl", 2**64)
 
 
@@ -122,7 +125,7 @@ def set_start(request: pb.ChangesRequest | pb.ConsumersRequest, start: Start) ->
     elif start == "rows":
         request.rows = True
     elif start != "now":
-        raise invalid('invalid starting position: pass "now", "rows" or a datetime', "start")
+        raise invalid('`start` is invalid: pass "now", "rows" or a datetime', "start")
 
 
 def header(reply: pb.PipeReply) -> pb.ReplyHeader:
