@@ -8,23 +8,17 @@ import contextlib
 import selectors
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from ._errors import IndeterminateError, closed, invalid
 from ._fork import ProcessId, allow_forks, delay_forks, process_id
-from ._native import Signal, original, start_thread, thread_id
+from ._native import Selector, Signal, new_event_loop, original, start_thread, thread_id
 from ._tasks import abandon
 
 T = TypeVar("T")
 
 # The interval in seconds at which a waiting caller checks whether it has been copied into a forked process.
 FORK_CHECK_EVERY = 1.0
-
-# Unlike epoll and kqueue, these keep no state in the kernel that a forked process would share.
-if TYPE_CHECKING or hasattr(selectors, "PollSelector"):
-    _BaseSelector = selectors.PollSelector
-else:
-    _BaseSelector = selectors.SelectSelector
 
 
 class LoopThread:
@@ -79,13 +73,7 @@ class LoopThread:
         worker = self._worker()
         with worker.lock:
             self.is_running = False
-            if worker.thread is None:
-                return
-            worker.request_stop()
-            if worker.thread == thread_id():
-                return
-            worker.joiners.append(ended := Signal())
-        worker.wait_for(ended)
+        worker.stop()
 
     def _worker(self) -> _Worker:
         process = process_id()
@@ -99,7 +87,7 @@ class _Worker:
         # Keeps a call from being submitted to a loop that will never run it.
         self.lock = original("_thread", "RLock")()
         self.thread: int | None = None
-        self.joiners: list[Signal] = []
+        self._joiners: list[Signal] = []
         self._process = process_id()
         self._on_stop = on_stop
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -110,7 +98,7 @@ class _Worker:
         if self._loop is None:
             # This wait does not switch greenlets, because they would all own the lock.
             created = original("_queue", "SimpleQueue")()
-            start_thread(lambda: self._run(created.put))
+            start_thread(lambda: self._run(created.put), self._finish)
             if error := created.get():
                 raise error
         assert self._loop is not None
@@ -132,23 +120,35 @@ class _Worker:
     def request_stop(self) -> None:
         self.notify(self._stopping.set)
 
+    def stop(self) -> None:
+        """Waits for the end of the thread, unless it is the caller."""
+        if self._process != process_id():
+            return
+        self.request_stop()
+        with self.lock:
+            if self.thread in (None, thread_id()):
+                return
+            self._joiners.append(ended := Signal())
+        self.wait_for(ended)
+
     def _run(self, report: Callable[[Exception | None], None]) -> None:
         try:
-            # Under gevent, the loop's own sockets belong to the thread that creates them.
-            loop = asyncio.SelectorEventLoop(_Selector())
+            loop = new_event_loop(_Selector())
         except Exception as error:  # noqa: BLE001 - the caller receives it
             report(error)
             return
         self._loop, self.thread = loop, thread_id()
+        _workers.add(self)
         report(None)
-        try:
-            with contextlib.closing(loop):
-                loop.run_until_complete(self._main())
-        finally:
-            with self.lock:
-                self.thread = None
-            for joiner in self.joiners:
-                joiner.send()
+        with contextlib.closing(loop):
+            loop.run_until_complete(self._main())
+
+    def _finish(self) -> None:
+        with self.lock:
+            self.thread = None
+        _workers.discard(self)
+        for joiner in self._joiners:
+            joiner.send()
 
     async def _main(self) -> None:
         await self._stopping.wait()
@@ -158,7 +158,7 @@ class _Worker:
             await asyncio.wait(others)
 
 
-class _Selector(_BaseSelector):
+class _Selector(Selector):
     """Allows a fork only while the loop is waiting, so that a child inherits no half-finished work."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
@@ -174,12 +174,16 @@ class _Selector(_BaseSelector):
 
 
 _running: weakref.WeakSet[LoopThread] = weakref.WeakSet()
+# These include the workers of clients that were garbage-collected and are still closing.
+_workers: set[_Worker] = set()
 
 
 @atexit.register
 def _stop_all() -> None:
     for it in list(_running):
         it.stop()
+    for worker in list(_workers):
+        worker.stop()
 
 
 def _request_stop(workers: dict[ProcessId, _Worker]) -> None:

@@ -1,16 +1,21 @@
-"""Operating system threads, locks and sockets, whether or not gevent has patched the standard library.
+"""Operating system threads, locks and event loops, whether or not gevent has patched the standard library.
 
 asyncio allows one running loop per operating system thread. In a greenlet, the client's loop would become the running
 loop of the whole application. It would also stop whenever another greenlet computes, and continue in a forked process.
+The client's threads also avoid gevent's sockets and polling, which start a hub: a thread that switches greenlets while
+the interpreter exits crashes the process.
+
 An application can patch at any time, so each function checks when it is called.
 """
 
 from __future__ import annotations
 
+import asyncio
 import importlib
+import selectors
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 
 def _gevent() -> Any:
@@ -30,18 +35,47 @@ def thread_id() -> int:
     return int(original("_thread", "get_ident")())
 
 
-def start_thread(function: Callable[[], None]) -> None:
-    """Starts a thread that does not keep the process alive."""
+def start_thread(work: Callable[[], None], finish: Callable[[], None]) -> None:
+    """Starts a thread that does not keep the process alive. The process may exit safely once `finish` is called."""
 
     def run() -> None:
         try:
-            function()
+            work()
         finally:
-            if gevent := _gevent():
-                # Patched functions create a hub for their thread. Its file descriptors would outlive the thread.
-                gevent.get_hub().destroy(destroy_loop=True)
+            # The application's token function or log handler may have started a hub, which has file descriptors.
+            if (gevent := _gevent()) and (hub := gevent.hub._get_hub()) is not None:
+                hub.destroy(destroy_loop=True)
+            finish()
 
     original("_thread", "start_new_thread")(run, ())
+
+
+# Unlike epoll and kqueue, these keep no state in the kernel that a forked process would share.
+if TYPE_CHECKING or hasattr(selectors, "PollSelector"):
+
+    class Selector(selectors.PollSelector):
+        def _selector_cls(self) -> Any:
+            return original("select", "poll")()
+
+else:
+    Selector = selectors.SelectSelector
+
+
+class _LoopWithOwnSockets(asyncio.SelectorEventLoop):
+    """Replaces the one method in which asyncio creates sockets for itself."""
+
+    def _make_self_pipe(self) -> None:
+        loop: Any = self
+        loop._ssock, loop._csock = original("_socket", "socketpair")()
+        loop._ssock.setblocking(False)
+        loop._csock.setblocking(False)
+        loop._internal_fds += 1
+        loop._add_reader(loop._ssock.fileno(), loop._read_from_self)
+
+
+def new_event_loop(selector: Selector) -> asyncio.AbstractEventLoop:
+    is_patched = _gevent() and sys.platform != "win32"
+    return _LoopWithOwnSockets(selector) if is_patched else asyncio.SelectorEventLoop(selector)
 
 
 class Signal:

@@ -147,21 +147,25 @@ async def in_thread(function: Callable[[], T]) -> T:
     loop = asyncio.get_running_loop()
     result: asyncio.Future[T] = loop.create_future()
 
-    def deliver(setter: Callable[[Any], None], outcome: object) -> None:
+    def deliver(setter: Callable[[Any], None], value: object) -> None:
         if not result.cancelled():
-            setter(outcome)
+            setter(value)
+
+    outcome: list[Any] = []
 
     def run() -> None:
-        outcome: tuple[Callable[[Any], None], object]
         try:
-            outcome = result.set_result, function()
+            outcome.extend((result.set_result, function()))
         except Exception as error:  # noqa: BLE001 - the caller receives it
-            outcome = result.set_exception, error
+            outcome.extend((result.set_exception, error))
+
+    def finish() -> None:
         # The loop may have been closed in the meantime.
         with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(deliver, *outcome)
+            if outcome:
+                loop.call_soon_threadsafe(deliver, *outcome)
 
-    start_thread(run)
+    start_thread(run, finish)
     return await result
 
 

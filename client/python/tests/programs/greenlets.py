@@ -38,6 +38,14 @@ assert waiter.get()
 # Django rejects queries in a thread that has a running event loop.
 assert asyncio._get_running_loop() is None
 
+
+async def hub_of_this_thread():
+    return gevent.hub._get_hub()
+
+
+# A thread that switches greenlets while the interpreter exits crashes the process.
+assert client._thread.call(hub_of_this_thread) is None
+
 before = open_files()
 for _ in range(5):
     with connect() as other:
