@@ -441,6 +441,10 @@ async fn space_freed(store: &dyn Store, dir: &Path) {
     let mut was_full = false;
     loop {
         tokio::time::sleep(DISK_FULL_RETRY).await;
+        // Every write has checked the free space, so a healthy node needs no system call here.
+        if !was_full && !store.is_poisoned() && store.shortage().is_none() {
+            continue;
+        }
         match store.room_for(0) {
             // Remember this even while the store seems to work. A flush that fails now shows only at the next write.
             Err(StoreError::Full { .. }) => was_full = true,
