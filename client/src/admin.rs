@@ -112,7 +112,7 @@ impl Admin {
 
     pub(crate) async fn at(url: &str, address: &Address, time: Duration) -> Result<Admin, Error> {
         let failed = |why: &str| Error::unreachable(format!("{url}: {why}")).at(url, 1);
-        let channel = timeout(time, address.channel())
+        let channel = timeout(time, address.channel(crate::liveness::Traffic::Unary))
             .await
             .map_err(|_| failed("timed out while connecting"))?
             .map_err(|error| failed(error.message()))?;

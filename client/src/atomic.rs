@@ -6,7 +6,6 @@ use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::atomic_condition::Expect;
 use hansa_proto::v1::pipe_request::Body;
 
-use crate::call::Idempotency;
 use crate::etag::Etag;
 
 /// A group of changes to rows of one partition key, for [`atomic`](crate::Client::atomic).
@@ -116,16 +115,8 @@ impl Atomic {
         self
     }
 
-    /// Returns the request and its idempotency.
-    pub(crate) fn request(self, keyspace: String) -> (Idempotency, Body) {
-        let counts =
-            |change: &v1::AtomicChange| matches!(change.change, Some(Change::Increment(_)));
-        let conditional = !self.conditions.is_empty() || self.expect_etag.is_some();
-        let effect = match conditional || self.changes.iter().any(counts) {
-            true => Idempotency::Once,
-            false => Idempotency::Idempotent,
-        };
-        let body = Body::Atomic(v1::AtomicRequest {
+    pub(crate) fn request(self, keyspace: String) -> Body {
+        Body::Atomic(v1::AtomicRequest {
             keyspace,
             key: self.partition,
             changes: self.changes,
@@ -133,7 +124,6 @@ impl Atomic {
             ttl_ms: 0,
             conditions: self.conditions,
             expect_etag: self.expect_etag,
-        });
-        (effect, body)
+        })
     }
 }

@@ -28,15 +28,11 @@ use crate::wire::{self, CallSummary, Decode};
 /// The maximum length of a trace context that is sent, in bytes. The current W3C format has 55 bytes.
 const TRACEPARENT_BYTES_MAX: usize = 512;
 
-/// Whether an operation is safe to run twice.
+/// Whether an operation changes data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Idempotency {
-    /// The operation changes nothing.
+pub(crate) enum Effect {
     Read,
-    /// Running the operation twice has the same effect as running it once.
-    Idempotent,
-    /// Running the operation twice may apply it twice.
-    Once,
+    Write,
 }
 
 /// The source of a write's request ID.
@@ -109,8 +105,12 @@ impl Caller {
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Call<R> {
     caller: Caller,
+    /// The method that created the call.
+    name: &'static str,
+    /// The error of an invalid argument, which is returned when the call is awaited.
+    flaw: Option<Error>,
     pub(crate) body: RequestBody,
-    effect: Idempotency,
+    effect: Effect,
     decode: Decode<R>,
     level: Option<Consistency>,
     /// Ranked consistency preferences. If there are any, they replace the level.
@@ -143,6 +143,7 @@ impl<R> Clone for Call<R> {
     fn clone(&self) -> Call<R> {
         Call {
             caller: self.caller.clone(),
+            flaw: self.flaw.clone(),
             body: self.body.clone(),
             context: self.context.clone(),
             field: self.field.clone(),
@@ -158,12 +159,15 @@ impl<R> Clone for Call<R> {
 impl<R> Call<R> {
     pub(crate) fn new(
         caller: impl Into<Caller>,
-        effect: Idempotency,
+        name: &'static str,
+        effect: Effect,
         body: RequestBody,
         decode: Decode<R>,
     ) -> Call<R> {
         Call {
             caller: caller.into(),
+            name,
+            flaw: None,
             body,
             effect,
             decode,
@@ -180,10 +184,18 @@ impl<R> Call<R> {
         }
     }
 
+    /// Makes the call fail with this error instead of sending anything.
+    pub(crate) fn rejected(mut self, error: Error) -> Call<R> {
+        self.flaw.get_or_insert(error);
+        self
+    }
+
     /// Returns the same call with another way to decode its reply.
     pub(crate) fn decoded_by<T>(self, decode: Decode<T>) -> Call<T> {
         Call {
             caller: self.caller,
+            name: self.name,
+            flaw: self.flaw,
             body: self.body,
             effect: self.effect,
             decode,
@@ -304,14 +316,10 @@ impl<R> Call<R> {
             (_, Caller::Client(_)) => Consistency::KeyspaceDefault,
         });
         let safety = match (self.effect, level, &self.naming) {
-            (Idempotency::Read, ..) => RetrySafety::Read,
+            (Effect::Read, ..) => RetrySafety::Read,
             (_, _, RequestIdPolicy::Without) => RetrySafety::Once,
-            (Idempotency::Idempotent, Consistency::Strong, _) => RetrySafety::StrongIdempotent,
-            (Idempotency::Once, Consistency::Strong, _) => RetrySafety::StrongOnce,
-            (Idempotency::Idempotent, ..) | (_, _, RequestIdPolicy::Again(_)) => {
-                RetrySafety::LocalIdempotent
-            }
-            (Idempotency::Once, ..) => RetrySafety::Once,
+            (_, Consistency::Strong, _) => RetrySafety::Strong,
+            _ => RetrySafety::Local,
         };
         CallPlan {
             body: self.body.clone(),
@@ -364,7 +372,19 @@ impl<R> Call<R> {
         }
     }
 
+    fn name_in(&self, error: Error) -> Error {
+        error.in_call(self.name, wire::keyspace(&self.body))
+    }
+
     async fn run(mut self) -> Result<R, Error> {
+        let outcome = self.check_and_send().await;
+        outcome.map_err(|error| self.name_in(error))
+    }
+
+    async fn check_and_send(&mut self) -> Result<R, Error> {
+        if let Some(error) = self.flaw.take() {
+            return Err(error);
+        }
         let started = Instant::now();
         let client = self.caller.client();
         let time = self.time.unwrap_or(client.deadline());
@@ -373,7 +393,7 @@ impl<R> Call<R> {
                 "the deadline must be greater than 0 and at most 60 s",
             ));
         }
-        if !self.wishes.is_empty() && self.effect != Idempotency::Read {
+        if !self.wishes.is_empty() && self.effect != Effect::Read {
             return Err(Error::invalid(
                 "a write cannot use ranked consistency preferences (wishes): specify one level",
             ));
@@ -409,7 +429,7 @@ impl<R> Call<R> {
             // A node of version 0.1.0 ignores the prefix and returns all rows.
             page.rows.retain(|it| it.key.starts_with(&asked.key_prefix));
         }
-        let written = self.effect != Idempotency::Read;
+        let written = self.effect != Effect::Read;
         (self.decode)(body, about).ok_or_else(|| {
             let applied = if written { Applied::Maybe } else { Applied::No };
             let message = "the server's reply does not match the request: report this bug with the client \
@@ -422,8 +442,7 @@ impl<R> Call<R> {
         if let RequestIdPolicy::Again(before) = &self.naming {
             plan.request = Some((before.id.session, before.id.seq));
         }
-        let names =
-            self.effect != Idempotency::Read && matches!(self.naming, RequestIdPolicy::Fresh);
+        let names = self.effect != Effect::Read && matches!(self.naming, RequestIdPolicy::Fresh);
         match &self.caller {
             Caller::Session(session) => {
                 progress.queued.store(true, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::pipe_request::Body;
 use tokio_stream::{Stream, StreamExt};
 
-use crate::call::{Call, Idempotency};
+use crate::call::{Call, Effect};
 use crate::client::{Client, DEADLINE_MAX};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
@@ -146,6 +146,9 @@ impl Changes {
     /// starts with it are included.
     pub fn key(mut self, key: impl Into<Key>) -> Changes {
         let Key { partition, sort } = key.into();
+        if partition.is_empty() {
+            tracing::warn!("a change stream with an empty key follows all partition keys");
+        }
         (self.request.key, self.request.sort_prefix) = (partition, sort);
         self
     }
@@ -235,7 +238,13 @@ impl Changes {
     fn call(&self) -> PageFuture {
         let wait = Duration::from_millis(self.request.wait_ms.into());
         let body = Body::Changes(self.request.clone());
-        let call = Call::new(&self.client, Idempotency::Read, body, wire::changes::page);
+        let call = Call::new(
+            &self.client,
+            "changes",
+            Effect::Read,
+            body,
+            wire::changes::page,
+        );
         let call = call.deadline((wait + self.client.deadline()).min(DEADLINE_MAX));
         let pauses = self.pauses;
         Box::pin(async move {

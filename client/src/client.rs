@@ -300,6 +300,16 @@ impl Builder {
         self
     }
 
+    /// Adds the endpoints of a comma-separated list, whose items are `URL` or `REGION=URL`. The demo
+    /// prints such a list for the variable `HANSA_ENDPOINTS`.
+    pub fn endpoint_list(self, list: &str) -> Builder {
+        let items = list.split(',').map(str::trim).filter(|it| !it.is_empty());
+        items.fold(self, |builder, item| match item.split_once('=') {
+            Some((region, url)) => builder.endpoint(region.trim(), url.trim()),
+            None => builder.endpoint_anywhere(item),
+        })
+    }
+
     /// Enables node discovery.
     ///
     /// The client fetches the topology and also connects to the other nodes in it, at their

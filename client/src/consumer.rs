@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use self::pending::{PendingPull, PullOutcome, PullParameters};
 use crate::admin::ConsumerStatus;
-use crate::call::{Call, Idempotency};
+use crate::call::{Call, Effect};
 use crate::changes::Start;
 use crate::client::Client;
 use crate::consistency::Consistency;
@@ -347,7 +347,7 @@ fn ack_call(
         consumer: pull.consumer.clone(),
         ..request
     });
-    let mut call = Call::new(client, Idempotency::Read, body, wire::consumers::lost);
+    let mut call = Call::new(client, "ack", Effect::Read, body, wire::consumers::lost);
     call.node = node;
     call
 }
@@ -441,7 +441,14 @@ impl Client {
     /// This method changes nothing, so it is safe to cancel.
     pub async fn consumers(&self) -> Result<Vec<ConsumerStatus>, Error> {
         let body = Body::Consumers(v1::ConsumersRequest::default());
-        Call::new(self, Idempotency::Read, body, wire::consumers::listed).await
+        Call::new(
+            self,
+            "consumers",
+            Effect::Read,
+            body,
+            wire::consumers::listed,
+        )
+        .await
     }
 
     async fn change_consumer(&self, name: &str, action: Action, from: &Start) -> Result<(), Error> {
@@ -455,13 +462,19 @@ impl Client {
                 return Err(Error::invalid(message));
             }
         };
+        let method = match action {
+            Action::Create(_) => "create_consumer",
+            Action::Rewind(_) => "rewind_consumer",
+            Action::Retry(_) => "retry_consumer",
+            Action::Delete(_) => "delete_consumer",
+        };
         let body = Body::Consumers(v1::ConsumersRequest {
             name: name.to_owned(),
             action: Some(action),
             from,
             options: None,
         });
-        let call = Call::new(self, Idempotency::Idempotent, body, wire::consumers::listed);
+        let call = Call::new(self, method, Effect::Write, body, wire::consumers::listed);
         call.level(Consistency::Strong).await.map(drop)
     }
 }

@@ -6,18 +6,21 @@ use std::time::{Duration, SystemTime};
 
 use hansa_certs::files::Folder;
 use hansa_certs::{Dialler, tls};
+use hyper_util::client::legacy::connect::HttpConnector;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::client::DEADLINE_MAX;
 use crate::error::{Error, with_sources};
+use crate::liveness::{Traffic, WatchingConnector};
 use crate::token::{Bearer, TokenSource};
 
 /// The interval between pings on an idle connection. Without pings, a call on a connection that a
 /// firewall or a partition has silently dropped would wait for the kernel's retransmissions to time
 /// out.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The connection counts as broken if a ping gets no response for this long.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A ping can wait behind a large message for as long as any call. `liveness.rs` detects a dead connection much sooner.
+const KEEP_ALIVE_TIMEOUT: Duration = DEADLINE_MAX;
 
 /// The TLS settings of a client: the certificate authorities that it trusts and, optionally, its
 /// own certificate.
@@ -133,9 +136,6 @@ impl Address {
         }
         let endpoint = endpoint
             .connect_timeout(connect_timeout)
-            // With Nagle's algorithm, a small request waits 40 ms for the acknowledgment of the
-            // previous one.
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
@@ -152,8 +152,8 @@ impl Address {
     }
 
     /// Connects. The caller bounds the time.
-    pub(crate) async fn connect(&self) -> Result<Connection, Error> {
-        let channel = self.channel().await?;
+    pub(crate) async fn connect(&self, traffic: Traffic) -> Result<Connection, Error> {
+        let channel = self.channel(traffic).await?;
         // Loaded last, so that probing a dead node does not run the application's callback.
         let bearer = self.token.load().await?;
         Ok(InterceptedService::new(channel, bearer))
@@ -164,12 +164,21 @@ impl Address {
     }
 
     /// Connects without loading the token. The caller bounds the time.
-    pub(crate) async fn channel(&self) -> Result<Channel, Error> {
+    pub(crate) async fn channel(&self, traffic: Traffic) -> Result<Channel, Error> {
         let connected = match &self.certs {
-            None => self.endpoint.connect().await,
+            None => {
+                let mut inner = HttpConnector::new();
+                // With Nagle's algorithm, a small request waits 40 ms for the acknowledgment of the previous one.
+                inner.set_nodelay(true);
+                // The connector divides this time among the addresses of a host.
+                inner.set_connect_timeout(self.endpoint.get_connect_timeout());
+                let connector = WatchingConnector { inner, traffic };
+                self.endpoint.connect_with_connector(connector).await
+            }
             Some(certs) => {
-                let dialler = certs.dialler()?;
-                self.endpoint.connect_with_connector(dialler).await
+                let inner = certs.dialler()?;
+                let connector = WatchingConnector { inner, traffic };
+                self.endpoint.connect_with_connector(connector).await
             }
         };
         connected.map_err(|error| Error::unreachable(with_sources(&error)))

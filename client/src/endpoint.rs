@@ -237,6 +237,19 @@ impl Endpoint {
         self.silent.load(Ordering::Relaxed)
     }
 
+    /// Whether the node is neither down nor silent.
+    pub(crate) fn is_responsive(&self) -> bool {
+        !self.is_silent() && !self.lock().health.down
+    }
+
+    /// Whether a large message is arriving from the node.
+    pub(crate) fn is_downloading(&self) -> bool {
+        self.lock()
+            .stream
+            .as_ref()
+            .is_some_and(|it| it.is_downloading())
+    }
+
     pub(crate) fn record_write(&self, class: WriteClass, took: Duration) {
         self.lock().write_times.record(class, took);
     }

@@ -12,6 +12,9 @@ use crate::etag::Etag;
 use crate::reply::Found;
 use crate::request_ids::{RequestId, Unfinished};
 
+/// The length at which an error cuts off the name of a keyspace or lock.
+const NAME_CHARS_MAX: usize = 128;
+
 /// Whether a failed call may have changed any data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Applied {
@@ -101,8 +104,8 @@ impl ErrorKind {
 
 /// The error returned by a failed call.
 ///
-/// `Display` prints one line with the reason, the message, and whether the call was applied. The
-/// line never contains keys or values.
+/// `Display` prints one line with the reason, the call and its keyspace, the message, and whether
+/// the call was applied. The line never contains keys or values, except for the name of a lock.
 #[derive(Clone, Debug)]
 pub struct Error(Box<Details>);
 
@@ -121,6 +124,10 @@ struct Details {
     attempts: u32,
     regions: Vec<String>,
     named: Option<Unfinished>,
+    call: &'static str,
+    keyspace: String,
+    /// The key of the lock, as printable text.
+    lock: Option<String>,
 }
 
 /// The row that a failed compare-and-set reports.
@@ -160,6 +167,9 @@ impl Error {
             attempts: 0,
             regions: Vec::new(),
             named: None,
+            call: "",
+            keyspace: String::new(),
+            lock: None,
         }))
     }
 
@@ -221,6 +231,18 @@ impl Error {
         self
     }
 
+    /// Records the method that the application called, and its keyspace.
+    pub(crate) fn in_call(mut self, call: &'static str, keyspace: &str) -> Error {
+        (self.0.call, self.0.keyspace) = (call, keyspace.to_owned());
+        self
+    }
+
+    /// Records that the call was a step of this lock.
+    pub(crate) fn in_lock(mut self, keyspace: &str, key: &[u8]) -> Error {
+        self.0.lock = Some(String::from_utf8_lossy(key).into_owned());
+        self.in_call("lock", keyspace)
+    }
+
     /// Marks the outcome as unknown because an earlier attempt may have been applied, whatever error
     /// the last attempt received.
     pub(crate) fn after_unknown(self) -> Error {
@@ -269,6 +291,7 @@ impl Error {
     ///   write.
     /// * `UNKNOWN_OUTCOME`: an earlier attempt may have been applied.
     /// * `BAD_REPLY`: the reply does not match the request.
+    /// * `LOCK_LOST`: a lock was lost while [`Lock::run`](crate::Lock::run) protected some work.
     pub fn reason(&self) -> &str {
         &self.0.reason
     }
@@ -276,6 +299,17 @@ impl Error {
     /// Returns a human-readable description of the problem and how to fix it.
     pub fn message(&self) -> &str {
         &self.0.message
+    }
+
+    /// Returns the name of the method that failed, such as `increment` or `lock`. Returns an empty
+    /// string for an error in the client's settings, and for the calls of an [`Admin`](crate::Admin).
+    pub fn call(&self) -> &str {
+        self.0.call
+    }
+
+    /// Returns the keyspace of the call, or an empty string if it has none.
+    pub fn keyspace(&self) -> &str {
+        &self.0.keyspace
     }
 
     /// Returns the name of the request field or client setting that caused the error, or an empty
@@ -352,9 +386,24 @@ impl fmt::Display for Error {
             reason,
             message,
             applied,
+            call,
+            keyspace,
+            lock,
             ..
         } = &*self.0;
-        write!(f, "{reason}: {message} (applied: {})", applied.name())
+        write!(f, "{reason}: ")?;
+        // The names are the application's text, so they may be long or contain line breaks.
+        let shown = |name: &str| -> String {
+            let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+            name.escape_debug().collect()
+        };
+        match lock {
+            Some(lock) => write!(f, "lock `{}` in `{}`: ", shown(lock), shown(keyspace))?,
+            None if call.is_empty() => {}
+            None if keyspace.is_empty() => write!(f, "{call}: ")?,
+            None => write!(f, "{call} in `{}`: ", shown(keyspace))?,
+        }
+        write!(f, "{message} (applied: {})", applied.name())
     }
 }
 

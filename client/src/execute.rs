@@ -1,5 +1,7 @@
 //! Executes a call: selects an endpoint, sends an attempt, and retries where `retry.rs` allows it.
 
+mod failover;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -100,7 +102,7 @@ impl CallProgress {
     /// A failed condition is the exception. At level strong, the servers agree on that outcome and store it under the
     /// request ID, so it is the outcome of every attempt.
     fn of_call(&self, safety: RetrySafety, error: Error) -> Error {
-        let is_outcome = safety == RetrySafety::StrongOnce && error.reason() == "CONDITION_FAILED";
+        let is_outcome = safety == RetrySafety::Strong && error.reason() == "CONDITION_FAILED";
         match self.unknown.load(Ordering::Relaxed) && !is_outcome {
             true => error.after_unknown(),
             false => error,
@@ -175,7 +177,6 @@ impl CallProgress {
 struct FirstAttempt {
     endpoint: usize,
     node: String,
-    region: String,
 }
 
 /// The reply to a read, or the attempt's failure.
@@ -196,6 +197,8 @@ struct CallExecution<'a> {
     residency: Option<Error>,
     /// Whether the call has been retried after `UNAUTHENTICATED`.
     has_reauthenticated: bool,
+    /// The regions that have reported that they cannot reach a quorum.
+    without_quorum: BTreeSet<String>,
 }
 
 /// Makes attempts until one succeeds or no more are allowed. The caller bounds the time.
@@ -213,12 +216,15 @@ pub(crate) async fn execute(
         // A process that has just started does not know yet which endpoint belongs to which node.
         client.find_node(&before.node).await;
     }
-    let (mut place, mut too_old) = (RetryTarget::Anywhere, None);
+    let (mut place, mut too_old, mut no_quorum) = (RetryTarget::Anywhere, None, None);
     loop {
-        let index = match execution.choose(place).await {
-            Ok(index) => index,
-            Err(error) => return Err(progress.of_call(plan.safety, error)),
+        let chosen = match &no_quorum {
+            Some(error) => execution
+                .choose_other_region()
+                .ok_or_else(|| Error::clone(error)),
+            None => execution.choose(place).await,
         };
+        let index = chosen.map_err(|error| progress.of_call(plan.safety, error))?;
         let attempt = progress.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let endpoint = &client.endpoint(index);
         let (ended, error) = match execution.attempt(index, place).await {
@@ -228,6 +234,10 @@ pub(crate) async fn execute(
         progress.not_reached(index, &error);
         let unknown = progress.unknown.load(Ordering::Relaxed);
         let is_blocked_by_residency = execution.is_blocked_by_residency(index, &error);
+        if execution.leaves_region(index, &error) {
+            no_quorum.get_or_insert_with(|| error.at(&endpoint.url, attempt));
+            continue;
+        }
         let error = progress.of_call(plan.safety, error.at(&endpoint.url, attempt));
         place = next(plan.safety, ended, unknown);
         if error.reason() == wire::changes::TOO_OLD {
@@ -241,6 +251,18 @@ pub(crate) async fn execute(
             "attempt failed"
         );
         if place != RetryTarget::GiveUp && execution.retries_here(index, ended, &error).await {
+            continue;
+        }
+        if unknown && ended == AttemptFailure::Broken {
+            // The usual retries have the best chance of learning the outcome.
+            no_quorum = None;
+        }
+        if no_quorum.is_some()
+            && matches!(
+                ended,
+                AttemptFailure::NotSent | AttemptFailure::RejectedByNode
+            )
+        {
             continue;
         }
         if place == RetryTarget::GiveUp
@@ -299,6 +321,7 @@ impl<'a> CallExecution<'a> {
             pauses: 0,
             residency: None,
             has_reauthenticated: false,
+            without_quorum: BTreeSet::new(),
         }
     }
 
@@ -328,10 +351,9 @@ impl<'a> CallExecution<'a> {
             return refusal.clone().at("", attempts);
         }
         let message = match (&self.first, place) {
-            (Some(first), RetryTarget::SameNode | RetryTarget::SameRegion) => format!(
-                "cannot retry: no endpoint is left in region `{}`, which received the first \
-                 attempt",
-                first.region
+            (Some(first), RetryTarget::SameNode) => format!(
+                "cannot retry: no endpoint is left for node `{}`, which received the first attempt",
+                first.node
             ),
             _ => "no endpoint is in the home region, and the client is restricted to that region: \
                  add an endpoint there"
@@ -351,9 +373,6 @@ impl<'a> CallExecution<'a> {
         };
         let fits = |index: &usize| match place {
             RetryTarget::SameNode => *index == first.endpoint,
-            RetryTarget::SameRegion => {
-                self.client.region_of(*index).as_ref() == Some(&first.region)
-            }
             RetryTarget::Anywhere | RetryTarget::GiveUp => true,
         };
         order.into_iter().filter(fits).collect()
@@ -526,7 +545,8 @@ impl<'a> CallExecution<'a> {
             let allowed = self.allowed(place).into_iter();
             let mut others = allowed.filter(|other| *other != index && !self.tried.contains(other));
             if let Some(other) = others.next()
-                && (first.is_silent() || self.client.shared().hedges.take())
+                && (first.is_silent()
+                    || (!first.is_downloading() && self.client.shared().hedges.take()))
             {
                 return other;
             }
@@ -571,7 +591,7 @@ impl<'a> CallExecution<'a> {
     /// Sends a read to one endpoint.
     async fn read_at(&self, index: usize, place: RetryTarget) -> ReadOutcome {
         let endpoint = &self.client.endpoint(index);
-        let stream = endpoint.stream().await;
+        let stream = self.confirmed_stream(index, place).await;
         let stream = stream.map_err(|error| (AttemptFailure::NotSent, error))?;
         self.check_destination(place, &stream.hello)?;
         let slot = self.reserve(&stream).await?;
@@ -608,10 +628,8 @@ impl<'a> CallExecution<'a> {
         place: RetryTarget,
     ) -> Result<ReplyBody, (AttemptFailure, Error)> {
         let endpoint = &self.client.endpoint(index);
-        let stream = endpoint
-            .stream()
-            .await
-            .map_err(|error| (AttemptFailure::NotSent, error))?;
+        let stream = self.confirmed_stream(index, place).await;
+        let stream = stream.map_err(|error| (AttemptFailure::NotSent, error))?;
         self.check_destination(place, &stream.hello)?;
         let slot = self.reserve(&stream).await?;
         let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
@@ -692,12 +710,6 @@ impl<'a> CallExecution<'a> {
             (Some(first), RetryTarget::SameNode) if first.node != hello.node => {
                 let other = "cannot retry: a different node has taken over this address".to_owned();
                 refused(AttemptFailure::RejectedPermanently, other)
-            }
-            (Some(first), RetryTarget::SameRegion) if first.region != hello.region => {
-                let other =
-                    "cannot retry: a node in a different region has taken over this address"
-                        .to_owned();
-                refused(AttemptFailure::NotSent, other)
             }
             _ => Ok(()),
         }
@@ -790,7 +802,6 @@ impl<'a> CallExecution<'a> {
             self.first = Some(FirstAttempt {
                 endpoint: index,
                 node: stream.hello.node.clone(),
-                region: stream.hello.region.clone(),
             });
         }
     }

@@ -9,7 +9,7 @@
 //!   latest state.
 //! * The keyspaces are fixed: `profiles` (register), `stock` and `counters` (counter), and `carts`
 //!   (set).
-//! * Only strong writes are deduplicated by request ID.
+//! * A node remembers request IDs at every level, even after a restart.
 //! * Only `Kv.Pipe` and `Admin` are served.
 //! * Nothing is replicated or stored on disk.
 //!

@@ -49,6 +49,7 @@
 //!   same when a node returns `NOT_HERE`, `AWAITING_READMISSION`, `BACKLOG_FULL`,
 //!   `CLOCK_OUT_OF_BOUNDS`, `DAMAGED`, `STORE_FAILED`, `SHUTTING_DOWN`, `ACCESS_UNKNOWN`,
 //!   `KEY_UNREACHABLE` or `CURSOR_TOO_OLD`.
+//! * After `QUORUM_UNREACHABLE`, a strong call tries each other region once.
 //! * After `RESIDENCY`, the client tries the endpoints in the regions that may serve the key.
 //! * After `OVERLOADED`, the client pauses and retries the same node. If the node stays overloaded,
 //!   the client tries the other endpoints.
@@ -63,13 +64,8 @@
 //! ## When the connection breaks before the reply
 //!
 //! A read is retried at any endpoint. A write may already have been applied, so the client resends
-//! it with the same request ID, and only to nodes that can recognize the duplicate:
-//!
-//! | Write | At level strong | At other levels |
-//! | --- | --- | --- |
-//! | put, delete, add, remove | any endpoint | the same node |
-//! | increment | the same region | not retried |
-//! | compare-and-set | the same region | not supported |
+//! it with the same request ID, and only to nodes that can recognize the duplicate: any node at
+//! level strong, and the same node at other levels.
 //!
 //! These retries continue until the call's deadline, to give the best chance of learning the
 //! outcome.
@@ -163,6 +159,7 @@ pub mod fake;
 mod fence;
 mod hedge;
 mod key;
+mod liveness;
 mod lock;
 mod operations;
 mod pages;
@@ -179,6 +176,7 @@ mod stall;
 #[cfg(test)]
 mod tests;
 mod token;
+mod token_text;
 mod wire;
 mod write_time;
 

@@ -1,6 +1,6 @@
 //! A lock with a renewed lease and a fencing number.
 //!
-//! A lock is one register with a time to live, and every step is a strong compare-and-set. The Python and TypeScript SDKs follow
+//! A lock is one register with a time to live, and every write is a strong compare-and-set. The Python and TypeScript SDKs follow
 //! the same protocol, which `client/conformance/protocols.md` specifies. `lock/lease.rs` decides when to renew and when the lock is lost.
 
 mod lease;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use self::lease::{Lease, usable_part};
 use crate::client::{Client, DEADLINE_MAX, TTL_MIN};
+use crate::consistency::Consistency;
 use crate::error::{Applied, Error, ErrorKind};
 use crate::key::Key;
 use crate::operations::Expect;
@@ -40,11 +41,8 @@ impl Client {
     /// # async fn run(client: &Client) -> Result<(), Error> {
     /// let wait = Duration::from_secs(30);
     /// if let Some(lock) = client.lock("locks", "invoices").acquire(wait).await? {
-    ///     tokio::select! {
-    ///         () = send_invoices(lock.fence()) => {}
-    ///         () = lock.lost() => eprintln!("the lock was lost"),
-    ///     }
-    ///     lock.release().await?;
+    ///     let fence = lock.fence();
+    ///     lock.run(send_invoices(fence)).await?;
     /// }
     /// # Ok(())
     /// # }
@@ -103,7 +101,7 @@ impl LockBuilder {
     /// Tries to take the lock until `wait` has passed. With a `wait` of zero, it tries once.
     ///
     /// Returns `None` if another holder has the lock. Waiting clients are not served in order, and
-    /// the lock is not reentrant. The last attempt can end after `wait`, by up to two deadlines of
+    /// the lock is not reentrant. The last attempt can end after `wait`, by a few deadlines of
     /// the client. This method is cancel safe.
     ///
     /// # Errors
@@ -112,6 +110,10 @@ impl LockBuilder {
     /// one is returned. Other errors are returned immediately. After an error, the caller does not
     /// hold the lock.
     pub async fn acquire(self, wait: Duration) -> Result<Option<Lock>, Error> {
+        if self.lease < TTL_MIN {
+            let error = Error::invalid("the lease must be at least 1 s").with_field("lease");
+            return Err(self.name_in(error));
+        }
         let began = Instant::now();
         let value = format!(
             "hansa-lock/1 {:032x} {}",
@@ -127,20 +129,31 @@ impl LockBuilder {
             may_be_stored: false,
         };
         let [mut pause, longest] = PAUSE;
+        let mut was_taken = false;
         loop {
-            let outcome = match claim.attempt().await {
-                Ok((fence, sent)) => return Ok(Some(Lock::start(claim, fence, sent))),
+            let is_last = began.elapsed() >= wait;
+            let outcome = match claim.attempt(was_taken, is_last).await {
+                Ok(Some((fence, sent))) => return Ok(Some(Lock::start(claim, fence, sent))),
+                Ok(None) => Ok(None),
                 Err(error) if error.kind() == ErrorKind::Conflict => Ok(None),
-                Err(error) if is_temporary(&error) => Err(error),
-                Err(error) => return Err(error),
+                Err(error) => Err(claim.register.options.name_in(error)),
             };
+            was_taken |= outcome.is_ok();
+            if is_last || outcome.as_ref().is_err_and(|it| !is_temporary(it)) {
+                return outcome;
+            }
             let left = wait.saturating_sub(began.elapsed());
-            if left.is_zero() {
+            // Only the last attempt confirms that the lock is taken.
+            if left.is_zero() && outcome.is_err() {
                 return outcome;
             }
             sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0).min(left)).await;
             pause = (pause * 2).min(longest);
         }
+    }
+
+    fn name_in(&self, error: Error) -> Error {
+        error.in_lock(&self.keyspace, &self.key.partition)
     }
 }
 
@@ -163,6 +176,14 @@ impl Register {
         Expect::Value(self.value.clone())
     }
 
+    /// Whether a read at this level finds the value of another holder.
+    async fn is_taken(&self, level: Consistency) -> Result<bool, Error> {
+        let lock = &self.options;
+        let read = lock.client.get(&lock.keyspace, lock.key.clone());
+        let found = read.level(level).await?.found;
+        Ok(found.value.is_some() && found.bytes() != Some(&self.value))
+    }
+
     /// Stores the holder's value for one lease if the condition holds. Returns the write's fencing number.
     async fn write(&self, expect: Expect, time: Duration) -> Result<Option<u64>, Error> {
         let LockBuilder {
@@ -177,8 +198,8 @@ impl Register {
         Ok(call.fenced().await?.fence)
     }
 
-    /// Deletes the register if it still has the holder's value.
-    async fn release(&self) -> Result<(), Error> {
+    /// Deletes the register if it still has the holder's value. Returns whether it had.
+    async fn release(&self) -> Result<bool, Error> {
         let LockBuilder {
             client,
             keyspace,
@@ -189,8 +210,9 @@ impl Register {
             .cas(keyspace, key.clone(), self.is_ours(), None)
             .await
         {
-            Err(error) if error.kind() != ErrorKind::Conflict => Err(error),
-            _ => Ok(()),
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::Conflict => Ok(false),
+            Err(error) => Err(self.options.name_in(error)),
         }
     }
 }
@@ -204,8 +226,29 @@ struct Claim {
 }
 
 impl Claim {
-    /// Tries once to take the lock. Returns the fencing number, and the time before the successful write was sent.
-    async fn attempt(&mut self) -> Result<(u64, Instant), Error> {
+    /// Tries once to take the lock. Returns `None` if a read shows that the lock is taken.
+    ///
+    /// Even a write whose condition fails competes with the holder's renewals, so a waiter polls its local replica instead. That
+    /// replica may be out of date, so a strong read confirms that the lock has become free, or that it is still taken at the end.
+    async fn attempt(
+        &mut self,
+        was_taken: bool,
+        is_last: bool,
+    ) -> Result<Option<(u64, Instant)>, Error> {
+        let lock = &self.register;
+        // The strong requests below report any error that matters.
+        let seems_taken = lock.is_taken(Consistency::Eventual).await.unwrap_or(false);
+        if seems_taken && !is_last {
+            return Ok(None);
+        }
+        if (seems_taken || was_taken) && lock.is_taken(Consistency::Strong).await? {
+            return Ok(None);
+        }
+        self.take().await.map(Some)
+    }
+
+    /// Writes the register if it is free. Returns the fencing number, and the time before the successful write was sent.
+    async fn take(&mut self) -> Result<(u64, Instant), Error> {
         let error = match self.write(Expect::Absent).await {
             Err(error) if error.kind() == ErrorKind::Conflict => error,
             other => return other,
@@ -223,8 +266,7 @@ impl Claim {
     async fn write(&mut self, expect: Expect) -> Result<(u64, Instant), Error> {
         let options = &self.register.options;
         let usable = usable_part(options.lease);
-        // A lease that is too short must fail as an invalid time to live, not as an invalid deadline.
-        let time = options.client.deadline().min(usable.max(TTL_MIN));
+        let time = options.client.deadline().min(usable);
         // The future may be dropped while the write is in flight.
         let was_stored = std::mem::replace(&mut self.may_be_stored, true);
         let sent = Instant::now();
@@ -331,6 +373,40 @@ impl Lock {
     /// Fails if the register could not be deleted. The lease is no longer renewed, so the lock
     /// becomes free when the lease runs out.
     pub async fn release(mut self) -> Result<(), Error> {
+        self.delete().await.map(drop)
+    }
+
+    /// Runs `work` while the lock is held, and then releases the lock. If the lock is lost, `work` is
+    /// dropped at its next `await`.
+    ///
+    /// If the release fails, the lock becomes free when its lease runs out, and this method only logs
+    /// a warning.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LOCK_LOST` if the lock was lost before `work` ended. Another client may then have
+    /// held the lock during part of the work.
+    pub async fn run<T>(mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let output = tokio::select! {
+            biased;
+            () = self.lost() => None,
+            output = work => Some(output),
+        };
+        let output = output.filter(|_| self.is_held());
+        let was_ours = self.delete().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot release a lock; its lease will run out");
+            true
+        });
+        output.filter(|_| was_ours).ok_or_else(|| {
+            let why = "the lock was lost before the protected work ended, so another client may have held it \
+                       meanwhile: check the results of the work, or use a longer lease";
+            let error = Error::new(ErrorKind::Conflict, Applied::Maybe, "LOCK_LOST", why);
+            self.claim.register.options.name_in(error)
+        })
+    }
+
+    /// Stops renewing and deletes the register. Returns whether it still had this holder's value.
+    async fn delete(&mut self) -> Result<bool, Error> {
         self.renewal.abort();
         let released = self.claim.register.release().await;
         self.claim.may_be_stored = false;

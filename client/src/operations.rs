@@ -5,8 +5,9 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 
 use crate::atomic::Atomic;
-use crate::call::{Call, Idempotency};
+use crate::call::{Call, Effect};
 use crate::client::Client;
+use crate::error::Error;
 use crate::etag::Etag;
 use crate::key::Key;
 use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Written};
@@ -38,7 +39,7 @@ macro_rules! operations {
             ///
             /// Reading an absent row is not an error.
             pub fn get(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Got> {
-                Call::new(self, Idempotency::Read, get(keyspace, key, None), wire::got)
+                Call::new(self, "get", Effect::Read, get(keyspace, key, None), wire::got)
             }
 
             /// Like [`get`](Client::get), but the reply omits the value if the row still has the
@@ -53,7 +54,7 @@ macro_rules! operations {
                 if let Body::Get(request) = &mut body {
                     request.options.get_or_insert_default().unless_etag = known.0.clone();
                 }
-                Call::new(self, Idempotency::Read, body, wire::checked)
+                Call::new(self, "get_unless", Effect::Read, body, wire::checked)
             }
 
             /// Writes a register. The value can be empty and can have up to 1 MiB.
@@ -68,7 +69,7 @@ macro_rules! operations {
                 value: impl Into<Bytes>,
             ) -> Call<Written> {
                 let body = put(keyspace, key, value);
-                Call::new(self, Idempotency::Idempotent, body, wire::written)
+                Call::new(self, "put", Effect::Write, body, wire::written)
             }
 
             /// Deletes a row. Deleting an absent row is not an error.
@@ -84,7 +85,7 @@ macro_rules! operations {
                 key: impl Into<Key>,
             ) -> Call<Written> {
                 let body = delete(keyspace, key);
-                Call::new(self, Idempotency::Idempotent, body, wire::written)
+                Call::new(self, "delete", Effect::Write, body, wire::written)
             }
 
             /// Deletes all rows of a partition key. Rows that are added concurrently survive.
@@ -107,7 +108,7 @@ macro_rules! operations {
                     key: key.into(),
                     ..v1::ClearRequest::default()
                 });
-                Call::new(self, Idempotency::Once, body, wire::cleared)
+                Call::new(self, "clear", Effect::Write, body, wire::cleared)
             }
 
             /// Compare-and-set: writes or deletes a register if it matches `expect`.
@@ -123,7 +124,7 @@ macro_rules! operations {
                 value: Option<Bytes>,
             ) -> Call<Written> {
                 let body = cas(keyspace, key, expect, value);
-                Call::new(self, Idempotency::Once, body, wire::written)
+                Call::new(self, "cas", Effect::Write, body, wire::written)
             }
 
             /// Adds `by` to a counter or a quota. `by` may be negative.
@@ -139,7 +140,7 @@ macro_rules! operations {
                 by: i64,
             ) -> Call<Written> {
                 let body = update(keyspace, key, v1::update_request::Change::Increment(by));
-                Call::new(self, Idempotency::Once, body, wire::written)
+                Call::new(self, "increment", Effect::Write, body, wire::written)
             }
 
             /// Adds an element of up to 4096 bytes to a set.
@@ -154,7 +155,7 @@ macro_rules! operations {
             ) -> Call<Written> {
                 let change = v1::update_request::Change::Add(element.into());
                 let body = update(keyspace, key, change);
-                Call::new(self, Idempotency::Idempotent, body, wire::written)
+                Call::new(self, "add", Effect::Write, body, wire::written)
             }
 
             /// Removes an element from a set. A concurrent add of the same element wins over the
@@ -167,7 +168,7 @@ macro_rules! operations {
             ) -> Call<Written> {
                 let change = v1::update_request::Change::Remove(element.into());
                 let body = update(keyspace, key, change);
-                Call::new(self, Idempotency::Idempotent, body, wire::written)
+                Call::new(self, "remove", Effect::Write, body, wire::written)
             }
 
             /// Changes several rows of one partition key atomically: either all changes are applied
@@ -179,8 +180,8 @@ macro_rules! operations {
             /// [`Maybe`](crate::Applied::Maybe), a new call may apply the increments twice; use
             /// [`repeat`](Call::repeat) instead.
             pub fn atomic(&self, keyspace: impl Into<String>, changes: Atomic) -> Call<Written> {
-                let (effect, body) = changes.request(keyspace.into());
-                Call::new(self, effect, body, wire::written)
+                let body = changes.request(keyspace.into());
+                Call::new(self, "atomic", Effect::Write, body, wire::written)
             }
 
             /// Turns a flag in a map on or off. Select the flag with [`field`](Call::field).
@@ -194,7 +195,7 @@ macro_rules! operations {
                 on: bool,
             ) -> Call<Written> {
                 let body = update(keyspace, key, v1::update_request::Change::Turn(on));
-                Call::new(self, Idempotency::Idempotent, body, wire::written)
+                Call::new(self, "turn", Effect::Write, body, wire::written)
             }
 
             /// Checks whether a set contains an element of up to 4096 bytes.
@@ -205,7 +206,7 @@ macro_rules! operations {
                 element: impl Into<Bytes>,
             ) -> Call<Contained> {
                 let body = get(keyspace, key, Some(element.into()));
-                Call::new(self, Idempotency::Read, body, wire::contained)
+                Call::new(self, "contains", Effect::Read, body, wire::contained)
             }
 
             /// Reads 1 to 100 registers or counters from one keyspace.
@@ -217,7 +218,7 @@ macro_rules! operations {
                 keyspace: impl Into<String>,
                 keys: impl IntoIterator<Item = K>,
             ) -> Call<Batch> {
-                Call::new(self, Idempotency::Read, batch(keyspace, keys), wire::batch)
+                Call::new(self, "batch_get", Effect::Read, batch(keyspace, keys), wire::batch)
             }
 
             /// Lists the elements of a set, at level eventual or session.
@@ -228,7 +229,7 @@ macro_rules! operations {
                 keyspace: impl Into<String>,
                 key: impl Into<Key>,
             ) -> Call<Members> {
-                Call::new(self, Idempotency::Read, members(keyspace, key), wire::members)
+                Call::new(self, "members", Effect::Read, members(keyspace, key), wire::members)
             }
 
             /// Counts the elements that two sets have in common, without revealing the elements.
@@ -251,7 +252,7 @@ macro_rules! operations {
                     at_least,
                     options: None,
                 });
-                Call::new(self, Idempotency::Read, body, wire::overlap)
+                Call::new(self, "overlap", Effect::Read, body, wire::overlap)
             }
 
             /// Lists the fields of one map, at level eventual or session.
@@ -259,8 +260,10 @@ macro_rules! operations {
             /// The result has one row per field, except that a set field has one row per element.
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn fields(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
+                let key = key.into();
+                let lacks_key = key.partition.is_empty();
                 let body = scan(keyspace, key, true);
-                Call::new(self, Idempotency::Read, body, wire::page)
+                rejected_if(lacks_key, Call::new(self, "fields", Effect::Read, body, wire::page))
             }
 
             /// Scans all rows of a keyspace, shard by shard, at level eventual or session.
@@ -268,7 +271,7 @@ macro_rules! operations {
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn scan(&self, keyspace: impl Into<String>) -> Call<Page> {
                 let body = scan(keyspace, Key::default(), false);
-                Call::new(self, Idempotency::Read, body, wire::page)
+                Call::new(self, "scan", Effect::Read, body, wire::page)
             }
 
             /// Scans the rows whose partition key starts with `prefix`, shard by shard.
@@ -281,21 +284,44 @@ macro_rules! operations {
                     key_prefix: prefix.into(),
                     ..v1::ScanRequest::default()
                 });
-                Call::new(self, Idempotency::Read, body, wire::page)
+                Call::new(self, "scan_prefix", Effect::Read, body, wire::page)
             }
 
-            /// Scans the rows of one partition key in sort key order, at level eventual or session.
+            /// Lists the rows of one partition key in sort key order, at level eventual or session.
             ///
             /// If `key` has a sort key, only rows whose sort key starts with it are returned.
             /// [`gte`](Call::gte), [`lt`](Call::lt) and [`descending`](Call::descending) select a range.
+            /// An empty partition key fails as [`Invalid`](crate::ErrorKind::Invalid).
+            pub fn query(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
+                let key = key.into();
+                let lacks_key = key.partition.is_empty();
+                let call = Call::new(self, "query", Effect::Read, scan(keyspace, key, false), wire::page);
+                rejected_if(lacks_key, call)
+            }
+
+            /// Like [`query`](Client::query), but an empty partition key scans the whole keyspace and
+            /// logs a warning.
             pub fn scan_key(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
-                Call::new(self, Idempotency::Read, scan(keyspace, key, false), wire::page)
+                let key = key.into();
+                if key.partition.is_empty() {
+                    tracing::warn!("scan_key with an empty key reads all partition keys: use `query` to require a key");
+                }
+                Call::new(self, "scan_key", Effect::Read, scan(keyspace, key, false), wire::page)
             }
         }
     )*};
 }
 
 operations!(Client, Session);
+
+/// Rejects a listing of one partition key if that key is missing. A node would list all partition keys.
+fn rejected_if(lacks_key: bool, call: Call<Page>) -> Call<Page> {
+    let why = "the partition key is empty: pass a key, or use `scan` to read all partition keys";
+    match lacks_key {
+        true => call.rejected(Error::invalid(why).with_field("key")),
+        false => call,
+    }
+}
 
 fn get(keyspace: impl Into<String>, key: impl Into<Key>, element: Option<Bytes>) -> Body {
     let Key { partition, sort } = key.into();

@@ -11,12 +11,17 @@ use tokio_stream::{Stream, StreamExt};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{Members, Page};
-use crate::wire;
+use crate::{token_text, wire};
 
 /// A reply that is one page of a longer result.
 pub trait Paged: sealed::Sealed + Unpin + 'static {
     /// Returns the token for the next page. It is empty on the last page.
     fn next(&self) -> &Bytes;
+
+    /// Returns the token for the next page as text that is safe in a URL. It is empty on the last page.
+    fn next_text(&self) -> String {
+        token_text::encode(self.next())
+    }
 }
 
 impl Paged for Page {
@@ -54,6 +59,14 @@ impl<R: Paged> Call<R> {
     pub fn page_token(mut self, token: Bytes) -> Call<R> {
         wire::set_page_token(&mut self.body, token);
         self
+    }
+
+    /// Like [`page_token`](Call::page_token), for the text from [`Paged::next_text`].
+    pub fn page_token_text(self, text: &str) -> Call<R> {
+        match token_text::decode(text, "page_token") {
+            Ok(token) => self.page_token(token),
+            Err(error) => self.rejected(error),
+        }
     }
 
     /// Returns a stream of all remaining pages. Each page is a separate call with its own deadline.

@@ -4,24 +4,29 @@
 //! replies, pings the node when the stream is quiet, and reports [`StreamSignal`]s to the endpoint. When
 //! the connection breaks, every open call fails. Dropping the stream closes the connection.
 
+mod confirmation;
+
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use hansa_proto::MESSAGE_BYTES_MAX;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{Hello, PipeReply, PipeRequest, pipe_reply, pipe_request};
+use hansa_proto::{MESSAGE_BYTES_MAX, PROGRESS_METADATA};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Status, Streaming};
 
+use self::confirmation::{Confirmation, Moment};
 use crate::dial::Address;
 use crate::error::{Error, describe_handshake_status, describe_status};
+use crate::liveness::Traffic;
 use crate::wire;
 
 /// The maximum number of requests queued for the transport. It is enough to fill a packet.
@@ -32,6 +37,10 @@ const IN_FLIGHT_DEFAULT: usize = 1024;
 const PING_AFTER: Duration = Duration::from_secs(1);
 /// The node counts as silent if a ping or a connection attempt gets no response for this long.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(1);
+/// A timer that fires this late shows that the client's own process was paused.
+const OWN_PAUSE: Duration = Duration::from_millis(500);
+/// This many received bytes are part of a large message. Fewer bytes may be the HTTP/2 pings of a proxy in front of a hung node.
+const DOWNLOAD_BYTES_MIN: u64 = 1024;
 
 /// How a call on a stream ended without a reply.
 #[derive(Debug)]
@@ -70,7 +79,9 @@ pub(crate) struct RequestSlot {
 #[derive(Debug)]
 struct OpenRequest {
     caller: oneshot::Sender<pipe_reply::Body>,
-    in_flight: OwnedSemaphorePermit,
+    sent: Moment,
+    /// `None` for a ping.
+    in_flight: Option<OwnedSemaphorePermit>,
     _shared: Option<OwnedSemaphorePermit>,
 }
 
@@ -101,10 +112,18 @@ struct SharedStreamState {
     slots: Arc<Semaphore>,
     /// For reads that wait for changes, so that they cannot use up `slots`.
     waiting_slots: Arc<Semaphore>,
+    confirmation: Confirmation,
+    /// The bytes that the connection has received since the last complete message.
+    partial: Arc<AtomicU64>,
 }
 
 impl SharedStreamState {
-    fn new(hello: &Hello, outbox: mpsc::UnboundedSender<Outgoing>) -> SharedStreamState {
+    fn new(
+        hello: &Hello,
+        outbox: mpsc::UnboundedSender<Outgoing>,
+        opened: Moment,
+        partial: Arc<AtomicU64>,
+    ) -> SharedStreamState {
         let in_flight = match hello.in_flight_max {
             0 => IN_FLIGHT_DEFAULT,
             bound => bound as usize,
@@ -122,6 +141,8 @@ impl SharedStreamState {
             outbox_slots: slots(OUTBOX_REQUESTS),
             slots: slots(in_flight),
             waiting_slots: slots(waiting),
+            confirmation: Confirmation::new(opened),
+            partial,
         }
     }
 
@@ -146,14 +167,26 @@ impl SharedStreamState {
         self.outbox.send(outgoing).is_ok()
     }
 
-    /// A node that does not know pings replies with an error, which also shows that it is alive.
-    fn ping(&self) {
+    /// Sends a ping, and returns the receiver of its reply. A node that does not know pings replies with an error, which also
+    /// shows that it is alive.
+    fn ping(&self) -> oneshot::Receiver<pipe_reply::Body> {
+        let (id, (caller, reply)) = (self.next_id(), oneshot::channel());
+        let open = OpenRequest {
+            caller,
+            sent: Moment::now(),
+            in_flight: None,
+            _shared: None,
+        };
+        if let Some(calls) = self.lock().as_mut() {
+            calls.insert(id, open);
+        }
         let ping = PipeRequest {
-            id: self.next_id(),
+            id,
             ping: true,
             ..PipeRequest::default()
         };
         self.send(ping, None);
+        reply
     }
 
     /// Rejects all open calls as not applied, if the stream's final status guarantees that.
@@ -201,15 +234,21 @@ impl Stream {
         address: &Address,
         observer: impl Fn(StreamSignal) + Send + Sync + 'static,
     ) -> Result<Stream, Error> {
-        let connection = address.connect().await?;
+        let partial = Arc::<AtomicU64>::default();
+        let connection = address.connect(Traffic::Pipe(Arc::clone(&partial))).await?;
         let mut client = KvClient::new(connection)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             // An oversized message would end the stream and all its calls, so `wire::check_size` rejects it
             // earlier.
             .max_encoding_message_size(usize::MAX);
-        let asked = Instant::now();
+        let (asked, opened) = (Instant::now(), Moment::now());
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let requests = UnboundedReceiverStream::new(outgoing).map(Outgoing::into_request);
+        let mut requests = tonic::Request::new(requests);
+        let (name, value) = PROGRESS_METADATA;
+        requests
+            .metadata_mut()
+            .insert(name, MetadataValue::from_static(value));
         let refused = |status: Status| Error::unreachable(describe_handshake_status(&status));
         let mut replies = client.pipe(requests).await.map_err(refused)?.into_inner();
         let hello = match replies.message().await.map_err(refused)? {
@@ -224,7 +263,8 @@ impl Stream {
                 ));
             }
         };
-        let calls = Arc::new(SharedStreamState::new(&hello, outbox));
+        partial.store(0, Ordering::Relaxed);
+        let calls = Arc::new(SharedStreamState::new(&hello, outbox, opened, partial));
         let receiver = ReceiveTask {
             calls: Arc::clone(&calls),
             observer,
@@ -242,6 +282,11 @@ impl Stream {
     /// Whether the stream is usable, as far as the client knows.
     pub(crate) fn is_open(&self) -> bool {
         self.calls.lock().is_some() && !self.calls.outbox.is_closed()
+    }
+
+    /// Whether a large message is arriving.
+    pub(crate) fn is_downloading(&self) -> bool {
+        self.calls.partial.load(Ordering::Relaxed) >= DOWNLOAD_BYTES_MIN
     }
 
     /// Waits until the node and the transport have capacity for this request.
@@ -280,7 +325,8 @@ impl Stream {
         let (caller, answer) = oneshot::channel();
         let open = OpenRequest {
             caller,
-            in_flight: slot.in_flight,
+            sent: Moment::now(),
+            in_flight: Some(slot.in_flight),
             _shared: slot.shared,
         };
         match self.calls.lock().as_mut() {
@@ -335,7 +381,7 @@ impl Drop for CancelOnDrop<'_> {
             };
             // The slot travels with the cancellation, so the node reads the cancellation before the
             // request that reuses the slot.
-            self.stream.calls.send(cancel, Some(open.in_flight));
+            self.stream.calls.send(cancel, open.in_flight);
         }
     }
 }
@@ -353,7 +399,7 @@ struct ReceiveTask<O> {
 impl<O: Fn(StreamSignal)> ReceiveTask<O> {
     async fn run(mut self, mut replies: Streaming<PipeReply>) {
         let opened = Instant::now();
-        let (mut heard, mut has_pinged) = (opened, false);
+        let (mut heard, mut has_pinged, mut partial) = (opened, false, 0);
         // The timer is not reset for every reply, which would cost more than the check below.
         let mut timer = pin!(sleep(PING_AFTER));
         let why = loop {
@@ -361,7 +407,8 @@ impl<O: Fn(StreamSignal)> ReceiveTask<O> {
                 biased;
                 message = replies.message() => match message {
                     Ok(Some(reply)) => {
-                        (heard, has_pinged) = (Instant::now(), false);
+                        (heard, has_pinged, partial) = (Instant::now(), false, 0);
+                        self.calls.partial.store(0, Ordering::Relaxed);
                         self.deliver(reply);
                     }
                     Ok(None) => break "the server closed the stream".to_owned(),
@@ -371,11 +418,19 @@ impl<O: Fn(StreamSignal)> ReceiveTask<O> {
                     }
                 },
                 () = timer.as_mut() => {
-                    let (now, mut next) = (Instant::now(), heard + PING_AFTER);
+                    let now = Instant::now();
+                    let before = std::mem::replace(&mut partial, self.calls.partial.load(Ordering::Relaxed));
+                    if partial >= before + DOWNLOAD_BYTES_MIN {
+                        (heard, has_pinged) = (now, false);
+                        (self.observer)(StreamSignal::Heard);
+                    }
+                    let mut next = heard + PING_AFTER;
                     if now >= next {
+                        let was_paused = now >= timer.deadline() + OWN_PAUSE;
                         match std::mem::replace(&mut has_pinged, true) {
+                            true if was_paused => {}
                             true => (self.observer)(StreamSignal::Silent),
-                            false => self.calls.ping(),
+                            false => drop(self.calls.ping()),
                         }
                         next = now + SILENT_AFTER;
                     }
@@ -391,6 +446,9 @@ impl<O: Fn(StreamSignal)> ReceiveTask<O> {
     fn deliver(&mut self, reply: PipeReply) {
         (self.observer)(StreamSignal::Heard);
         let open = self.calls.remove(reply.id);
+        if let Some(open) = &open {
+            self.calls.confirmation.record(open.sent);
+        }
         let Some(body) = reply.body else {
             return;
         };

@@ -58,13 +58,13 @@ pub struct Count {
 
 /// Bounds, order and limit.
 ///
-/// The bounds and the order apply to the sort keys of [`scan_key`](crate::Client::scan_key), the field names of
+/// The bounds and the order apply to the sort keys of [`query`](crate::Client::query), the field names of
 /// [`fields`](crate::Client::fields), and the elements of [`members`](crate::Client::members). A scan of a whole keyspace rejects
 /// them. A bound has at most 4096 bytes and compares in byte order. A later lower or upper bound replaces an earlier one.
 ///
 /// ```no_run
 /// # async fn example(client: hansa_client::Client) -> Result<(), hansa_client::Error> {
-/// let spring = client.scan_key("orders", "alice").gte("2026-03").lt("2026-06");
+/// let spring = client.query("orders", "alice").gte("2026-03").lt("2026-06");
 /// let newest = spring.clone().descending().limit(10).await?;
 /// println!("{:?} of {}", newest.rows, spring.count().await?.count);
 /// # Ok(()) }

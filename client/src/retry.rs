@@ -3,23 +3,19 @@
 //! * A read may be retried anywhere.
 //! * A write that the server rejected with `applied: no` had no effect, so a retry is safe.
 //! * A write whose connection broke may have been applied. At level strong, every node recognizes the duplicate by its
-//!   request ID. At other levels, only the original node does, and the client retries only idempotent operations.
+//!   request ID. At other levels, only the original node does.
 //! * A write without a request ID cannot be recognized, so it is not retried once it may have been applied.
-//! * A compare-and-set or an increment is never retried automatically in another region once it may have been applied.
 
 /// How safe a request is to repeat after its outcome became unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RetrySafety {
     /// Changes nothing.
     Read,
-    /// Put, delete, add or remove at level strong: deduplicated everywhere by the request ID.
-    StrongIdempotent,
-    /// Compare-and-set or increment at level strong: deduplicated too, but kept in one region.
-    StrongOnce,
-    /// Put, delete, add or remove at another level: only the node that received it can deduplicate it. Also any write
-    /// that the application explicitly repeats at such a level.
-    LocalIdempotent,
-    /// Increment at another level, or a write without a request ID: never retried automatically.
+    /// A write at level strong: deduplicated everywhere by the request ID.
+    Strong,
+    /// A write at another level: only the node that received it can deduplicate it.
+    Local,
+    /// A write without a request ID: never retried once it may have been applied.
     Once,
 }
 
@@ -46,8 +42,8 @@ pub(crate) enum AttemptFailure {
 impl AttemptFailure {
     /// Classifies an error that applied nothing by its stable reason.
     ///
-    /// `QUORUM_UNREACHABLE` and `SESSION_UNAVAILABLE` are not retried. The caller chose the level and the region, and
-    /// learns immediately that this combination is unavailable.
+    /// `SESSION_UNAVAILABLE` is not retried. The caller chose the level and the region, and learns immediately that this
+    /// combination is unavailable. `execute/failover.rs` handles `QUORUM_UNREACHABLE`.
     pub(crate) fn refused(reason: &str) -> AttemptFailure {
         match reason {
             "OVERLOADED" => AttemptFailure::RejectedTemporarily,
@@ -73,8 +69,6 @@ impl AttemptFailure {
 pub(crate) enum RetryTarget {
     /// Any endpoint, starting with a different one.
     Anywhere,
-    /// Endpoints of the region of the first attempt that was sent.
-    SameRegion,
     /// The node of the first attempt that was sent.
     SameNode,
     /// The call is not retried.
@@ -91,9 +85,8 @@ pub(crate) fn next(safety: RetrySafety, ended: AttemptFailure, unknown: bool) ->
         return RetryTarget::Anywhere;
     }
     match safety {
-        RetrySafety::Read | RetrySafety::StrongIdempotent => RetryTarget::Anywhere,
-        RetrySafety::StrongOnce => RetryTarget::SameRegion,
-        RetrySafety::LocalIdempotent => RetryTarget::SameNode,
+        RetrySafety::Read | RetrySafety::Strong => RetryTarget::Anywhere,
+        RetrySafety::Local => RetryTarget::SameNode,
         RetrySafety::Once => RetryTarget::GiveUp,
     }
 }
@@ -106,9 +99,8 @@ mod tests {
     fn an_interrupted_write_is_retried_only_where_it_is_deduplicated() {
         let places = [
             (RetrySafety::Read, RetryTarget::Anywhere),
-            (RetrySafety::StrongIdempotent, RetryTarget::Anywhere),
-            (RetrySafety::StrongOnce, RetryTarget::SameRegion),
-            (RetrySafety::LocalIdempotent, RetryTarget::SameNode),
+            (RetrySafety::Strong, RetryTarget::Anywhere),
+            (RetrySafety::Local, RetryTarget::SameNode),
             (RetrySafety::Once, RetryTarget::GiveUp),
         ];
         for (safety, place) in places {
@@ -140,11 +132,5 @@ mod tests {
         ] {
             assert_eq!(next(RetrySafety::Once, ended, false), RetryTarget::Anywhere);
         }
-    }
-
-    #[test]
-    fn a_missing_quorum_is_not_retried() {
-        let ended = AttemptFailure::refused("QUORUM_UNREACHABLE");
-        assert_eq!(next(RetrySafety::Read, ended, false), RetryTarget::GiveUp);
     }
 }

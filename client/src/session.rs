@@ -9,6 +9,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::portable::{SessionExport, TOKEN_BYTES_MAX};
 use crate::request_ids::Lane;
+use crate::token_text;
 
 /// The state that each call of a session updates.
 #[derive(Debug)]
@@ -65,6 +66,12 @@ impl Session {
     /// this session has seen. This method waits for any call in progress. It is cancel safe.
     pub async fn token(&self) -> Bytes {
         self.state.lock().await.token.clone()
+    }
+
+    /// Returns the [`token`](Session::token) as text that is safe in a URL or a cookie. Pass it to
+    /// [`Client::session_from_text`].
+    pub async fn token_text(&self) -> String {
+        token_text::encode(&self.token().await)
     }
 
     /// Exports the session as a string of at most 264 characters. Pass the string to
@@ -124,6 +131,15 @@ impl Client {
             ));
         }
         Ok(Session::new(self.clone(), Lane::random(), 0, token))
+    }
+
+    /// Like [`session_from`](Client::session_from), for the text from [`Session::token_text`].
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Invalid`](crate::ErrorKind::Invalid) if the text does not have that form.
+    pub fn session_from_text(&self, text: &str) -> Result<Session, Error> {
+        self.session_from(token_text::decode(text, "options.session_token")?)
     }
 
     /// Resumes an [exported](Session::export) session.

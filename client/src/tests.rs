@@ -6,6 +6,7 @@ mod clear;
 mod credentials;
 mod deadlines;
 mod discovery;
+mod failover;
 mod health;
 mod locks;
 mod naming;

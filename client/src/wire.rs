@@ -124,6 +124,27 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
     *place = Some(options);
 }
 
+/// The keyspace of a request. Empty for a request that manages consumers.
+pub(crate) fn keyspace(body: &RequestBody) -> &str {
+    match body {
+        RequestBody::Get(request) => &request.keyspace,
+        RequestBody::Put(request) => &request.keyspace,
+        RequestBody::Delete(request) => &request.keyspace,
+        RequestBody::Clear(request) => &request.keyspace,
+        RequestBody::CompareAndSet(request) => &request.keyspace,
+        RequestBody::Update(request) => &request.keyspace,
+        RequestBody::Atomic(request) => &request.keyspace,
+        RequestBody::Scan(request) => &request.keyspace,
+        RequestBody::BatchGet(request) => &request.keyspace,
+        RequestBody::Members(request) => &request.keyspace,
+        RequestBody::Changes(request) => &request.keyspace,
+        RequestBody::Pull(request) => &request.keyspace,
+        RequestBody::Ack(request) => &request.keyspace,
+        RequestBody::Overlap(request) => &request.keyspace,
+        RequestBody::Consumers(_) => "",
+    }
+}
+
 /// Rejects an oversized request before it is sent. An oversized message would end the stream and fail all other calls
 /// in flight on it.
 pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {

@@ -11,7 +11,7 @@
 //! # Reading order
 //!
 //! 1. `grpc/kv.rs`: `hansa.v1.Kv`, the calls for data.
-//! 2. `grpc/pipe.rs`: `Kv.Pipe`, one stream that carries many concurrent requests.
+//! 2. `grpc/pipe.rs`: `Kv.Pipe`, one stream that carries many concurrent requests. `grpc/progress.rs` reports slow uploads.
 //! 3. `grpc/gate.rs`: the authorization middleware.
 //! 4. `grpc/admin.rs`: `hansa.v1.Admin`, for status, backups and other operations.
 //! 5. `grpc/cluster.rs`: `hansa.v1.Cluster`, for topology changes and joining.
@@ -26,13 +26,14 @@ mod gate;
 pub mod health;
 mod kv;
 mod pipe;
+mod progress;
 mod security;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::middleware::{from_fn_with_state, map_response_with_state};
+use axum::middleware::{from_fn_with_state, map_request, map_response_with_state};
 use axum::response::Response;
 use hansa_proto::v1::admin_server::AdminServer;
 use hansa_proto::v1::cluster_server::ClusterServer;
@@ -113,6 +114,7 @@ pub fn client_routes<H: Health>(
             edge: Arc::clone(edge),
         }))
         .into_axum_router();
+    let ours = ours.route_layer(map_request(progress::watch_upload));
     let ours = ours.route_layer(from_fn_with_state(Arc::clone(edge), gate::gate));
     let mut routes = Routes::from(ours.layer(map_response_with_state(Arc::clone(edge), explained)))
         .add_service(health);

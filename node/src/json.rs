@@ -180,6 +180,12 @@ mod tests {
     }
 
     #[test]
+    fn bytes_are_also_parsed_from_the_url_safe_text_of_the_sdks() {
+        let request = read(json!({"key": {"base64": "--8"}})).unwrap();
+        assert_eq!(request.key[..], [0xfb, 0xef]);
+    }
+
+    #[test]
     fn request_is_parsed_from_readable_json() {
         let given = json!({
             "keyspace": "carts", "key": "ada", "element": {"base64": "/w=="},

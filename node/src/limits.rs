@@ -170,12 +170,22 @@ pub const TRIPS_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for establishing a connection.
 pub const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
-/// The interval of HTTP/2 keep-alive pings. Without them, a connection that a network partition has broken stays in use, and its calls
+/// The interval of HTTP/2 keep-alive pings between nodes. Without them, a connection that a network partition has broken stays in use, and its calls
 /// still fail after the partition has healed.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for the answer to a keep-alive ping.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The interval of keep-alive pings on a client's connection.
+pub(crate) const CLIENT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The timeout for a client's answer to a keep-alive ping. The ping can wait behind a large reply on a slow link, so the timeout
+/// covers the longest deadline of a request.
+pub(crate) const CLIENT_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The interval of the progress messages of a Pipe that is receiving a large request.
+pub(crate) const PIPE_PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
 /// Longest pause between two attempts to reach a peer.
 pub const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(2);

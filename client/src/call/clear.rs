@@ -28,8 +28,9 @@ impl Call<Cleared> {
 impl<R> Call<R> {
     pub(super) async fn run_clear(self) -> Result<R, Error> {
         let raw = self.clone().decoded_by(|body, about| Some((body, about)));
-        let (body, about) = clear_all_pages(raw).await?;
-        self.reply(body, about)
+        let cleared = clear_all_pages(raw).await;
+        let reply = cleared.and_then(|(body, about)| self.reply(body, about));
+        reply.map_err(|error| self.name_in(error))
     }
 }
 

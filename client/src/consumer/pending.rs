@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ack_call, milliseconds};
-use crate::call::{Call, Idempotency};
+use crate::call::{Call, Effect};
 use crate::changes::Changes;
 use crate::client::{Client, DEADLINE_MAX};
 use crate::error::Error;
@@ -112,7 +112,8 @@ impl PullParameters {
             });
             let mut call = Call::new(
                 &self.client,
-                Idempotency::Read,
+                "pull",
+                Effect::Read,
                 body,
                 wire::consumers::pulled,
             );

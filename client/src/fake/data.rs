@@ -111,7 +111,7 @@ pub(super) struct FakeStore {
     pub(super) executed: u64,
     /// The time to live of keyspaces, in milliseconds.
     pub(super) ttls_ms: BTreeMap<String, u64>,
-    /// Replies to strong writes, by session and number.
+    /// Replies to writes, by session and number.
     answered: BTreeMap<(u64, u32), Reply>,
     /// The fencing numbers of strong writes to registers, by etag.
     fences: BTreeMap<Bytes, u64>,
@@ -152,7 +152,7 @@ impl FakeStore {
     ) -> Result<Reply, Rejection> {
         let strong = options.level() == v1::Level::Strong;
         let id = options.request_id.as_ref().map(|id| (id.session, id.seq));
-        if strong && let Some(known) = id.and_then(|id| self.answered.get(&id)) {
+        if let Some(known) = id.and_then(|id| self.answered.get(&id)) {
             return Ok(known.clone());
         }
         let several = |request: &_| {
@@ -174,7 +174,7 @@ impl FakeStore {
             header.fence = self.fence_reply(request, &mut reply);
         }
         set_header(&mut reply, header);
-        if let (true, Some(id)) = (strong, id) {
+        if let Some(id) = id {
             self.answered.insert(id, reply.clone());
         }
         Ok(reply)

@@ -50,7 +50,7 @@ async fn clear_reports_the_rows_deleted_before_a_failure() {
     let (cluster, client) = three().await;
     fill(&client, 2).await;
     let refusal = Fault::Refuse {
-        reason: "QUORUM_UNREACHABLE",
+        reason: "SESSION_UNAVAILABLE",
         code: 14,
         applied: Applied::No,
         retry_after_ms: 0,
@@ -64,7 +64,7 @@ async fn clear_reports_the_rows_deleted_before_a_failure() {
     let error = client.clear("carts", "ada").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Indeterminate);
     assert_eq!(error.applied(), Applied::Maybe);
-    assert_eq!(error.reason(), "QUORUM_UNREACHABLE");
+    assert_eq!(error.reason(), "SESSION_UNAVAILABLE");
     assert!(error.message().contains("deleted 100 rows"), "{error}");
     assert_eq!(client.clear("carts", "ada").await.unwrap().deleted, 100);
 }

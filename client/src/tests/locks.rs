@@ -88,6 +88,8 @@ async fn a_client_takes_over_a_lock_from_its_own_attempt_with_an_unknown_outcome
     let cluster = Cluster::start(&["eu-central"]).unwrap();
     let builder = builder(&cluster).deadline(Duration::from_millis(300));
     let client = builder.build().await.unwrap();
+    // The first request is the read.
+    cluster.nodes[0].fault(Fault::Delay(Duration::ZERO));
     cluster.nodes[0].fault(Fault::Silence);
     let lock = door(&client)
         .acquire(Duration::from_secs(60))
@@ -107,4 +109,34 @@ async fn a_lost_lock_is_reported_and_its_release_leaves_the_new_holder_alone() {
     lock.release().await.unwrap();
     let stored = client.get("profiles", "door").await.unwrap();
     assert_eq!(stored.bytes().unwrap(), "other");
+}
+
+#[tokio::test]
+async fn a_waiter_writes_nothing_while_the_lock_is_held() {
+    let (cluster, client) = three().await;
+    let _held = door(&client).acquire(LONG).await.unwrap().unwrap();
+    let before = cluster.seen().len();
+    let waiter = door(&client).acquire(Duration::from_millis(200));
+    assert!(waiter.await.unwrap().is_none());
+    let seen = &cluster.seen()[before..];
+    assert!(seen.iter().all(|it| it.command == "get"), "{seen:?}");
+    assert_eq!(seen.last().unwrap().level, Consistency::Strong);
+}
+
+#[tokio::test]
+async fn work_is_stopped_with_an_error_when_its_lock_is_lost() {
+    let (_cluster, client) = three().await;
+    let lock = door(&client).acquire(LONG).await.unwrap().unwrap();
+    assert_eq!(lock.run(async { 7 }).await.unwrap(), 7);
+
+    let lock = door(&client).lease(Duration::from_secs(1));
+    let lock = lock.acquire(LONG).await.unwrap().unwrap();
+    client.put("profiles", "door", "other").await.unwrap();
+    let error = lock.run(std::future::pending::<()>()).await.unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .starts_with("LOCK_LOST: lock `door` in `profiles`: "),
+        "{error}"
+    );
 }

@@ -26,7 +26,7 @@ fn id_of(seen: &Seen) -> Option<RequestId> {
 
 fn refuse(applied: Applied) -> Fault {
     Fault::Refuse {
-        reason: "QUORUM_UNREACHABLE",
+        reason: "SESSION_UNAVAILABLE",
         code: 14,
         applied,
         retry_after_ms: 0,
@@ -66,7 +66,9 @@ async fn an_error_with_an_unknown_outcome_identifies_the_write_to_repeat() {
     for level in LEVELS {
         for fault in [Fault::BreakAfter, Fault::Silence, refuse(Applied::Maybe)] {
             let (cluster, client) = three().await;
-            (0..20).for_each(|_| cluster.nodes[1].fault(fault.clone()));
+            for node in &cluster.nodes {
+                (0..20).for_each(|_| node.fault(fault.clone()));
+            }
             let call = increment(&client).level(level);
             let error = call.deadline(Duration::from_millis(300)).await.unwrap_err();
             let expected = Unfinished {
@@ -192,7 +194,7 @@ async fn a_strong_write_is_repeated_by_another_process_elsewhere_and_counts_once
 #[tokio::test]
 async fn a_local_write_is_repeated_at_the_node_that_received_it() {
     let (cluster, client) = three().await;
-    cluster.nodes[1].fault(Fault::BreakAfter);
+    cluster.nodes[1].fault(refuse(Applied::Maybe));
     let call = increment(&client).level(Consistency::Eventual);
     let error = call.await.unwrap_err();
     let before = error.unfinished().unwrap();
@@ -213,7 +215,7 @@ async fn a_local_write_is_repeated_at_the_node_that_received_it() {
 #[tokio::test]
 async fn a_repeated_local_write_has_an_unknown_outcome_at_another_node() {
     let (cluster, client) = three().await;
-    cluster.nodes[1].fault(Fault::BreakAfter);
+    cluster.nodes[1].fault(refuse(Applied::Maybe));
     let call = increment(&client).level(Consistency::Eventual);
     let before = call.await.unwrap_err().unfinished().unwrap().clone();
     let elsewhere = Client::builder().endpoint("us-east", cluster.nodes[0].url());
@@ -221,7 +223,7 @@ async fn a_repeated_local_write_has_an_unknown_outcome_at_another_node() {
     let error = increment(&elsewhere).repeat(&before).await.unwrap_err();
     assert_eq!(error.reason(), "UNKNOWN_OUTCOME");
     assert_eq!(error.unfinished(), Some(&before));
-    assert_eq!(cluster.executed(), 1);
+    assert_eq!(cluster.executed(), 0);
 }
 
 #[tokio::test]

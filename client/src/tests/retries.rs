@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{asked, builder, three};
-use crate::fake::{Cluster, Fault};
+use crate::fake::Fault;
 use crate::{Applied, Consistency, ErrorKind, Expect};
 
-fn refuse(reason: &'static str, code: i32, applied: Applied) -> Fault {
+pub(super) fn refuse(reason: &'static str, code: i32, applied: Applied) -> Fault {
     Fault::Refuse {
         reason,
         code,
@@ -65,7 +65,7 @@ async fn an_interrupted_eventual_put_waits_for_its_node_to_come_back() {
 }
 
 #[tokio::test]
-async fn an_interrupted_eventual_increment_reports_an_unknown_outcome() {
+async fn an_interrupted_eventual_increment_is_resolved_at_its_node_and_counts_once() {
     for level in [
         Consistency::Eventual,
         Consistency::Session,
@@ -73,16 +73,13 @@ async fn an_interrupted_eventual_increment_reports_an_unknown_outcome() {
     ] {
         let (cluster, client) = three().await;
         cluster.nodes[1].fault(Fault::BreakAfter);
-        let error = client
+        let done = client
             .increment("stock", "k", 1)
             .level(level)
             .await
-            .unwrap_err();
-        assert_eq!(
-            (error.kind(), error.applied()),
-            (ErrorKind::Indeterminate, Applied::Maybe)
-        );
-        assert_eq!(error.attempts(), 1);
+            .unwrap();
+        assert_eq!(done.total, Some(1));
+        assert_eq!(asked(&cluster), ["eu-central-1"; 2]);
         assert_eq!(cluster.executed(), 1);
     }
 }
@@ -103,49 +100,16 @@ async fn an_interrupted_strong_put_is_retried_anywhere_and_runs_once() {
 }
 
 #[tokio::test]
-async fn an_interrupted_strong_increment_stays_in_its_region_and_runs_once() {
-    let cluster = Cluster::start(&["us-east", "eu-central", "eu-central"]).unwrap();
-    let client = builder(&cluster)
-        .region("eu-central")
-        .build()
-        .await
-        .unwrap();
-    for node in &cluster.nodes {
-        node.fault(Fault::BreakAfter);
+async fn an_interrupted_strong_increment_or_compare_and_set_is_resolved_in_another_region() {
+    let (cluster, client) = three().await;
+    let increment = client.increment("stock", "k", 5).level(Consistency::Strong);
+    let cas = client.cas("profiles", "k", Expect::Absent, Some(Bytes::from("v")));
+    for (executed, write) in [(1, increment), (2, cas)] {
+        cluster.nodes[1].fault(Fault::BreakAfter);
+        assert_eq!(write.await.unwrap().receipt.attempts, 2);
+        assert_ne!(asked(&cluster).last().unwrap(), "eu-central-1");
+        assert_eq!(cluster.executed(), executed);
     }
-    let done = client
-        .increment("stock", "k", 5)
-        .level(Consistency::Strong)
-        .await
-        .unwrap();
-    assert_eq!(done.total, Some(5));
-    assert!(
-        asked(&cluster)
-            .iter()
-            .all(|node| node.starts_with("eu-central"))
-    );
-    assert_eq!(cluster.executed(), 1);
-}
-
-#[tokio::test]
-async fn an_interrupted_compare_and_set_is_never_retried_in_another_region() {
-    let (mut cluster, client) = three().await;
-    cluster.nodes[1].fault(Fault::BreakAfter);
-    let value = Some(Bytes::from("v"));
-    let cas = client.cas("profiles", "k", Expect::Absent, value);
-    let call = tokio::spawn(
-        cas.deadline(std::time::Duration::from_millis(900))
-            .into_future(),
-    );
-    super::until(|| cluster.executed() == 1).await;
-    cluster.nodes[1].stop();
-    match call.await.unwrap() {
-        // The retry arrived before the node stopped, and got the recorded outcome.
-        Ok(written) => assert_eq!(written.receipt.served_by, "eu-central-1"),
-        Err(error) => assert_eq!(error.applied(), Applied::Maybe),
-    }
-    assert!(asked(&cluster).iter().all(|node| node == "eu-central-1"));
-    assert_eq!(cluster.executed(), 1);
 }
 
 #[tokio::test]
@@ -196,10 +160,14 @@ async fn a_strong_stream_tries_another_region_after_a_missing_quorum() {
 }
 
 #[tokio::test]
-async fn a_missing_quorum_and_an_unknown_outcome_are_returned_immediately() {
+async fn an_unavailable_session_and_an_unknown_outcome_are_returned_immediately() {
     let (cluster, client) = three().await;
     for (reason, applied, kind) in [
-        ("QUORUM_UNREACHABLE", Applied::No, ErrorKind::Unavailable),
+        (
+            "QUORUM_UNREACHABLE",
+            Applied::Maybe,
+            ErrorKind::Indeterminate,
+        ),
         ("SESSION_UNAVAILABLE", Applied::No, ErrorKind::Unavailable),
         ("UNKNOWN_OUTCOME", Applied::Maybe, ErrorKind::Indeterminate),
         ("SHUTTING_DOWN", Applied::Maybe, ErrorKind::Indeterminate),
@@ -229,7 +197,6 @@ async fn a_rejection_after_an_interrupted_attempt_leaves_the_outcome_unknown() {
         (error.applied(), error.reason()),
         (Applied::Maybe, "UNKNOWN_OUTCOME")
     );
-    assert_eq!(error.attempts(), 2);
 }
 
 #[tokio::test]

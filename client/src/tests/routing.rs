@@ -273,7 +273,7 @@ async fn moving(first: &str, then: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_address_that_moved_to_another_region_gets_no_retry_and_the_outcome_stays_unknown() {
+async fn an_address_that_moved_to_another_node_gets_no_retry_and_the_outcome_stays_unknown() {
     for stays_home in [true, false] {
         let cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
         let url = moving(&cluster.nodes[1].url(), &cluster.nodes[0].url()).await;
@@ -285,8 +285,17 @@ async fn an_address_that_moved_to_another_region_gets_no_retry_and_the_outcome_s
         }
         let client = builder.build().await.unwrap();
         cluster.nodes[1].fault(Fault::BreakAfter);
-        let write = client.increment("stock", "k", 1).level(Consistency::Strong);
-        let error = write.await.unwrap_err();
+        // Any node can resolve a strong write, but not outside the region to which the client is restricted.
+        let level = if stays_home {
+            Consistency::Strong
+        } else {
+            Consistency::Eventual
+        };
+        let error = client
+            .increment("stock", "k", 1)
+            .level(level)
+            .await
+            .unwrap_err();
         assert_eq!(
             (error.kind(), error.applied()),
             (ErrorKind::Indeterminate, Applied::Maybe)

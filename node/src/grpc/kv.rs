@@ -11,6 +11,7 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::pipe::Replies;
+use super::progress::Progress;
 use super::transport_deadline;
 use crate::access::credentials_of;
 use crate::failure::Failure;
@@ -165,11 +166,13 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::PipeRequest>>,
     ) -> Result<Response<Self::PipeStream>, Status> {
-        let replies = Replies::new(
+        let progress = Progress::of(&request);
+        let mut replies = Replies::new(
             Arc::clone(&self.edge),
             credentials_of(&request),
             request.into_inner(),
         );
+        replies.progress = progress;
         Ok(Response::new(Box::pin(replies)))
     }
 }

@@ -27,6 +27,7 @@ use hansa_proto::{UNANSWERED_TRAILER, v1};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use super::progress::Progress;
 use crate::access::{Credentials, Who};
 use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
@@ -79,6 +80,8 @@ pub(super) struct Replies<S> {
     hello_outdated: BoxFuture<'static, ()>,
     /// Completes when the node shuts down.
     shutdown: CloseSignal,
+    /// Set if the client has asked for progress messages.
+    pub(super) progress: Option<Progress>,
 }
 
 /// Returns a future that completes when a topology change restricts one more keyspace, or key prefix of a keyspace, to regions other than
@@ -122,6 +125,7 @@ impl<S> Replies<S> {
             begun: 0,
             batch_capacity: Arc::default(),
             last: None,
+            progress: None,
         }
     }
 
@@ -267,6 +271,9 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Some(request) => Poll::Ready(Some(Ok(request))),
                 None => this.requests.poll_next_unpin(context),
             };
+            if let Some(progress) = this.progress.as_mut().filter(|_| next.is_ready()) {
+                progress.reset();
+            }
             match next {
                 Poll::Pending => break,
                 Poll::Ready(None) => this.ended = true,
@@ -302,6 +309,11 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Poll::Ready(None) if this.ended => return Poll::Ready(this.last.take().map(Err)),
                 Poll::Ready(None) | Poll::Pending => break,
             }
+        }
+        if let Some(progress) = &mut this.progress
+            && progress.poll_due(context).is_ready()
+        {
+            return Poll::Ready(Some(Ok(v1::PipeReply::default())));
         }
         // If reading stopped at `PIPE_TURN_MAX`, the request stream has not returned `Pending` and will not wake this task. The task
         // therefore wakes itself.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{Path, Request, State};
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WARNING, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
@@ -40,7 +40,9 @@ pub(super) async fn call(
     body: Result<Bytes, BytesRejection>,
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
-    let served = match (service.as_str(), parse(body)) {
+    let request = parse(body);
+    let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
+    let served = match (service.as_str(), request) {
         (_, Err(failure)) => Err(failure),
         ("kv", Ok(_)) if call == "request_id" => gateway.edge.new_request_id().map(|id| {
             // Send the 64-bit numbers as strings, because JavaScript would round them.
@@ -55,7 +57,20 @@ pub(super) async fn call(
         ("admin", Ok(request)) => gateway.admin(&call, request, &shown).await,
         _ => Err(unknown(&service)),
     };
-    gateway.answer(served)
+    let mut response = gateway.answer(served);
+    if is_widened {
+        let warning = HeaderValue::from_static(MISSING_KEY_WARNING);
+        response.headers_mut().insert(WARNING, warning);
+    }
+    response
+}
+
+const MISSING_KEY_WARNING: &str = "299 - \"the key is empty, so the scan reads all partition keys; use /v1/kv/query to require a key\"";
+
+/// Whether a request has the field `key`, but no key in it.
+fn has_missing_key(request: &Value) -> bool {
+    let is_empty = |key: &Value| key.is_null() || key == "" || key["base64"] == "";
+    request.get("key").is_some_and(is_empty)
 }
 
 /// Middleware for `/metrics` and `/healthz`. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
@@ -140,6 +155,8 @@ impl Gateway {
         request: Value,
         asked: RequestContext<'_>,
     ) -> Result<Value, Failure> {
+        let is_query = call == "query";
+        let call = if is_query { "scan" } else { call };
         let described = self.messages.message("PipeRequest");
         let bodies = described.and_then(|it| it.oneofs().next());
         if !bodies.is_some_and(|it| it.fields().any(|field| field.name() == call)) {
@@ -161,6 +178,10 @@ impl Gateway {
             return Err(Failure::invalid("value", message));
         }
         let body = piped.body.ok_or_else(|| unknown(call))?;
+        if is_query && matches!(&body, v1::pipe_request::Body::Scan(it) if it.key.is_empty()) {
+            let message = "a query requires a partition key; use scan to read all partition keys";
+            return Err(Failure::invalid("key", message));
+        }
         let reply = v1::PipeReply {
             id: 0,
             body: Some(self.edge.serve(body, asked).await?),

@@ -36,6 +36,12 @@ pub(super) fn document(messages: &Messages) -> Value {
             }
         }
     }
+    if let Some(mut query) = paths.get("/v1/kv/scan").cloned() {
+        query["post"]["operationId"] = "kv_query".into();
+        query["post"]["summary"] = "Lists the rows of one partition key".into();
+        query["post"]["description"] = "A scan that requires `key`.".into();
+        paths.insert("/v1/kv/query".to_owned(), query);
+    }
     let content = |schema: Value| json!({"application/json": {"schema": schema}});
     let request_id = json!({
         "post": {
@@ -216,6 +222,7 @@ mod tests {
             "overlap",
             "pull",
             "put",
+            "query",
             "request_id",
             "scan",
             "update",

@@ -207,6 +207,24 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
         ("/v1/kv/get", r#"{"keyspace":"profiles"}"#, 400, "INVALID"),
         ("/v1/kv/get", "{", 400, "INVALID"),
         ("/v1/kv/get", r#"{"kye":"a"}"#, 400, "INVALID"),
+        (
+            "/v1/kv/clear",
+            r#"{"keyspace":"profiles","key":"a","range":{"lt":"b"}}"#,
+            400,
+            "INVALID",
+        ),
+        (
+            "/v1/kv/put",
+            r#"{"keyspace":"profiles","key":"a","value":"","expect_absent":true}"#,
+            400,
+            "INVALID",
+        ),
+        (
+            "/v1/kv/update",
+            r#"{"keyspace":"stock","key":"a","increment":1,"ttl_ms":5000}"#,
+            400,
+            "INVALID",
+        ),
         ("/v1/kv/id", "5", 501, "NOT_SERVED"),
         ("/v1/kv/fetch", "{}", 501, "NOT_SERVED"),
         ("/v1/admin/evict_region", "{}", 501, "NOT_SERVED"),
@@ -220,6 +238,33 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
             "{path} {body}: {reply}"
         );
         assert_eq!(reply["applied"], "no");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_key_fails_a_query_and_adds_a_warning_to_a_scan() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    let put = r#"{"keyspace":"profiles","key":"ada","value":"Lyon"}"#;
+    assert_eq!(ask(address, "POST", "/v1/kv/put", put).await.0, 200);
+    for (call, key, status, warns) in [
+        ("query", r#","key":"ada""#, 200, false),
+        ("query", "", 400, false),
+        ("query", r#","key":null"#, 400, false),
+        ("query", r#","key":"""#, 400, false),
+        ("scan", "", 200, false),
+        ("scan", r#","key":null"#, 200, true),
+        ("scan", r#","key":"""#, 200, true),
+        ("scan", r#","key":{"base64":""}"#, 200, true),
+    ] {
+        let body = format!(r#"{{"keyspace":"profiles"{key}}}"#);
+        let (got, head, reply) = ask(address, "POST", &format!("/v1/kv/{call}"), &body).await;
+        let outcome = (got, head.contains("\nwarning: 299"), reply.contains("Lyon"));
+        assert_eq!(
+            outcome,
+            (status, warns, status == 200),
+            "{call} {body}: {reply}"
+        );
     }
 }
 

@@ -28,8 +28,9 @@ use crate::grpc::{client_routes, peer_routes};
 use crate::http;
 use crate::http::probes::{self, Accepted};
 use crate::limits::{
-    CONNECTION_WINDOW_BYTES, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
-    STREAMS_PER_CONNECTION_MAX, STREAMS_PER_PEER_MAX,
+    CLIENT_KEEP_ALIVE_INTERVAL, CLIENT_KEEP_ALIVE_TIMEOUT, CONNECTION_WINDOW_BYTES,
+    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION_MAX,
+    STREAMS_PER_PEER_MAX,
 };
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
@@ -38,6 +39,26 @@ use crate::unstable::Settings;
 
 /// How long shutdown waits for the servers to send the error replies of requests that were still open.
 const LAST_WORDS_WITHIN: Duration = Duration::from_millis(250);
+
+/// The HTTP/2 settings that differ between the gRPC listeners.
+#[derive(Clone, Copy)]
+struct Transport {
+    streams: u32,
+    ping_every: Duration,
+    ping_timeout: Duration,
+}
+
+const PEER_TRANSPORT: Transport = Transport {
+    streams: STREAMS_PER_PEER_MAX,
+    ping_every: KEEP_ALIVE_INTERVAL,
+    ping_timeout: KEEP_ALIVE_TIMEOUT,
+};
+
+const CLIENT_TRANSPORT: Transport = Transport {
+    streams: STREAMS_PER_CONNECTION_MAX,
+    ping_every: CLIENT_KEEP_ALIVE_INTERVAL,
+    ping_timeout: CLIENT_KEEP_ALIVE_TIMEOUT,
+};
 
 /// How long shutdown waits for the runtime's tasks to end.
 const END_WITHIN: Duration = Duration::from_secs(1);
@@ -160,8 +181,8 @@ impl Rpc {
         let for_metrics =
             for_metrics.map(|listener| bounded(listener, "metrics", room.metrics, Shown::IfAny));
         let for_metrics = for_metrics.transpose()?;
-        self.answer(for_peers, peers, STREAMS_PER_PEER_MAX);
-        self.answer(for_clients, clients, STREAMS_PER_CONNECTION_MAX);
+        self.answer(for_peers, peers, PEER_TRANSPORT);
+        self.answer(for_clients, clients, CLIENT_TRANSPORT);
         let mut keeping = JoinSet::new();
         if let Some(certs) = certs {
             let keeper = Arc::clone(certs).keep(Arc::clone(&metrics));
@@ -182,10 +203,11 @@ impl Rpc {
     }
 
     /// Serves gRPC on one listener.
-    fn answer(&mut self, incoming: Bounded, routes: Routes, streams: u32) {
+    fn answer(&mut self, incoming: Bounded, routes: Routes, transport: Transport) {
+        let streams = transport.streams;
         let server = Server::builder()
-            .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
+            .http2_keepalive_interval(Some(transport.ping_every))
+            .http2_keepalive_timeout(Some(transport.ping_timeout))
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(streams)

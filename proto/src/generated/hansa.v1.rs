@@ -2112,6 +2112,9 @@ pub mod kv_client {
         /// A node that shuts down ends the Pipe with the trailer `hansa-unanswered: not-applied`. The trailer means that
         /// the requests without a reply were not applied, so the client can send them to another node. If a Pipe ends
         /// without it, unanswered writes may have been applied.
+        ///
+        /// On a slow link, pings wait behind a large request. If the call has the metadata `hansa-progress: 1`, the node
+        /// sends a reply with ID 0 and no body about every 500 ms in which it has received bytes but no complete request.
         pub async fn pipe(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PipeRequest>,
@@ -2283,6 +2286,9 @@ pub mod kv_server {
         /// A node that shuts down ends the Pipe with the trailer `hansa-unanswered: not-applied`. The trailer means that
         /// the requests without a reply were not applied, so the client can send them to another node. If a Pipe ends
         /// without it, unanswered writes may have been applied.
+        ///
+        /// On a slow link, pings wait behind a large request. If the call has the metadata `hansa-progress: 1`, the node
+        /// sends a reply with ID 0 and no body about every 500 ms in which it has received bytes but no complete request.
         async fn pipe(
             &self,
             request: tonic::Request<tonic::Streaming<super::PipeRequest>>,

@@ -14,5 +14,6 @@ mod conformance;
 mod kv;
 mod nodes;
 mod ranges;
+mod slow_link;
 mod streams;
 mod types;

@@ -33,7 +33,10 @@ fn ranges_are_listed_counted_and_forwarded() {
         kv(&format!("atomic remote {customer} {}", puts.join(" ")));
     }
     assert_eq!(
-        column("scan remote ada --gt 20 --lte 30 --descending --limit 3", 1),
+        column(
+            "query remote ada --gt 20 --lte 30 --descending --limit 3",
+            1
+        ),
         ["30", "29", "28"]
     );
     assert_eq!(
@@ -42,6 +45,14 @@ fn ranges_are_listed_counted_and_forwarded() {
     );
     assert_eq!(kv("scan remote ada --prefix 2 --lt 25 --count"), "5\n");
     assert_eq!(kv("scan remote --count --limit 100"), "100\n");
+    let without_key = |verb: &str| cluster.hansa(&["kv", verb, "remote", "", "--count"]);
+    let (scan, query) = (without_key("scan"), without_key("query"));
+    assert_eq!(scan.stdout, b"180\n");
+    assert!(String::from_utf8_lossy(&scan.stderr).contains("use `kv query`"));
+    assert_eq!(
+        (query.status.code(), &query.stdout[..]),
+        (Some(2), &b""[..])
+    );
     let mut customers = column("scan remote --partition-keys", 0);
     customers.sort();
     assert_eq!(customers, ["ada", "bob", "eve"]);

@@ -151,6 +151,7 @@ impl KvCommand {
                 | KvCommand::Members { .. }
                 | KvCommand::Fields { .. }
                 | KvCommand::Scan(_)
+                | KvCommand::Query(_)
                 | KvCommand::Export { .. }
         )
     }
@@ -214,6 +215,7 @@ impl KvContext<'_> {
                 range,
             } => list::members(self, key.or_sort(sort_too), &range).await,
             KvCommand::Scan(args) => list::scan(self, args).await,
+            KvCommand::Query(args) => list::scan(self, args.into_scan()?).await,
             KvCommand::Import(args) => import::run(self, &args).await,
             KvCommand::Export { keyspaces } => export::run(self, keyspaces).await,
         }

@@ -207,7 +207,8 @@ fn rust_sdk_passes_the_conformance_suite() {
             let client = Target::Client(connect(region, url).await);
             clients.insert(region.to_owned(), client);
         }
-        for case in &cases {
+        // The mistakes of the other cases do not compile in Rust.
+        for case in cases.iter().filter(|it| it["dynamic"] != true) {
             run_case(case, clients.clone()).await;
         }
     });

@@ -82,6 +82,18 @@ pub(super) async fn perform(
             lock.release().await?;
             Json::Null
         }
+        ("end_block", Target::Lock(lock)) => {
+            let lock = lock.lock().await.take().unwrap();
+            lock.run(async {}).await?;
+            Json::Null
+        }
+        ("page", _) => {
+            let call = call!(target, query(arguments.text("keyspace"), key(arguments)));
+            let token = arguments.optional_text("page_token").unwrap_or_default();
+            let page = range(call, arguments).page_token_text(&token).await?;
+            let rows: Vec<Json> = page.rows.iter().map(scanned).collect();
+            json!({"rows": rows, "next": page.next_text()})
+        }
         ("export", Target::Session(session)) => {
             let ahead = arguments.number("ahead").unwrap_or(0);
             let text = session.export_ahead(ahead).await;
@@ -89,7 +101,7 @@ pub(super) async fn perform(
         }
         ("token", Target::Session(session)) => {
             let token = session.token().await;
-            json!({"token": from_bytes(&token)})
+            json!({"token": from_bytes(&token), "text": session.token_text().await})
         }
         ("take", Target::Stream(stream)) => {
             let count = arguments.number("count").unwrap() as usize;
@@ -148,7 +160,7 @@ pub(super) async fn perform(
         ("get" | "get_unless" | "contains" | "batch_get" | "overlap", _) => {
             read(operation, target, arguments).await?
         }
-        ("scan" | "fields" | "members" | "partition_keys", _) => {
+        ("scan" | "query" | "fields" | "members" | "partition_keys", _) => {
             list(operation, target, arguments).await?
         }
         ("clear", _) => {
@@ -183,6 +195,9 @@ async fn create(
 ) -> Result<Target, Error> {
     let mut stream = match operation {
         "session" => {
+            if let Some(text) = arguments.optional_text("token_text") {
+                return client.session_from_text(&text).map(Target::Session);
+            }
             let token = arguments.optional_bytes("token").unwrap_or_default();
             return client.session_from(token).map(Target::Session);
         }
@@ -267,6 +282,10 @@ async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
             return Ok(json!({"elements": elements}));
         }
         "fields" => call!(target, fields(keyspace, key(arguments))),
+        "query" => {
+            let sort = arguments.optional_bytes("sort_prefix").unwrap_or_default();
+            call!(target, query(keyspace, (arguments.bytes("key"), sort)))
+        }
         _ => match arguments.optional_bytes("key") {
             Some(partition) => {
                 let sort = arguments.optional_bytes("sort_prefix").unwrap_or_default();
@@ -487,6 +506,8 @@ pub(super) fn error(error: &Error) -> Json {
     json!({
         "reason": error.reason(),
         "applied": error.applied().name(),
+        "call": error.call(),
+        "keyspace": error.keyspace(),
         "etag": error.etag().map(|it| from_bytes(&it.0)),
         "current": error.current().map(|it| found(it, error.current_fence())),
     })

@@ -8,7 +8,7 @@ use hansa_client::{Etag, Unfinished};
 
 use super::import::args::ImportArgs;
 use super::level::{RequestedLevel, wanted};
-use super::range::{RangeArgs, ScanArgs};
+use super::range::{QueryArgs, RangeArgs, ScanArgs};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{ttl, word};
@@ -343,13 +343,17 @@ The bounds and the order apply to the sort keys, and require a partition key.
 Examples:
   hansa kv scan profiles --limit 20
   hansa kv scan profiles --partition-keys
-  hansa kv scan counters views/DE --gte 2026-03 --lt 2026-06 --descending
-  hansa kv scan counters views/DE --prefix 2026-01 -o jsonl
   hansa kv scan drafts --conflicts
 
 The output escapes backslashes, control characters, format characters and invalid UTF-8. Use --hex, --base64 or -o \
 json to get the exact bytes.")]
     Scan(ScanArgs),
+    /// List the rows of one partition key, ordered by sort key
+    #[command(after_help = "\
+Examples:
+  hansa kv query counters views/DE --gte 2026-03 --lt 2026-06 --descending
+  hansa kv query counters views/DE --prefix 2026-01 -o jsonl")]
+    Query(QueryArgs),
     /// Import writes from a JSON, CSV or TSV file
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),

@@ -95,3 +95,40 @@ pub(crate) struct ScanArgs {
     #[arg(long, conflicts_with_all = ["key", "count", "keys_only"])]
     pub(super) partition_keys: bool,
 }
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct QueryArgs {
+    /// Name of the keyspace
+    pub(super) keyspace: String,
+    /// Partition key
+    key: String,
+    /// List only rows whose sort key starts with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    #[command(flatten)]
+    range: RangeArgs,
+    /// Print the keys of the rows without their values
+    #[arg(long, conflicts_with = "count")]
+    keys_only: bool,
+}
+
+impl QueryArgs {
+    /// Returns the scan of this partition key.
+    pub(super) fn into_scan(self) -> Result<ScanArgs, Failure> {
+        if self.key.is_empty() {
+            let advice =
+                "the key is empty: pass a partition key, or use `kv scan` to list all rows";
+            return Err(Failure::local(advice));
+        }
+        Ok(ScanArgs {
+            keyspace: self.keyspace,
+            key: Some(self.key),
+            prefix: self.prefix,
+            key_prefix: None,
+            conflicts: false,
+            range: self.range,
+            keys_only: self.keys_only,
+            partition_keys: false,
+        })
+    }
+}

@@ -30,6 +30,7 @@ impl KvCommand {
             }
             | KvCommand::Contains(ElementArgs { key, .. }) => Some(&key.keyspace),
             KvCommand::Scan(args) => Some(&args.keyspace),
+            KvCommand::Query(args) => Some(&args.keyspace),
             KvCommand::Atomic(args) => args.keyspace.as_deref(),
             KvCommand::Import(_) | KvCommand::Export { .. } => None,
         }

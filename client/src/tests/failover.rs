@@ -1,0 +1,89 @@
+//! Calls leave a region that has no quorum, and a stream that died while the client was paused.
+
+use std::time::Duration;
+
+use super::retries::refuse;
+use super::{asked, builder, until};
+use crate::fake::Cluster;
+use crate::{Applied, Builder, Client, Consistency};
+
+/// Two nodes in the home region and one elsewhere. The first `nodes` of them reject one request each.
+async fn cut_off(nodes: usize, options: fn(Builder) -> Builder) -> (Cluster, Client) {
+    let cluster = Cluster::start(&["eu-central", "eu-central", "us-east"]).unwrap();
+    let client = options(builder(&cluster).region("eu-central"));
+    let client = client.build().await.unwrap();
+    until(|| client.endpoints().iter().all(|it| it.node.is_some())).await;
+    for node in &cluster.nodes[..nodes] {
+        node.fault(refuse("QUORUM_UNREACHABLE", 14, Applied::No));
+    }
+    (cluster, client)
+}
+
+#[tokio::test]
+async fn failover_moves_a_strong_call_from_a_region_without_a_quorum_to_the_next_region() {
+    for level in [Consistency::Strong, Consistency::KeyspaceDefault] {
+        let (cluster, client) = cut_off(2, |it| it).await;
+        let done = client
+            .increment("stock", "k", 1)
+            .level(level)
+            .await
+            .unwrap();
+        assert_eq!(done.receipt.served_by, "us-east-1");
+        assert_eq!((asked(&cluster).len(), cluster.executed()), (2, 1));
+    }
+}
+
+#[tokio::test]
+async fn failover_reports_the_missing_quorum_if_no_other_region_can_serve() {
+    let stays: fn(Builder) -> Builder = Builder::stay_in_region;
+    for (nodes, options, stops, requests) in [
+        (3, (|it| it) as fn(_) -> _, false, 2),
+        (2, stays, false, 1),
+        (2, |it| it, true, 1),
+    ] {
+        let (mut cluster, client) = cut_off(nodes, options).await;
+        if stops {
+            cluster.nodes[2].stop();
+            until(|| client.endpoints().iter().any(|it| it.down)).await;
+        }
+        let write = client.put("profiles", "k", "v").level(Consistency::Strong);
+        let error = write.await.unwrap_err();
+        assert_eq!(
+            (error.reason(), error.applied()),
+            ("QUORUM_UNREACHABLE", Applied::No)
+        );
+        assert_eq!(asked(&cluster).len(), requests);
+    }
+}
+
+#[tokio::test]
+async fn failover_keeps_an_eventual_write_in_its_region() {
+    let (cluster, client) = cut_off(2, |it| it).await;
+    let write = client
+        .put("profiles", "k", "v")
+        .level(Consistency::Eventual);
+    assert_eq!(write.await.unwrap_err().reason(), "QUORUM_UNREACHABLE");
+    assert_eq!(asked(&cluster).len(), 1);
+}
+
+/// The client's runtime has one thread, so blocking it freezes the client.
+#[tokio::test]
+async fn write_after_a_pause_is_not_sent_on_a_stream_that_was_closed_meanwhile() {
+    let mut cluster = Cluster::start(&["eu-central", "us-east"]).unwrap();
+    let client = builder(&cluster)
+        .region("eu-central")
+        .build()
+        .await
+        .unwrap();
+    client.get("stock", "k").await.unwrap();
+    let round_trip = client.endpoints()[0].round_trip.unwrap();
+    cluster.nodes[0].restart().unwrap();
+    std::thread::sleep(Duration::from_millis(3100) + round_trip);
+    // Without a request ID, a write that was sent could not be retried.
+    let write = client.increment("stock", "k", 1).without_request_id();
+    let done = write.await.unwrap();
+    assert_eq!(
+        (done.total, &*done.receipt.served_by),
+        (Some(1), "eu-central-1")
+    );
+}
