@@ -404,10 +404,34 @@ impl Admin {
     /// Fails if the keyspace is unknown or the node does not respond in time. Fails with `NOT_HERE`
     /// or `CURSOR_TOO_OLD` if this node cannot serve the cursor; try another node.
     pub async fn read_log(&self, keyspace: &str, cursor: &str) -> Result<ReadLogReply, Error> {
+        self.read_log_with(keyspace, cursor, false).await
+    }
+
+    /// Like [`read_log`](Admin::read_log), but returns each change as soon as this node's region has
+    /// it. The changes of the other regions therefore continue while one region is away.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`read_log`](Admin::read_log).
+    pub async fn read_log_by_region(
+        &self,
+        keyspace: &str,
+        cursor: &str,
+    ) -> Result<ReadLogReply, Error> {
+        self.read_log_with(keyspace, cursor, true).await
+    }
+
+    async fn read_log_with(
+        &self,
+        keyspace: &str,
+        cursor: &str,
+        by_region: bool,
+    ) -> Result<ReadLogReply, Error> {
         let mut client = self.client.clone();
         let request = v1::ReadLogRequest {
             keyspace: keyspace.to_owned(),
             cursor: cursor.to_owned(),
+            by_region,
         };
         self.bounded(client.read_log(request), Applied::No).await
     }

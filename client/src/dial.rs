@@ -10,7 +10,6 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::client::DEADLINE_MAX;
 use crate::error::{Error, with_sources};
 use crate::liveness::{Traffic, WatchingConnector};
 use crate::token::{Bearer, TokenSource};
@@ -20,7 +19,7 @@ use crate::token::{Bearer, TokenSource};
 /// out.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A ping can wait behind a large message for as long as any call. `liveness.rs` detects a dead connection much sooner.
-const KEEP_ALIVE_TIMEOUT: Duration = DEADLINE_MAX;
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The TLS settings of a client: the certificate authorities that it trusts and, optionally, its
 /// own certificate.

@@ -356,7 +356,7 @@ impl ChangeReader<'_> {
             let (reported_before, mut reported_bytes) = (self.changes.len(), 0);
             for change in &entry.changes {
                 match self.filter.passes(&change.row) {
-                    true if self.is_log => self.report_logged(change, region, hlc)?,
+                    true if self.is_log => self.report_logged(change, region, &entry)?,
                     true if self.resolved.is_strong => self.report_chosen(change, region, hlc),
                     true => self.report(change, region, hlc)?,
                     false => {}

@@ -85,6 +85,8 @@ pub const REMEMBERS: &[u8] = b"remembers";
 /// The key that exists until the node has merged the *late writes* of its outdated store: the writes that the node acknowledged and that no
 /// other region received.
 pub const LATE: &[u8] = b"late";
+/// The last own writes of the store that this store replaced after an eviction. It exists until the node votes again.
+pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
 /// The key prefix of evicted regions.
 pub const EVICTED: &[u8] = b"evicted/";
 /// The key prefix of each node's renewal: the time of the eviction after which the node replaced its store.

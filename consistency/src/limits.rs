@@ -200,6 +200,9 @@ pub const ENDS_MAX: usize = 1_000_000;
 /// timestamp is the time up to which every replica has all writes. The normal lag is two heartbeats plus their network delays.
 pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
 
+/// The stable timestamp continues without a replica that is this far behind the majority of its region, in milliseconds.
+pub(crate) const STABLE_WITHOUT_MS: u64 = 10_000;
+
 /// The number of bytes that a change stream loads from one log at a time. The value is small, because the read has all logs of a keyspace
 /// open.
 pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
@@ -514,6 +517,9 @@ pub const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
 
 /// The time after which an acceptor recovers an accepted value that is not known to be chosen, in milliseconds.
 pub const RECOVERY_AFTER_MS: u64 = 2000;
+
+/// If a proposer logs its own value this long after the value took effect, the entry states the earlier time. In milliseconds.
+pub(crate) const LOGGED_LATE_MS: u64 = 1000;
 
 /// The maximum number of unsettled rows that one tick checks and, if necessary, starts to recover. A row is *unsettled* if it has an
 /// accepted value that is not known to be chosen.

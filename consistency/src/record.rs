@@ -56,8 +56,25 @@ pub struct Entry {
     pub request: Option<RequestId>,
     /// The changes, which are applied atomically.
     pub changes: Vec<Change>,
-    /// Fields from a later minor format, which this version preserves and forwards.
+    /// Fields that older versions do not know, but preserve and forward. From stored format 4 on, the first field is the time at which the
+    /// changes took effect, if that was before they were logged.
     pub extension: Bytes,
+}
+
+impl Entry {
+    /// The extension of an entry whose changes took effect at this earlier time.
+    pub(crate) fn extension_for(took_effect: Hlc) -> Bytes {
+        Bytes::copy_from_slice(&took_effect.0.to_be_bytes())
+    }
+
+    /// The time from which the changes count in a backup.
+    pub(crate) fn took_effect(&self) -> Hlc {
+        let stated = self
+            .extension
+            .first_chunk()
+            .map(|it| Hlc(u64::from_be_bytes(*it)));
+        stated.map_or(self.hlc, |it| it.min(self.hlc))
+    }
 }
 
 /// A row of the eventual view.

@@ -31,7 +31,7 @@ pub use effect::Effect;
 pub use event::Event;
 pub(crate) use history::HistoryRun;
 pub use history::{History, HistoryPage, HistoryRequest};
-pub use message::{Envelope, Message};
+pub use message::{Envelope, Message, Progress};
 pub use refusal::{KEYSPACE_LOST, Reason, Refusal};
 pub use request::{Answer, Command, Reply, Request, Scan};
 pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};

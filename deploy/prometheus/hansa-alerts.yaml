@@ -179,7 +179,7 @@ groups:
           summary: "The change history of {{ $labels.node }} covers only the last {{ $value }} s"
           runbook: docs/operate/runbooks.md#hansahistoryshort
       - alert: HansaStableBehind
-        expr: "min(hansa_stable_behind_seconds) > 60"
+        expr: "max(hansa_stable_behind_seconds) > 60"
         for: 5m
         labels:
           severity: warning
@@ -219,7 +219,7 @@ groups:
           summary: "Consumer {{ $labels.consumer }} ran out of retries for some changes and stored them as dead letters"
           runbook: docs/operate/runbooks.md#hansadeadletters
       - alert: HansaBackupBehind
-        expr: "time() - max by (sink) (max_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[1d])) > 120"
+        expr: "time() - max by (sink) (last_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[30d])) > 120"
         for: 3m
         labels:
           severity: critical

@@ -90,7 +90,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_changes_waiting", "gauge", "requests", "", "Change stream requests that are currently open"),
     row("hansa_changes_told_total", "counter", "changes", "", "Changes and rows sent in change stream replies"),
     row("hansa_history_seconds", "gauge", "seconds", "", "How far back the change history is complete, for the keyspace with the shortest history. Never exceeds the history setting"),
-    row("hansa_stable_behind_seconds", "gauge", "seconds", "", "How far the slowest peer holds back the stable level"),
+    row("hansa_stable_behind_seconds", "gauge", "seconds", "", "How far the stable level is behind at this node, in the keyspace in which it is slowest"),
     row("hansa_consumer_lag_seconds", "gauge", "seconds", "consumer", "Age of the oldest change that the consumer has not finished processing. Every node reports the same value"),
     row("hansa_consumer_dead_total", "counter", "changes", "consumer", "Changes that the consumer wrote as dead letters. Every node reports the same value"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams (pipelined client requests) that are currently open"),

@@ -16,8 +16,9 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{RegionId, RowParts};
 use crate::limits::DELETED_MS;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
-use crate::record::{Change, Record};
+use crate::record::{Change, Entry, Record};
 use crate::request::Found;
 use crate::value::State;
 
@@ -33,7 +34,7 @@ pub struct LoggedChange {
     pub row: RowParts,
     /// The delta to merge into the row.
     pub state: State,
-    /// The timestamp of the log entry.
+    /// The time of the change. It is the timestamp of the log entry, except for a strong write that was logged late.
     pub logged: Hlc,
     /// If the row was deleted or had expired by this time, its tombstone was collected before this change. [`Hlc::ZERO`] if no
     /// tombstone of the row was collected.
@@ -103,14 +104,20 @@ impl ChangeReader<'_> {
         &mut self,
         change: &Change,
         region: RegionId,
-        hlc: Hlc,
+        entry: &Entry,
     ) -> Result<(), Damaged> {
+        let (hlc, rules) = (entry.took_effect(), self.resolved.rules);
         let row = change.row.parts().ok_or_else(|| Damaged {
             family: Family::Log,
             key: change.row.as_bytes().clone(),
             what: "a log entry contains an invalid row key".to_owned(),
         })?;
         let forgotten = collected_before(hlc, self.resolved.retired, || self.record(&change.row))?;
+        let forgotten = if rules.broken(Mutant::ReplayKeepsTombstone) {
+            Hlc::ZERO
+        } else {
+            forgotten
+        };
         let logged = LoggedChange::new(row, change.state.clone(), hlc, forgotten);
         self.changes.push(RowChange {
             kind: Kind::Put,
@@ -121,7 +128,7 @@ impl ChangeReader<'_> {
             expires_at: Hlc::ZERO,
             hlc,
             region: Some(region),
-            logged: hlc,
+            logged: entry.hlc,
         });
         Ok(())
     }

@@ -217,6 +217,12 @@ impl StrongValue {
         }
     }
 
+    /// The proposer of the latest batch of writes, and a time that is not before any write in the value.
+    pub(crate) fn last_write(&self) -> Option<(Origin, Hlc)> {
+        let (proposer, groups) = self.groups.iter().max_by_key(|it| it.1.hlc)?;
+        Some((*proposer, groups.hlc.max(self.deps.newest())))
+    }
+
     /// The latest request ID and outcome of each recent session.
     pub(crate) fn request_ids(&self) -> &RequestIds {
         &self.dedup

@@ -236,6 +236,7 @@ impl Replica {
     fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, hlc: Hlc, message: Message) {
         match message {
             Message::Heartbeat(heartbeat) => self.on_heartbeat(turn, from, hlc, &heartbeat),
+            Message::Progress(progress) => self.on_progress(from, progress),
             Message::Append(append) => self.on_append(turn, from, append),
             Message::Committed { .. } | Message::Acknowledge { .. } => {
                 self.on_log_progress(turn, from, &message);
@@ -341,6 +342,7 @@ impl Replica {
         self.shorten_history(turn);
         self.advance_repairs(turn);
         self.advance_chain(turn);
+        self.report_progress(turn);
         self.schedule_maintenance(turn);
     }
 

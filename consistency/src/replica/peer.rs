@@ -9,9 +9,12 @@
 //! sequence that they have seen from it, and so detects whether it has lost data. A node's *incarnation* is a random number that changes
 //! when the node may have lost data.
 
+mod applied;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use self::applied::PeerProgress;
 use crate::clock::Hlc;
 use crate::configuration::StoreName;
 use crate::eviction::Renewed;
@@ -167,8 +170,8 @@ pub(crate) struct Peer {
     pub(crate) settled: Vec<Renewed>,
     /// The newest rebalancing stage that the peer reports as completed.
     pub(crate) stage_done: u64,
-    /// The time up to which the peer has applied all writes, according to its last heartbeat.
-    pub(crate) applied: Option<Hlc>,
+    /// The times up to which the peer has applied all writes.
+    pub(crate) applied: PeerProgress,
     pub(crate) store: StoreName,
     /// The number and arrival time of the peer's newest heartbeat.
     pub(crate) last_ping: Option<(u64, Duration)>,
@@ -248,7 +251,7 @@ impl Peer {
             merged: false,
             settled: Vec::new(),
             stage_done: 0,
-            applied: None,
+            applied: PeerProgress::default(),
             store: 0,
             last_ping: None,
             pings: VecDeque::new(),

@@ -66,7 +66,7 @@
 //! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
 //! 3. `vouching.rs`: the closed timestamp of an unresponsive writer.
 //! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
-//! 5. `stable.rs`: the stable timestamp, which extends them to all replicas.
+//! 5. `stable.rs`: the stable timestamp, which extends them to the other replicas. `progress.rs` exchanges their reports.
 //! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
 //! 7. `time.rs`: protection against wrong wall clocks.
 //! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
@@ -74,6 +74,7 @@
 pub(super) mod heartbeat;
 mod leaving;
 mod losses;
+mod progress;
 pub(super) mod resolved;
 mod stable;
 pub(super) mod time;
@@ -103,6 +104,7 @@ pub(super) struct Sessions {
     rolled_back_peers: BTreeMap<NodeId, Peer>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::VouchedTimestamps,
+    stable: stable::StableLag,
     /// Whether a change stream is being read on this node.
     listens: bool,
     next_ping: u64,

@@ -70,7 +70,7 @@ impl LogState {
 
 /// The stored positions of one origin's logs in a range of consecutive shards, each with its shard index.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LogStates(pub(super) Vec<(u16, LogState)>);
+pub(crate) struct LogStates(pub(crate) Vec<(u16, LogState)>);
 
 /// A reply that waits until a local log entry is durable in enough regions.
 #[derive(Clone, Debug)]

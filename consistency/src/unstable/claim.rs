@@ -68,6 +68,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         // The number of this batch of strong operations is a clock value, which the node must not reuse after a crash.
         Message::Combine { errand, .. } if errand.eventual.is_none() => Claim::Clock,
         Message::Heartbeat(_)
+        | Message::Progress(_)
         | Message::Roster(_)
         | Message::Seal(_)
         | Message::Chain(_)

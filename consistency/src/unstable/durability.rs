@@ -53,6 +53,11 @@ impl EarlyRelease {
         }
     }
 
+    /// Whether the step neither wrote anything nor read a write that is not durable.
+    pub fn is_read_only(self) -> bool {
+        !self.wrote && !self.read_pending
+    }
+
     /// Whether a reply may leave now. `waits` is the field of [`Effect::Reply`].
     pub fn allows_reply(self, waits: bool, disk: &impl DiskProgress) -> bool {
         let is_idle = || disk.is_idle() || self.rules.broken(Mutant::ReplyOvertakesBatch);
@@ -64,7 +69,7 @@ impl EarlyRelease {
         matches!(envelope.message, Message::Relayed(_))
             || (envelope.message.states_its_dependency()
                 && envelope.may_leave_early(disk.synced_sequence()))
-            || (!self.wrote && !self.read_pending && self.is_claim_durable(envelope, disk))
+            || (self.is_read_only() && self.is_claim_durable(envelope, disk))
     }
 
     fn is_claim_durable(self, envelope: &Envelope, disk: &impl DiskProgress) -> bool {

@@ -62,6 +62,7 @@ impl Message {
             Message::Relayed(envelope) => envelope.message.keyspaces(each),
             // These messages contain only timestamps, log positions and membership.
             Message::Heartbeat(_)
+            | Message::Progress(_)
             | Message::Chain(_)
             | Message::Committed { .. }
             | Message::Acknowledge { .. }

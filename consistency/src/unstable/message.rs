@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::{History, Refusal, Reply, Request};
 use crate::clock::Hlc;
 use crate::configuration::Chain;
-use crate::key::{ClusterId, NodeId, Row, ShardId};
+use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
     Append, Delegate, Delegated, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run,
     Sealing, Snapshot, Statement, Transfer, Vote,
@@ -78,12 +78,24 @@ impl Envelope {
     }
 }
 
+/// For each keyspace, the time up to which the sender has durably applied all writes to the shards that it serves to readers.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Progress {
+    /// The rebalancing stage, which determines those shards.
+    pub stage: u64,
+    /// The keyspaces that are further than the time in the sender's heartbeats.
+    pub applied: Vec<(KeyspaceId, Hlc)>,
+}
+
 /// A message from one replica to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
     // --- liveness and time
     /// A heartbeat. It is sent every second, or every 20 ms while a request is waiting at the peer, and is never written to a log.
     Heartbeat(Heartbeat),
+    /// The sender's progress by keyspace. It is sent every second while the sender cannot apply the writes of some node. Requires stored
+    /// format 4.
+    Progress(Progress),
 
     // --- origin logs
     /// Pushes new entries of the sender's own log.
@@ -343,6 +355,7 @@ impl Message {
                 | Message::Delegated(_)
                 | Message::ReadAnswer { .. }
                 | Message::Heartbeat(_)
+                | Message::Progress(_)
                 | Message::Handover(_)
                 | Message::Transfer(Transfer::Page(_))
                 | Message::History(History::Page(..))
@@ -406,7 +419,7 @@ impl Message {
     /// The word used in metrics and logs.
     pub fn name(&self) -> &'static str {
         match self {
-            Message::Heartbeat(_) => "heartbeat",
+            Message::Heartbeat(_) | Message::Progress(_) => "heartbeat",
             Message::Append(_) => "append",
             Message::Committed { .. } => "committed",
             Message::Acknowledge { .. } => "acknowledge",

@@ -55,6 +55,15 @@ impl Tip {
         Some(self.resolved.staleness? + now.monotonic.saturating_sub(self.at))
     }
 
+    /// Returns a copy of this tip for a continuous backup whose cursor has the timestamps `from`.
+    pub(crate) fn for_backup(&self, from: &Context) -> Arc<Tip> {
+        Arc::new(Tip {
+            resolved: self.resolved.for_backup(from),
+            view: Arc::clone(&self.view),
+            ..*self
+        })
+    }
+
     /// Returns a copy of this tip that ends no later than `until`, and whose pages have about `room` bytes. It is used when several
     /// nodes each contribute some shards to one page.
     pub(crate) fn between(&self, from: &Context, until: &Context, room: usize) -> Arc<Tip> {

@@ -441,7 +441,10 @@ impl Turns {
     }
 
     fn send(&mut self, early: EarlyRelease, to: NodeId, envelope: Envelope) {
-        let at_once = early.allows_message(&envelope, self);
+        let at_once = early.allows_message(&envelope, self)
+            || (self.shared.rules.broken(DiskMutant::ClaimsIgnored)
+                && early.is_read_only()
+                && !envelope.message.is_vote());
         if !at_once && !self.shared.rules.broken(DiskMutant::SentBeforeSync) {
             self.open.send(to, envelope, self.config.rules);
         } else if to == self.shared.node {
@@ -618,8 +621,7 @@ impl Turns {
 
 impl DiskProgress for Turns {
     fn is_idle(&self) -> bool {
-        (self.open.is_empty() && self.shared.progress.has_completed_before(&self.open))
-            || self.shared.rules.broken(DiskMutant::ClaimsIgnored)
+        self.open.is_empty() && self.shared.progress.has_completed_before(&self.open)
     }
 
     fn is_clock_pending(&self) -> bool {

@@ -12,7 +12,7 @@ use hansa_consistency::message::{
 use hansa_consistency::register::batch::Batches;
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
-use hansa_consistency::unstable::{Envelope, Message};
+use hansa_consistency::unstable::{Envelope, Message, Progress};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1;
 use hansa_proto::v1::envelope::Message as Body;
@@ -126,6 +126,7 @@ fn place_from(place: v1::Place) -> Place {
 fn body_to(message: Message) -> Option<Body> {
     Some(match message {
         Message::Heartbeat(heartbeat) => Body::Heartbeat(heartbeat_to(heartbeat)),
+        Message::Progress(progress) => Body::Progress(progress_to(progress)),
         Message::Forward { id, start, request } => Body::Forward(v1::PeerForward {
             id,
             start,
@@ -352,9 +353,33 @@ fn batch_body_to(message: Message) -> Option<Body> {
     })
 }
 
+fn progress_to(progress: Progress) -> v1::PeerProgress {
+    let applied = progress
+        .applied
+        .into_iter()
+        .map(|(keyspace, hlc)| v1::PeerApplied {
+            keyspace: keyspace.0.into(),
+            hlc: hlc.0,
+        });
+    v1::PeerProgress {
+        stage: progress.stage,
+        applied: applied.collect(),
+    }
+}
+
+fn progress_from(body: v1::PeerProgress) -> Read<Progress> {
+    let applied =
+        |it: v1::PeerApplied| Ok((KeyspaceId(small(it.keyspace, "keyspace")?), Hlc(it.hlc)));
+    Ok(Progress {
+        stage: body.stage,
+        applied: body.applied.into_iter().map(applied).collect::<Read<_>>()?,
+    })
+}
+
 fn body_from(body: Body) -> Read<Message> {
     Ok(match body {
         Body::Heartbeat(body) => Message::Heartbeat(heartbeat_from(body)?),
+        Body::Progress(body) => Message::Progress(progress_from(body)?),
         Body::Forward(body) => Message::Forward {
             id: body.id,
             start: body.start,

@@ -282,10 +282,11 @@ fn number(message: &Message) -> usize {
         Message::Transfer(_) => 35,
         Message::Seal(_) => 36,
         Message::History(_) => 37,
+        Message::Progress(_) => 38,
     }
 }
 
-const KINDS: usize = 38;
+const KINDS: usize = 39;
 
 /// A request for the log entries that a shard retains for change streams, decoded from the form in which version 0.2.0 sends it.
 fn history_request() -> Message {
@@ -747,6 +748,10 @@ fn messages() -> Vec<Message> {
         Message::Heartbeat(heartbeat),
         Message::Heartbeat(quiet),
         Message::StartAsk,
+        Message::Progress(hansa_consistency::unstable::Progress {
+            stage: 3,
+            applied: vec![(KeyspaceId(300), Hlc(7))],
+        }),
         Message::StartAnswer {
             seen: 1,
             seen_start: 2,

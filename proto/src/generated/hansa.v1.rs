@@ -3329,7 +3329,7 @@ pub struct StatusReply {
     /// The keyspaces that this node could not recover after a data loss, because it was their only voting replica.
     #[prost(message, repeated, tag = "38")]
     pub lost_keyspaces: ::prost::alloc::vec::Vec<LostKeyspace>,
-    /// A warning that few node numbers are left for new nodes, with advice. Empty if enough are left.
+    /// A warning that few numbers are left for new nodes or keyspaces, with advice. Empty if enough are left.
     #[prost(string, tag = "39")]
     pub node_numbers_trouble: ::prost::alloc::string::String,
     /// The node's zone within its region. Empty if it has none.
@@ -3888,6 +3888,11 @@ pub struct ReadLogRequest {
     /// The cursor of the previous reply. If it is empty, the reply contains only the current position.
     #[prost(string, tag = "2")]
     pub cursor: ::prost::alloc::string::String,
+    /// Returns each change as soon as this region has it, instead of when every replica has stored it. The changes of the
+    /// other regions then continue while one region is away, and pages are no longer in timestamp order across regions.
+    /// A node before version 0.3.0 ignores this field, and leaves `regions` empty.
+    #[prost(bool, tag = "3")]
+    pub by_region: bool,
 }
 /// One page of logged changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3902,8 +3907,8 @@ pub struct ReadLogReply {
     /// Whether more changes are available immediately.
     #[prost(bool, tag = "3")]
     pub more: bool,
-    /// The cursor has passed every change up to and including this Unix time in milliseconds, and every replica has
-    /// stored those changes.
+    /// The cursor has passed every change up to and including this Unix time in milliseconds. Without `by_region`,
+    /// every replica has stored those changes.
     #[prost(uint64, tag = "4")]
     pub through_ms: u64,
     /// The nodes that the stream is waiting for, as in ChangesReply.
@@ -3912,6 +3917,27 @@ pub struct ReadLogReply {
     /// Periods in which writes were lost. Each period is reported once.
     #[prost(message, repeated, tag = "6")]
     pub lost: ::prost::alloc::vec::Vec<LostWrites>,
+    /// With `by_region`, the progress of each region that writes the keyspace.
+    #[prost(message, repeated, tag = "7")]
+    pub regions: ::prost::alloc::vec::Vec<RegionProgress>,
+    /// The earliest time of the changes in this page, in Unix milliseconds, or 0 if there are none. It can precede the
+    /// `through_ms` of an earlier reply, because a strong write whose coordinator failed is logged late.
+    #[prost(uint64, tag = "8")]
+    pub earliest_ms: u64,
+    /// With `by_region`, whether this node has every change that the request's cursor has passed. A shard that is read from
+    /// it afterwards contains those changes.
+    #[prost(bool, tag = "9")]
+    pub has_cursor: bool,
+}
+/// How far ReadLog has returned the writes of one region.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegionProgress {
+    /// The name of the region.
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    /// The cursor has passed the region's writes up to and including this Unix time in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub through_ms: u64,
 }
 /// A period during which a region acknowledged writes that have since been lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6725,7 +6751,7 @@ pub struct Envelope {
     pub configuration: u64,
     #[prost(
         oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53"
     )]
     pub message: ::core::option::Option<envelope::Message>,
 }
@@ -6808,6 +6834,9 @@ pub mod envelope {
         /// Sent only between replicas in one region.
         #[prost(message, tag = "52")]
         Seal(super::PeerSeal),
+        /// From stored format 4 on.
+        #[prost(message, tag = "53")]
+        Progress(super::PeerProgress),
     }
 }
 /// A version of the cluster configuration, or a message in the protocol that agrees on the next version.
@@ -7910,6 +7939,26 @@ pub struct ForwardedRefusal {
     /// The session's encoded causal context.
     #[prost(bytes = "bytes", tag = "5")]
     pub context: ::prost::bytes::Bytes,
+}
+/// For each keyspace, the time up to which the sender has durably applied all writes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerProgress {
+    /// The sender's rebalancing stage.
+    #[prost(uint64, tag = "1")]
+    pub stage: u64,
+    /// The keyspaces that are further than the time in the sender's heartbeats.
+    #[prost(message, repeated, tag = "2")]
+    pub applied: ::prost::alloc::vec::Vec<PeerApplied>,
+}
+/// The progress in one keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerApplied {
+    /// The number of the keyspace.
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// The time.
+    #[prost(fixed64, tag = "2")]
+    pub hlc: u64,
 }
 /// The consistency level of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

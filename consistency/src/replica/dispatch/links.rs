@@ -177,7 +177,8 @@ impl Replica {
         peer.lost = heartbeat.lost;
         peer.remembers = heartbeat.remembers;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
-        (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
+        peer.takes_more = heartbeat.takes_more;
+        peer.applied.record_heartbeat(heartbeat.applied);
         // A heartbeat lists the log positions that have changed since an earlier heartbeat. Ignore the list if this node missed that
         // earlier heartbeat. This node then does not acknowledge (*echo*) the heartbeat, so the peer's next heartbeat lists all logs.
         if heartbeat.since <= processed {

@@ -4,7 +4,7 @@
 //! resolved timestamp is the minimum of the closed timestamps of its writers over all of the keyspace's shards that this node serves to
 //! readers. [Change streams](crate::changes) deliver changes up to the resolved timestamps.
 //!
-//! The *stable timestamp* is the time up to which every replica holds all writes (`stable.rs`). A *gap* is a time range in which a region
+//! The *stable timestamp* is the time up to which the replicas in all regions hold all writes (`stable.rs`). A *gap* is a time range in which a region
 //! may have lost acknowledged writes. A version of a row is *chosen* once a quorum has accepted it in a strong operation.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ type LogEnd = (ShardId, Origin, (Seq, Hlc));
 pub enum ChangeLevel {
     /// When the change is visible in this region.
     Eventual,
-    /// When every replica holds the change.
+    /// When the replicas in every region hold the change, except for a minority that is far behind.
     Stable,
     /// When this region knows that the version is chosen, unless a newer chosen version of the row was already delivered.
     Strong,
@@ -55,6 +55,8 @@ pub struct Resolved {
     pub is_strong: bool,
     /// The lagging nodes that hold back the stable timestamp.
     pub waits_for: Vec<NodeId>,
+    /// At level stable, the time up to which even the replicas that are far behind hold all writes.
+    pub(super) on_every_replica: Hlc,
     /// At level strong, the shards whose quorum this node cannot reach.
     without_quorum: Vec<ShardId>,
     /// The timestamp of each region's newest applied entry.
@@ -105,6 +107,25 @@ impl Resolved {
         };
         let mut times = self.times.iter();
         times.any(|(region, time)| told(region) < time.min(self.applied.get(region)))
+    }
+
+    /// Returns a copy for a continuous backup whose cursor has the timestamps `from`.
+    ///
+    /// At level stable, the copy ends at the time that every replica has reached, because such a backup reads its rows from any replica.
+    ///
+    /// At level eventual, the copy is nowhere behind the cursor. A backup merges deltas, so it need not go back to a node's older state as a
+    /// stream does. It can therefore continue at a node that lacks some region's writes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_backup(&self, from: &Context) -> Resolved {
+        let mut resolved = self.clone();
+        if self.is_stable {
+            resolved.times = self.each(|_, it| it.min(self.on_every_replica));
+        } else {
+            resolved.times.join(from);
+            resolved.times.set_stage(self.times.stage());
+        }
+        resolved
     }
 
     /// Returns a copy of `times` with `of` applied to each region's timestamp. The rebalancing stage stays the same.
@@ -187,6 +208,7 @@ impl Replica {
             is_stable: false,
             is_strong: false,
             waits_for: Vec::new(),
+            on_every_replica: Hlc::ZERO,
             without_quorum: Vec::new(),
             applied: Context::new(),
             log_ends: log_ends(&read),
@@ -223,7 +245,7 @@ impl Replica {
     }
 
     /// The time up to which all writes of one region's writers to a shard are applied.
-    fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
+    pub(super) fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
         let open = writers.iter().filter(|it| !held.is_closed(**it));
         let closed = open.map(|it| self.closed_timestamp(shard, *it));
         let applied = |origin| held.logs.get(&origin).map_or(Hlc::ZERO, |it| it.hlc);

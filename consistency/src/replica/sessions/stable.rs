@@ -1,45 +1,38 @@
-//! The stable timestamp: the time up to which every replica of a keyspace durably holds all writes from all regions.
+//! The stable timestamp: the time up to which the replicas of a keyspace durably hold all writes from all regions.
 //!
-//! Changes up to this time have the same order everywhere, and survive the loss of any region. Each heartbeat reports the time up to which
-//! its sender has applied all writes, as one value for all of its shards. The stable timestamp is the minimum of the replicas' reports and
-//! this node's *resolved timestamps*, the times up to which it has applied all writes from each region.
+//! Changes up to this time have the same order everywhere, and survive the loss of any region. The stable timestamp is the minimum of the
+//! replicas' reports (`progress.rs`) and this node's *resolved timestamps*, the times up to which it has applied all writes from each region.
+//!
+//! A replica that is far behind the majority of its region is left out, so a change is stored by at least a majority of its shard's replicas
+//! in every region. The order of the changes does not depend on the reports, because the resolved timestamps alone show that no earlier
+//! entry can arrive.
 //!
 //! An *evicted* region is a region that an operator has excluded because it has been down for a long time. It holds the stable timestamp
 //! back only until its nodes are *settled*, which means that all replicas have the same entries from them
-//! (`membership/rejoin/stores/settled.rs`).
+//! (`membership/rejoin/stores/settled.rs`). That rule needs the reports of all remaining replicas, so none is left out while it applies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
-use crate::key::{NodeId, RegionId, ShardId};
-use crate::limits::STABLE_LATE_MS;
+use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
+use crate::limits::{STABLE_LATE_MS, STABLE_WITHOUT_MS};
 use crate::mutants::Mutant;
+use crate::quorum::majority;
 
-use super::resolved::Resolved;
+use super::resolved::{ChangeLevel, Resolved};
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
 
-impl Replica {
-    /// The time up to which this node has applied all writes to all of its shards, or `None` if that is unknown.
-    pub(super) fn applied_everywhere(&self) -> Option<Hlc> {
-        if !self.votes() || self.has_missed() {
-            return None;
-        }
-        let peers = self.peers.iter();
-        let writers = peers.filter(|(node, it)| !it.shared.is_empty() && !self.is_outdated(**node));
-        let theirs = writers.map(|(_, it)| it.known_everywhere());
-        let uncommitted = self.logs.uncommitted().oldest().map(|it| Hlc(it.0 - 1));
-        let promised = self
-            .tally
-            .examples()
-            .map(|it| self.own_closed_timestamp_limit(it));
-        let own = promised
-            .chain(uncommitted)
-            .chain([self.clock.within_reserve()]);
-        theirs.chain(own).min()
-    }
+/// How far the stable timestamp is behind, for monitoring.
+#[derive(Debug, Default)]
+pub(super) struct StableLag {
+    /// The time of the first measurement. Unknown progress counts from this time, so that a restart does not hide a stall.
+    started: Option<Hlc>,
+    behind: Duration,
+}
 
+impl Replica {
     /// Whether the stable timestamp waits for a peer. It waits for an evicted writer unless `settled` contains that writer.
     fn delays_stable(&self, node: NodeId, peer: &Peer, settled: &BTreeSet<NodeId>) -> bool {
         let writes = |shard: ShardId| {
@@ -51,15 +44,60 @@ impl Replica {
         !peer.shared.is_empty() && (!self.is_outdated(node) || is_evicted_writer)
     }
 
-    /// The lag of the slowest peer, among the peers that have reported their progress.
+    /// The lag of the stable timestamp in the keyspace in which it is greatest.
     pub(crate) fn stable_behind(&self) -> Duration {
+        self.sessions.stable.behind
+    }
+
+    pub(super) fn measure_stable_lag(&mut self, now: Now) {
+        let moment = self.clock.moment(now);
+        let started = *self.sessions.stable.started.get_or_insert(moment);
+        let lag = |time: Hlc| {
+            let since = if time == Hlc::ZERO { started } else { time };
+            Duration::from_millis(moment.ms().saturating_sub(since.ms()))
+        };
         let (peers, settled) = (self.peers.iter(), self.settled_everywhere());
         let awaited = peers.filter(|(node, it)| self.delays_stable(**node, it, &settled));
-        let least = awaited
-            .filter_map(|it| it.1.applied.filter(|it| *it > Hlc::ZERO))
+        let slowest = awaited
+            .map(|it| it.1.applied.everywhere.unwrap_or_default())
             .min();
-        let behind = least.map_or(0, |it| self.clock.last().ms().saturating_sub(it.ms()));
-        Duration::from_millis(behind)
+        let mut behind = slowest.map_or(Duration::ZERO, lag);
+        if behind > Duration::from_millis(STABLE_LATE_MS) {
+            // The slowest peer may not matter. This takes time in proportion to the shards, so it is done only now.
+            let keyspaces: BTreeSet<KeyspaceId> =
+                self.shards.keys().map(|it| it.keyspace).collect();
+            let stable = keyspaces
+                .into_iter()
+                .filter_map(|it| self.resolved_times(now, it, ChangeLevel::Stable).ok());
+            // The clock of an idle node without peers stands still, which delays nobody.
+            let held_back = stable.filter(|it| it.times.newest() < it.moment);
+            behind = held_back
+                .map(|it| lag(it.times.newest()))
+                .max()
+                .unwrap_or_default();
+        }
+        self.sessions.stable.behind = behind;
+    }
+
+    /// Returns the replicas of one shard in one region that the stable timestamp waits for, given their reports.
+    fn awaited_among(&self, replicas: &[NodeId], report: impl Fn(NodeId) -> Hlc) -> Vec<NodeId> {
+        let mut times: Vec<Hlc> = replicas.iter().map(|it| report(*it)).collect();
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        let rank = match self.rules.broken(Mutant::StableByOne) {
+            true => 0,
+            false => majority(times.len()) - 1,
+        };
+        let of_majority = times.get(rank).copied().unwrap_or_default();
+        let is_near = |node: &NodeId| {
+            // A replica that has only just restarted, or has not been heard since this node did, gets the same time as any other.
+            let withdrawn = self.peers.get(node).map(|it| it.applied.withdrawn);
+            let started = self.sessions.stable.started.unwrap_or(of_majority);
+            let last = report(*node)
+                .max(withdrawn.unwrap_or_default())
+                .max(started);
+            of_majority.ms() <= last.ms() + STABLE_WITHOUT_MS
+        };
+        replicas.iter().copied().filter(is_near).collect()
     }
 
     /// Raises the resolved timestamp of each region in which all writers of the shards are settled. Removes the writers of the other
@@ -87,29 +125,64 @@ impl Replica {
         if !settled.is_empty() {
             self.skip_settled_regions(&mut resolved, &mut settled);
         }
+        let own = resolved
+            .writers
+            .iter()
+            .map(|it| resolved.times.get(*it))
+            .min();
+        let (own, stage) = (own.unwrap_or_default(), self.moves().since);
+        let report = |node| match self.peers.get(&node) {
+            Some(peer) if !self.rules.broken(Mutant::StableHere) => {
+                peer.applied.of(resolved.keyspace, stage)
+            }
+            _ => own,
+        };
         let held = resolved.shards.iter().filter_map(|it| self.shards.get(it));
-        let mut replicas: BTreeSet<NodeId> = BTreeSet::new();
-        held.for_each(|it| replicas.extend(it.placement.readers().nodes()));
-        replicas.retain(|it| !self.is_outdated(*it) && !self.rules.broken(Mutant::StableHere));
-        let peers = || self.peers.iter().filter(|it| replicas.contains(it.0));
-        let theirs = peers().map(|(_, it)| it.applied.unwrap_or_default());
-        let own = resolved.writers.iter().map(|it| resolved.times.get(*it));
-        let time = theirs.chain(own).min().unwrap_or_default();
-        let behind = Duration::from_millis(resolved.moment.ms().saturating_sub(time.ms()));
-        if behind > Duration::from_millis(STABLE_LATE_MS) {
+        let sets: BTreeSet<&Vec<NodeId>> = held
+            .flat_map(|it| it.placement.readers().regions().values())
+            .collect();
+        // An older node, and an older backup process, assume that every replica has the stable changes.
+        let leaves_out = settled.is_empty()
+            && self.writes_format_4()
+            && !self.rules.broken(Mutant::StableWaitsForAll);
+        let (mut all, mut awaited) = (BTreeSet::new(), BTreeSet::new());
+        for set in sets {
+            let replicas: Vec<NodeId> = set
+                .iter()
+                .copied()
+                .filter(|it| !self.is_outdated(*it))
+                .collect();
+            all.extend(replicas.iter().copied());
+            awaited.extend(match leaves_out {
+                true => self.awaited_among(&replicas, report),
+                false => replicas,
+            });
+        }
+        let reached =
+            |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| report(*it)).fold(own, Hlc::min);
+        let (time, on_every_replica) = (reached(&awaited), reached(&all));
+        if resolved.moment.ms() > time.ms() + STABLE_LATE_MS {
             // Report the unresponsive nodes first. They are the likely cause, because they also hold back every node that waits for their
             // writes. If there are none, report the slowest replicas.
+            let held = || resolved.shards.iter().filter_map(|it| self.shards.get(it));
             let silent = self.peers.iter().filter(|(node, it)| {
-                let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
-                says_nothing && self.delays_stable(**node, it, &settled)
+                let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
+                let matters =
+                    || !self.writes_format_4() || held().any(|it| it.holders().contains(**node));
+                says_nothing && self.delays_stable(**node, it, &settled) && matters()
             });
-            resolved.waits_for = silent.map(|it| *it.0).collect();
-            if resolved.waits_for.is_empty() {
-                let last = peers().filter(|it| it.1.applied == Some(time));
-                resolved.waits_for = last.map(|it| *it.0).collect();
+            let mut waits_for: Vec<NodeId> = silent.map(|it| *it.0).collect();
+            if waits_for.is_empty() {
+                waits_for.extend(
+                    awaited
+                        .iter()
+                        .filter(|it| **it != self.me.node && report(**it) == time),
+                );
             }
+            resolved.waits_for = waits_for;
         }
         resolved.times = resolved.each(|_, it| it.min(time));
+        resolved.on_every_replica = on_every_replica;
         (resolved.staleness, resolved.is_stable) = (None, true);
         resolved
     }

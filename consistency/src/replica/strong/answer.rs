@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::Row;
+use crate::limits::LOGGED_LATE_MS;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
@@ -85,6 +87,31 @@ impl Replica {
         }
     }
 
+    /// The time at which a chosen value took effect, if this node logs it in place of its proposer. The proposer may have acknowledged the
+    /// write and then lost its own entry, so a backup must not date the write by this entry.
+    fn earlier_time(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        value: &StrongValue,
+        logged: Hlc,
+    ) -> Option<Hlc> {
+        let (proposer, time) = value.last_write()?;
+        // A node that restarts also logs its own values late.
+        let is_own = proposer.node == self.me.node && logged.ms() < time.ms() + LOGGED_LATE_MS;
+        if is_own || !self.writes_format_4() || self.rules.broken(Mutant::RecoveredWriteDatedLater)
+        {
+            return None;
+        }
+        // If the row already has the value, an earlier entry has dated it. A damaged row is reported when the entry is applied.
+        let stored = self.record(turn, row).ok().flatten();
+        let is_new = value
+            .state
+            .as_ref()?
+            .beyond(stored.as_ref().map(|it| &it.state));
+        is_new.then_some(time)
+    }
+
     /// Appends a chosen value to the local log, and replies once the entry is durable. The session token of every reply covers the entry.
     pub(crate) fn answer_with_entry(
         &mut self,
@@ -126,7 +153,9 @@ impl Replica {
                 state,
                 chosen: ballot,
             }],
-            extension: Bytes::new(),
+            extension: self
+                .earlier_time(turn, row, value, hlc)
+                .map_or_else(Bytes::new, Entry::extension_for),
         };
         #[cfg(feature = "mutants")]
         let hlc = self.mutate_token_time(hlc, value);

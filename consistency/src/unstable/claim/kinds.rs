@@ -153,7 +153,8 @@ fn relayed() -> Message {
 fn next(message: &Message) -> Option<Message> {
     let (vote, ballot, origin, shard) = (vote(), Ballot::ZERO, ORIGIN, SHARD);
     Some(match message {
-        Message::Heartbeat(_) => append(),
+        Message::Heartbeat(_) => Message::Progress(crate::unstable::Progress::default()),
+        Message::Progress(_) => append(),
         Message::Append(_) => Message::Committed {
             shard,
             origin,

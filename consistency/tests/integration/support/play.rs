@@ -54,7 +54,7 @@
 //! repair NODE, compare NODE                compares all rows with every peer and repairs them; only compares them
 //! repairs NODE                             prints the results of the comparisons for each peer
 //! show NODE KEY                            prints the row as the node stores it; sets: KEY ELEMENT
-//! changes, damage_entry                    see `readers.rs`
+//! changes, replay, damage_entry            see `readers.rs`
 //! conflicts NODE                           prints the node's conflict log
 //! logs NODE KEYSPACE                       prints how many logs of each writer the node knows
 //! stored NODE                              prints the bytes of the node's log entries, and of its other records
@@ -173,6 +173,7 @@ impl Play {
                 let node = self.node(words.at(1));
                 readers::read(&self.cluster, &mut self.readers, node, &words)
             }
+            "replay" => readers::replay(&self.cluster, self.node(words.at(1)), &words),
             "damage_entry" => {
                 let node = self.node(words.at(1));
                 readers::damage_entry(&mut self.cluster, node, &words)

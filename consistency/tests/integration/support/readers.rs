@@ -8,6 +8,7 @@
 //! changes .. ends                      also reports expirations
 //! changes .. room=BYTES                the size of a page
 //! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
+//! replay NODE KEY ago=TIME             replays the logs as a backup does, up to that long ago, and prints the row
 //! damage_entry NODE KEY                the oldest log entry that changed the row fails its checksum
 //! ```
 
@@ -16,7 +17,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, RowChange, Tail};
+use hansa_consistency::changes::{
+    self, ChangesError, Cursor, Ends, Filter, LoggedChange, RowChange, RowState, Tail,
+};
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::port::{Family, Reader};
@@ -102,6 +106,44 @@ pub(crate) fn damage_entry(cluster: &mut Cluster, node: NodeId, words: &Words<'_
     let (_, key) = entries.into_iter().min().expect("an entry of the row");
     disk.damage_entry(key);
     Vec::new()
+}
+
+/// Runs the command `replay`, which rebuilds a row from the logged changes.
+pub(crate) fn replay(cluster: &Cluster, node: NodeId, words: &Words<'_>) -> Vec<String> {
+    words.allow(&["ago"]);
+    let (machine, now) = (&cluster.machines[&node], cluster.now_at(node));
+    let row = words::row(words.at(2), None).expect("a key");
+    let replica = machine.replica.as_ref().expect("a node that runs");
+    let resolved = replica.resolved_times(now, row.shard().keyspace, ChangeLevel::Eventual);
+    let resolved = resolved.expect("a node with history");
+    let from = (&Cursor::at(&resolved, Hlc::ZERO), &Filter::all(&resolved));
+    let page =
+        changes::read_log(&machine.disk, &resolved, from, usize::MAX).expect("the whole history");
+    let logged = page
+        .changes
+        .iter()
+        .filter(|it| it.row == row)
+        .map(|it| match &it.found {
+            Found::Value(record) => LoggedChange::from_record(record).expect("a logged change"),
+            other => panic!("{other:?} is not a logged change"),
+        });
+    let ago = words
+        .named("ago")
+        .map_or(0, |it| words::duration(it).as_millis() as u64);
+    let mut logged: Vec<_> = logged
+        .filter(|it| it.logged.ms() + ago <= now.wall_ms)
+        .collect();
+    logged.sort_by_key(|it| it.logged);
+    let Some((first, later)) = logged.split_first() else {
+        return vec!["nothing".to_owned()];
+    };
+    let mut state = RowState::from_change(first);
+    later.iter().for_each(|it| state.apply(it));
+    vec![match (state.state().bytes(), state.state().total()) {
+        (Some(value), _) => String::from_utf8_lossy(value).into_owned(),
+        (None, Ok(total)) if total != 0 => total.to_string(),
+        _ => "nothing".to_owned(),
+    }]
 }
 
 /// Runs one read, and returns a line for each change. A new reader starts at the present, or with the existing rows.

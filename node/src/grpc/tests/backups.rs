@@ -101,6 +101,7 @@ async fn read_log_returns_each_increment_of_a_counter() {
     let mut kv = node.kv().await;
     let mut admin = AdminClient::new(channel(node.clients).await);
     let request = |cursor: &str| v1::ReadLogRequest {
+        by_region: false,
         keyspace: "stock".to_owned(),
         cursor: cursor.to_owned(),
     };

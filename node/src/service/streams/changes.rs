@@ -31,6 +31,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::{ChangeLevel, Resolved};
 use hansa_consistency::request::{Found, Level};
+use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
@@ -88,6 +89,8 @@ struct ChangesQuery {
     current_only: bool,
     /// Whether to return the changes in the form in which they were logged, as `Admin.ReadLog` does for continuous backups.
     is_log: bool,
+    /// The timestamps of the cursor in the request.
+    passed: Context,
     /// The three deadlines: for a change to arrive, for this node to catch up with the cursor, and for the whole call.
     waits_until: Instant,
     covered_by: Instant,
@@ -258,7 +261,10 @@ impl Edge {
         let Some(tip) = newest else {
             return Ok(FeedRead::NoTip(Vec::new()));
         };
-        let tip = tip.map_err(|it| self.stream_failure(&wanted.filter, it))?;
+        let mut tip = tip.map_err(|it| self.stream_failure(&wanted.filter, it))?;
+        if wanted.is_log {
+            tip = tip.for_backup(&wanted.passed);
+        }
         let (resolved, filter) = (&tip.resolved, &wanted.filter);
         if filter
             .shards
@@ -399,6 +405,10 @@ impl ChangesQuery {
         // Reserve time to read and decrypt the changes that arrive at the end of the wait.
         let most = budget - budget / 8;
         ChangesQuery {
+            passed: start
+                .cursor()
+                .map(|it| it.times.clone())
+                .unwrap_or_default(),
             start,
             filter,
             key: None,

@@ -416,6 +416,7 @@ impl Replica {
             return;
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(seen);
+        self.check_last_writes(turn, seen);
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.lose_data(turn);
             if seen_start > self.me.start {

@@ -15,12 +15,13 @@
 //!
 //! 1. `stores/eviction.rs`: deciding and applying an eviction.
 //! 2. This file: recognizing and replacing an outdated store.
-//! 3. `stores/late.rs`: *late writes*, which only the outdated store had.
+//! 3. `stores/late.rs`: *late writes*, which only the outdated store had. `stores/last_writes.rs` shows when there are none.
 //! 4. `stores/settled.rs`: when `stable` change streams continue without the region.
 //!
 //! `docs/internals/decisions/0024-an-evicted-region-begins-anew.md` gives the reasons.
 
 mod eviction;
+mod last_writes;
 mod late;
 mod settled;
 
@@ -71,6 +72,7 @@ pub(crate) struct EvictionState {
     /// replicas of its region rely (see `outliving`).
     pub(crate) remembers: bool,
     late: LateWrites,
+    last_writes: Option<last_writes::LastWrites>,
 }
 
 /// The `meta` records with which a node's new store starts after an eviction. They include the old store's evictions and its *rosters*,
@@ -104,6 +106,10 @@ pub fn outliving(
     let was_whole = !is_there(layout::LOST)? || is_there(layout::REMEMBERS)?;
     if is_there(layout::SEQUENCE)? && was_whole && !is_second {
         records.push((layout::REMEMBERS.into(), 1u64.to_record()));
+        let awaits_late_writes = old.get(Family::Meta, layout::LATE)? == Some(AWAITED.to_record());
+        if !is_there(layout::LOST)? && !awaits_late_writes {
+            records.extend(last_writes::record(old, node)?);
+        }
     }
     records.push((layout::LATE.into(), AWAITED.to_record()));
     records.push((layout::renewed(node), eviction.at.to_record()));
@@ -115,6 +121,7 @@ impl Replica {
     pub(crate) fn restore_evictions(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         let evictions = &mut self.membership.evicted;
         evictions.remembers = reader.get(Family::Meta, layout::REMEMBERS)?.is_some();
+        evictions.last_writes = read_meta(reader, layout::LAST_WRITES)?;
         if let Some(late) = reader.get(Family::Meta, layout::LATE)? {
             evictions.late = match late == MERGED.to_record() {
                 true => LateWrites::Merged,

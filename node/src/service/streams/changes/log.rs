@@ -1,5 +1,5 @@
-//! `Admin.ReadLog`: the change stream of a keyspace, in the form that a continuous backup stores. The stream has level `stable`, so it
-//! returns only changes that every replica has.
+//! `Admin.ReadLog`: the change stream of a keyspace, in the form that a continuous backup stores. With `by_region`, the stream has
+//! level `eventual`, so it needs no other node. Otherwise it returns only changes that every replica has.
 //!
 //! The call shares its cursors and its read path with `Kv.Changes`. It returns each change as it was logged, so values that are encrypted
 //! per data subject (`security/encrypted.rs`) stay encrypted.
@@ -8,13 +8,15 @@ use std::sync::Arc;
 
 use hansa_backup::log::LoggedChange;
 use hansa_consistency::changes::RowChange;
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Stage;
+use hansa_consistency::key::RegionId;
 use hansa_consistency::request::Found;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 
-use super::is_specific_to_node;
+use super::{ChangesQuery, ReplyOptions, is_specific_to_node};
 use crate::access::Asker;
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -51,13 +53,19 @@ impl Edge {
                            excluded from backups";
             return Err(Failure::invalid("keyspace", message));
         }
+        let by_region = request.by_region;
+        let level = if by_region {
+            v1::Level::Eventual
+        } else {
+            v1::Level::Stable
+        };
         let request = v1::ChangesRequest {
             keyspace: request.keyspace,
             from: Some(request.cursor)
                 .filter(|it| !it.is_empty())
                 .map(From::Cursor),
             options: Some(v1::RequestOptions {
-                level: v1::Level::Stable.into(),
+                level: level.into(),
                 ..v1::RequestOptions::default()
             }),
             ..v1::ChangesRequest::default()
@@ -69,6 +77,10 @@ impl Edge {
             return Err(Failure::invalid("cursor", message));
         }
         wanted.is_log = true;
+        if by_region {
+            // The backup needs the present time also from an idle node that has no peers.
+            self.driver.resolve_now();
+        }
         // Fetch missing shards from other nodes only if all nodes support storage format 3. A node of an earlier version would ignore the
         // request for logged changes, and return ordinary changes.
         let may_gather = self.greeting().is_some_and(|it| it.writes_format_3());
@@ -80,6 +92,7 @@ impl Edge {
         };
         self.count_if_stalled(&asked, &wanted.start, &served);
         let served = served?;
+        let has_cursor = by_region && self.has_passed_changes(&asked, &wanted);
         let (names, page) = (self.names(), &served.page);
         let changes = page.changes.iter().map(logged_change);
         let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
@@ -89,9 +102,22 @@ impl Edge {
         let learning = names.under_way().filter(|it| it.stage == Stage::Learning);
         let topology = learning.map_or(names.topology(), |it| &it.from);
         let writers: Vec<_> = topology.voting_regions(id).collect();
-        let times = page.cursor.times.iter();
-        let times = times.filter(|(region, _)| writers.contains(region));
-        let through = times.map(|(_, time)| time).min().unwrap_or_default();
+        let time_of = |region: &RegionId| page.cursor.times.get(*region);
+        let mut through = writers.iter().map(time_of).min().unwrap_or_default();
+        if page.more && by_region {
+            // The rest may include the last writes of a former writer.
+            through = through.min(page.changes.last().map(|it| it.logged).unwrap_or_default());
+        }
+        // Further entries may follow within the same millisecond, so only the previous millisecond is complete.
+        let complete_ms = |time: Hlc| time.ms().saturating_sub(1);
+        let regions = writers
+            .iter()
+            .filter(|_| by_region)
+            .map(|it| v1::RegionProgress {
+                region: names.region_name(*it).to_owned(),
+                through_ms: complete_ms(time_of(it)),
+            });
+        let earliest_ms = changes.iter().map(|it| it.logged.ms()).min();
         let waits_for = served.waits_for.iter();
         let lost = page.lost.iter().map(|(region, gap)| v1::LostWrites {
             region: names.region_name(*region).to_owned(),
@@ -103,12 +129,26 @@ impl Edge {
                 .then(|| hansa_backup::log::page(names.cluster(), changes)),
             cursor: self.cursor_text(&asked, &page.cursor),
             more: page.more,
-            // Further entries may follow within the same millisecond, so only the previous millisecond is complete.
-            through_ms: through.ms().saturating_sub(1),
+            through_ms: complete_ms(through),
+            regions: regions.collect(),
+            earliest_ms: earliest_ms.unwrap_or(0),
+            has_cursor,
             waits_for: waits_for
                 .map(|it| names.node_name(*it).to_owned())
                 .collect(),
             lost: lost.collect(),
+        })
+    }
+
+    /// Whether the shards that this node serves have every change that the cursor has passed.
+    fn has_passed_changes(&self, asked: &ReplyOptions, wanted: &ChangesQuery) -> bool {
+        let (tip, _) = self.feed(asked).look(None);
+        let tip = tip.and_then(Result::ok);
+        tip.is_some_and(|tip| {
+            wanted
+                .start
+                .cursor()
+                .is_none_or(|it| it.is_covered(&tip.resolved))
         })
     }
 }

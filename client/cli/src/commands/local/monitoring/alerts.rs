@@ -185,7 +185,7 @@ const ALERTS: [Alert; 28] = [
     },
     Alert {
         name: "HansaStableBehind",
-        expression: "min(hansa_stable_behind_seconds) > 60",
+        expression: "max(hansa_stable_behind_seconds) > 60",
         minutes: 5,
         severity: Severity::Warning,
         summary: "Change streams at the stable level are {{ $value }} s behind",

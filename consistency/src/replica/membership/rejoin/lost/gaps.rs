@@ -19,6 +19,14 @@ impl Replica {
     /// The time range in which this node may have lost writes. `None` if each of its shards has another replica in this region.
     pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
         let (me, votes) = (self.me.node, self.membership.vote_recovery_mut()?);
+        if votes.gap.is_some() {
+            return votes.gap;
+        }
+        let told: Vec<(ShardId, Hlc)> = votes
+            .shards
+            .iter()
+            .map(|(shard, it)| (*shard, it.closed))
+            .collect();
         // Only a shard of which this node is the region's sole writer can have lost writes. A shard without any other replica is excluded:
         // it is unrecoverable and serves no session, so it needs no gap.
         let is_alone = |held: &Shard| {
@@ -26,22 +34,23 @@ impl Replica {
                 && held.holders().nodes().any(|it| it != me)
                 && held.placement.sets().any(|it| it.nodes == [me])
         };
-        if votes.gap.is_none() {
-            let shards = votes.shards.iter();
-            let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));
-            // `closed` is the time up to which some replica has all of this node's writes to a shard. Shards replicate independently, so
-            // the gap starts at the lowest such time.
-            let closed = alone.map(|(_, told)| told.closed);
-            let mut from = closed.clone().min()?;
-            if self.rules.broken(Mutant::GapFromNewestShard) {
-                from = closed.max()?;
-            }
-            let to = self.clock.tick(turn.now);
-            if self.rules.broken(Mutant::LossUntold) {
-                from = to;
-            }
-            votes.gap = Some(Gap { from, to });
+        let alone = told.iter().filter(|(shard, closed)| {
+            self.shards.get(shard).is_some_and(is_alone)
+                && !self.wrote_nothing_after(*shard, *closed)
+        });
+        // `closed` is the time up to which some replica has all of this node's writes to a shard. Shards replicate independently, so
+        // the gap starts at the lowest such time.
+        let closed = alone.map(|(_, closed)| *closed);
+        let mut from = closed.clone().min()?;
+        if self.rules.broken(Mutant::GapFromNewestShard) {
+            from = closed.max()?;
         }
+        let to = self.clock.tick(turn.now);
+        if self.rules.broken(Mutant::LossUntold) {
+            from = to;
+        }
+        let votes = self.membership.vote_recovery_mut()?;
+        votes.gap = Some(Gap { from, to });
         votes.gap
     }
 

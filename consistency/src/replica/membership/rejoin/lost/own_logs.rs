@@ -89,6 +89,7 @@ impl Replica {
         self.membership.standing = Standing::Voting;
         self.store_all_seen(turn);
         self.store_readmitted(turn);
+        self.forget_last_writes(turn);
         self.membership.unrecoverable.end_loss(turn);
         turn.store(Family::Meta, layout::SURE.into(), &VerifiedPrefix::ALL);
         turn.note(Note::Readmitted);
