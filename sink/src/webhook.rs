@@ -249,7 +249,7 @@ impl Webhook {
                     self.source.health.warn(
                         "the webhook failed an event but accepted a later event of the same \
                          subject, so it processes them out of order: fail the later events too, \
-                         or set `batch_per_key = 1`",
+                         or remove `batch_per_key`",
                     );
                 }
                 Verdict::Postponed

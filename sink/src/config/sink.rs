@@ -93,7 +93,7 @@ pub(super) struct Sink {
     /// Kafka.
     batch: Option<u32>,
     /// Webhook and Kafka: the maximum number of changes of one partition key per request, from 1 to `batch`. Other keys
-    /// get their places in a request first. Default: `batch`, but 1 for a webhook that does not set `batch`.
+    /// get their places in a request first. Default: 1 for webhooks, `batch` for Kafka.
     batch_per_key: Option<u32>,
     /// Webhook and Kafka: how long to wait for a response, from 1 s to 5 minutes. If a sink is killed, its unfinished
     /// changes are redelivered 5 s after this timeout. Default: `"15s"`.
@@ -242,7 +242,7 @@ impl Sink {
         )?;
         let mut membership = self.membership(Beginning::Now, BATCH)?;
         // A receiver of several events per subject must fail the later events too, so this needs an explicit setting.
-        membership.batch_per_key = self.batch_per_key.or(self.batch).unwrap_or(1);
+        membership.batch_per_key = self.batch_per_key.unwrap_or(1);
         let mode = self.mode.unwrap_or_default();
         if mode == Mode::Structured {
             ensure!(

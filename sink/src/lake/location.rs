@@ -1,5 +1,7 @@
 //! The location of a table: a local directory or an object storage bucket.
 
+use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,8 +15,9 @@ pub(super) use crate::store::is_outage;
 
 pub(crate) enum TableLocation {
     Folder {
-        path: PathBuf,
-        /// The path as the address spells it, without percent-decoding.
+        /// The directory of a new table: the percent-decoded path, or `literal` if decoding does not give a valid path.
+        decoded: PathBuf,
+        /// The path as the address spells it. Version 0.1.0 created its tables there.
         literal: PathBuf,
     },
     Bucket {
@@ -28,11 +31,9 @@ impl TableLocation {
     pub(crate) fn parse(address: &str) -> anyhow::Result<TableLocation> {
         match address.split_once("://") {
             Some(("file", folder)) if folder.starts_with('/') => {
-                let path = store::parse_folder(folder).context(
-                    "`to` is not UTF-8 after percent-decoding: write a literal % as %25",
-                )?;
+                let decoded = store::parse_folder(folder).filter(|_| !folder.contains("%00"));
                 Ok(TableLocation::Folder {
-                    path,
+                    decoded: decoded.unwrap_or_else(|| folder.into()),
                     literal: folder.into(),
                 })
             }
@@ -55,14 +56,8 @@ impl TableLocation {
     /// kernel whether listings are sorted.
     pub(super) fn open(&self) -> anyhow::Result<(Arc<dyn ObjectStore>, Url)> {
         match self {
-            TableLocation::Folder { path, literal } => {
-                let has_table = |it: &PathBuf| it.join("_delta_log").exists();
-                ensure!(
-                    has_table(path) || !has_table(literal),
-                    "`to` refers to {}, but the table is in {}: write each % in `to` as %25",
-                    path.display(),
-                    literal.display()
-                );
+            TableLocation::Folder { decoded, literal } => {
+                let path = choose_folder(decoded, literal)?;
                 store::create_folder(path)?;
                 let store = store::open_folder(path)?;
                 Ok((Arc::new(store), Url::parse("file:///")?))
@@ -72,5 +67,40 @@ impl TableLocation {
                 Ok((store, Url::parse(&format!("s3://{name}/"))?))
             }
         }
+    }
+}
+
+/// Returns the reading of the address that holds a table, or the decoded path if there is no table yet.
+fn choose_folder<'a>(
+    decoded: &'a std::path::Path,
+    literal: &'a std::path::Path,
+) -> anyhow::Result<&'a std::path::Path> {
+    if decoded == literal || !has_table(literal)? {
+        return Ok(decoded);
+    }
+    // One directory can be a symbolic link to the other.
+    ensure!(
+        !has_table(decoded)? || decoded.canonicalize()? == literal.canonicalize()?,
+        "`to` is ambiguous, so the sink did not commit: there is a table in {}, which is the path \
+         as written, and another table in {}, which is the percent-decoded path. Rename the \
+         directory of the table that this sink must not continue",
+        literal.display(),
+        decoded.display()
+    );
+    Ok(literal)
+}
+
+/// Whether the directory has a transaction log with at least one file.
+fn has_table(folder: &std::path::Path) -> anyhow::Result<bool> {
+    let log = folder.join("_delta_log");
+    match fs::read_dir(&log) {
+        Ok(mut files) => Ok(files.next().is_some()),
+        Err(error) => match error.kind() {
+            // A percent-encoded name can be too long for a file name.
+            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename => {
+                Ok(false)
+            }
+            _ => Err(error).with_context(|| format!("cannot read directory {}", log.display())),
+        },
     }
 }

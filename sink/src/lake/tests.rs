@@ -285,24 +285,67 @@ async fn table_continues_from_commits_of_version_0_2() {
     assert!(fixture.append().unwrap());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn location_is_percent_decoded() {
-    let folder = TempDir::new().unwrap();
-    let open = |name: &str| {
-        let address = format!("file://{}/{name}", folder.path().display());
-        TableLocation::parse(&address)?.open()
-    };
-    let (store, root) = open("my%20%C3%A4%2541").unwrap();
-    let base = Mark::initial("orders", "");
-    let next = base.advanced(1, "after 1".to_owned(), None);
-    let appended = Table::new(store, root).append(&base, &next, &one_row(1));
-    assert!(appended.unwrap().is_some());
-    assert!(folder.path().join("my \u{e4}%41/_delta_log").exists());
+/// Opens the table whose address is the address of `folder`, followed by `name`.
+fn open_in(folder: &TempDir, name: &str) -> anyhow::Result<Table> {
+    let address = format!("file://{}/{name}", folder.path().display());
+    let (store, root) = TableLocation::parse(&address)?.open()?;
+    Ok(Table::new(store, root))
+}
 
-    // This address spells the directory literally, and must not start a second table.
-    let error = open("my \u{e4}%41").unwrap_err();
-    assert!(error.to_string().contains("%25"), "{error:#}");
-    assert!(open("%ff").is_err());
+/// Appends one change as a restarted sink does, and returns the position of that change.
+fn append_after_restart(folder: &TempDir, name: &str) -> i64 {
+    let table = open_in(folder, name).unwrap();
+    let base = table.resume().unwrap();
+    let base = base.unwrap_or_else(|| Mark::initial("orders", ""));
+    let next = base.advanced(1, format!("after {}", base.position + 1), None);
+    let appended = table.append(&base, &next, &one_row(next.position));
+    assert!(appended.unwrap().is_some());
+    next.position
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn location_of_a_new_table_is_percent_decoded_if_possible() {
+    let folder = TempDir::new().unwrap();
+    let (long_name, long_directory) = ("%41".repeat(100), "A".repeat(100));
+    for (name, directory) in [
+        ("my%20%C3%A4%2541", "my \u{e4}%41"),
+        (long_name.as_str(), long_directory.as_str()),
+        ("100%", "100%"),
+        ("%ff", "%ff"),
+        ("%00", "%00"),
+    ] {
+        for position in 1..=2 {
+            assert_eq!(append_after_restart(&folder, name), position, "{name}");
+        }
+        assert!(folder.path().join(directory).join("_delta_log").exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn location_continues_a_table_at_the_literal_path_unless_both_paths_have_one() {
+    let folder = TempDir::new().unwrap();
+    let [literal, decoded] = ["a%20b", "a b"].map(|it| folder.path().join(it));
+    assert_eq!(append_after_restart(&folder, "a%2520b"), 1);
+    assert!(literal.exists());
+    assert_eq!(append_after_restart(&folder, "a%20b"), 2);
+    assert!(!decoded.exists());
+
+    std::os::unix::fs::symlink(&literal, &decoded).unwrap();
+    assert_eq!(append_after_restart(&folder, "a%20b"), 3);
+    fs::remove_file(&decoded).unwrap();
+
+    // A sink was killed before its first commit.
+    fs::create_dir_all(decoded.join("_delta_log")).unwrap();
+    assert_eq!(append_after_restart(&folder, "a%20b"), 4);
+
+    assert_eq!(append_after_restart(&folder, "a b"), 1);
+    let error = open_in(&folder, "a%20b").err().unwrap();
+    assert!(!is_temporary(&error));
+    for words in ["is ambiguous", "/a%20b,", "/a b,"] {
+        assert!(error.to_string().contains(words), "{error:#}");
+    }
+    fs::rename(&literal, folder.path().join("old")).unwrap();
+    assert_eq!(append_after_restart(&folder, "a%20b"), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

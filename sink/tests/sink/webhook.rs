@@ -99,7 +99,7 @@ async fn changes_stay_in_order_despite_rejections_and_a_kill_and_one_becomes_a_d
     world.shell(&recipe("sh", "whsec_"));
     let sink = |receiver: &Receiver, more: &str| {
         recipe("toml", "\"mails\"").replace("127.0.0.1:8080", &receiver.address)
-            + "batch = 20\n"
+            + "batch_per_key = 20\n"
             + more
     };
     // A kill or a late acknowledgment also uses up a try. The sink that is killed therefore has no limit on tries, and the sink with
@@ -256,7 +256,8 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
     let sinks = [
         "region = 'us-east'\nmetrics_listen = '127.0.0.1:0'\n".to_owned(),
         hook("broken", &receiver, "").replace("'profiles'", "'later'"),
-        hook("hot", &receiver, "batch = 20").replace(" }", ", start = 'rows' }"),
+        hook("hot", &receiver, "batch_per_key = 20").replace(" }", ", start = 'rows' }"),
+        hook("sized", &receiver, "batch = 20").replace("'sized/' }", "'hot/', start = 'rows' }"),
         hook("plain", &receiver, "").replace("'plain/' }", "'hot/', start = 'rows' }"),
         hook("single", &receiver, "mode = 'structured'"),
         hook("partial", &receiver, ""),
@@ -300,6 +301,7 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
     for (name, count) in [
         ("hot", 40),
         ("plain", 2),
+        ("sized", 2),
         ("single", 1),
         ("partial", 1),
         ("counting", 1),
@@ -323,7 +325,10 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
     assert!(single.body.starts_with('{') && single.events[0]["data"] == "first");
     let hot = &receiver.requests("/hot")[0].events;
     assert_eq!(hot.len(), 20);
-    assert_eq!(receiver.requests("/plain")[0].events.len(), 1);
+    for path in ["/plain", "/sized"] {
+        let requests = receiver.requests(path);
+        assert!(requests.iter().all(|it| it.events.len() == 1), "{path}");
+    }
     assert!(hot.is_sorted_by_key(|it| it["sort"].to_string()));
     world.says("sink broken: reading changes").await;
 }
