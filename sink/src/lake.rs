@@ -12,12 +12,14 @@
 //! Reading order:
 //!
 //! 1. This file: buffers changes and decides when to commit.
-//! 2. `table.rs`: appends to the table and writes checkpoints, using `delta_kernel`.
+//! 2. `table.rs`: appends to the table, using `delta_kernel`. `checkpoint.rs` writes its checkpoints.
 //! 3. `mark.rs`: stores and finds the mark, and detects missing changes.
 //! 4. `protocol.rs`: checks that the table's protocol and schema allow the sink to write.
 //! 5. `columns.rs`: the table's schema, and the conversion of changes to rows.
 //! 6. `location.rs`: opens the directory or bucket that stores the table.
+//! 7. `upload.rs`: stores data files and checkpoints in small requests.
 
+mod checkpoint;
 mod columns;
 mod location;
 mod mark;
@@ -25,6 +27,7 @@ mod protocol;
 mod table;
 #[cfg(test)]
 mod tests;
+mod upload;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

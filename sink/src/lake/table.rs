@@ -1,4 +1,4 @@
-//! Appends to a Delta table. `delta_kernel` reads the log, and writes commits, statistics and checkpoints.
+//! Appends to a Delta table. `delta_kernel` reads the log, and writes commits and statistics.
 //!
 //! A free commit number does not prove that a writer is at the end of the log, because a clean-up frees old numbers.
 //! The sink therefore keeps no version in memory. It reads the log before each commit to check that the table still
@@ -29,25 +29,19 @@ use delta_kernel_default_engine::stats::collect_stats;
 use delta_kernel_default_engine::{DefaultEngineBuilder, build_add_file_metadata};
 use hansa_client::Bytes;
 use object_store::ObjectStore;
-use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use serde_json::json;
 use url::Url;
 use uuid::Uuid;
 
+use super::checkpoint::is_checkpoint_due;
 use super::columns::{self, Day};
 use super::mark::{self, Mark};
+use super::upload::{Uploader, parquet_writer};
 use super::{location, protocol};
 use crate::clock::milliseconds;
 
 /// The `engineInfo` of the sink's commits.
 const ENGINE_INFO: &str = concat!("hansa-sink/", env!("CARGO_PKG_VERSION"));
-
-/// The number of commits between checkpoints, unless the table sets `delta.checkpointInterval`. A checkpoint lists
-/// every file of the table, so frequent checkpoints take much space.
-const CHECKPOINT_INTERVAL: u64 = 100;
 
 /// How many of the sink's commits are checked for continuity on every read of the log. All commits since the last
 /// checkpoint are checked at startup and before the next checkpoint.
@@ -60,6 +54,7 @@ const CONCURRENT_READS: NonZero<usize> = NonZero::new(32).unwrap();
 #[derive(Clone)]
 pub(super) struct Table {
     pub(super) engine: Arc<dyn Engine>,
+    pub(super) uploader: Uploader,
     pub(super) root: Url,
 }
 
@@ -84,12 +79,14 @@ impl Table {
     /// Must be called in a multi-threaded Tokio runtime, which then runs the table's requests.
     pub(super) fn new(store: Arc<dyn ObjectStore>, root: Url) -> Table {
         let executor = TokioMultiThreadExecutor::new(tokio::runtime::Handle::current());
+        let uploader = Uploader::new(Arc::clone(&store));
         let engine = DefaultEngineBuilder::new(store)
             .with_task_executor(Arc::new(executor))
             .with_buffer_size(CONCURRENT_READS)
             .build();
         Table {
             engine: Arc::new(engine),
+            uploader,
             root,
         }
     }
@@ -146,15 +143,6 @@ impl Table {
             self.commit(snapshot, next, days)
                 .context("cannot commit to the table")?;
         }
-    }
-
-    /// Writes a checkpoint if enough commits have been made since the last one.
-    pub(super) fn checkpoint_if_due(&self, snapshot: &SnapshotRef) -> anyhow::Result<()> {
-        if is_checkpoint_due(snapshot) {
-            snapshot.checkpoint(&*self.engine, None)?;
-            self.delete_old_cursors(snapshot)?;
-        }
-        Ok(())
     }
 
     /// Reads the latest state of the table, and checks that the sink may write to it.
@@ -221,7 +209,7 @@ impl Table {
         }
     }
 
-    /// Writes a data file, and returns its `add` action. The engine's own writer does not compress.
+    /// Writes a data file, and returns its `add` action.
     fn write_file(
         &self,
         context: &BoundWriteContext,
@@ -250,11 +238,7 @@ impl Table {
             context.physical_data_schema(),
         )?;
 
-        let properties = WriterProperties::builder().set_compression(Compression::SNAPPY);
-        let options = ArrowWriterOptions::new()
-            .with_properties(properties.build())
-            .with_skip_arrow_metadata(true);
-        let mut writer = ArrowWriter::try_new_with_options(Vec::new(), physical.schema(), options)?;
+        let mut writer = parquet_writer(physical.schema())?;
         writer.write(&physical)?;
         let bytes = writer.into_inner()?;
 
@@ -264,8 +248,7 @@ impl Table {
             last_modified: milliseconds(SystemTime::now()),
             size: bytes.len() as u64,
         };
-        let storage = self.engine.storage_handler();
-        storage.put(&file.location, bytes.into(), true)?;
+        self.uploader.put(&file.location, bytes)?;
         let metadata = DataFileMetadata::new(file, statistics);
         Ok(build_add_file_metadata(metadata, context)?)
     }
@@ -282,10 +265,4 @@ impl Table {
             outcome => Ok(outcome?),
         }
     }
-}
-
-fn is_checkpoint_due(snapshot: &Snapshot) -> bool {
-    let interval = snapshot.table_properties().checkpoint_interval;
-    let checkpoint = snapshot.log_segment().checkpoint_version.unwrap_or(0);
-    snapshot.version() - checkpoint >= interval.map_or(CHECKPOINT_INTERVAL, NonZero::get)
 }

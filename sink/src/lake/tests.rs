@@ -1,5 +1,7 @@
 //! Tests of a table while other programs change it. The other program is delta-rs, where a Python with it is available.
 
+mod uploads;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
