@@ -164,3 +164,30 @@ fn a_file_that_is_not_parquet_is_not_imported() {
         assert!(said.contains("not a complete Parquet file"), "{said}");
     }
 }
+
+#[test]
+fn an_unknown_time_zone_is_rejected_only_for_a_local_time() {
+    let folder = TempDir::new().unwrap();
+    for (zone, time, is_rejected) in [
+        ("Europe/Berln", "14:04", true),
+        ("Europe/Berln", "2026-03-01 14:04", true),
+        ("Europe/Berln", "2026-03-01 14:04 UTC", false),
+        ("Europe/Berln", "10 minutes ago", false),
+        ("JST-9", "14:04", false),
+    ] {
+        for command in [
+            "restore gone orders --at",
+            "undo gone orders --to now --from",
+        ] {
+            let mut program = sink(folder.path());
+            program.env("TZ", zone).args(command.split(' '));
+            program.args([time, "--endpoints", "127.0.0.1:1"]);
+            let output = program.output().unwrap();
+            let said = String::from_utf8(output.stderr).unwrap();
+            // With a valid time, the command fails later, because the archive does not exist.
+            let code = if is_rejected { 2 } else { 1 };
+            assert_eq!(output.status.code(), Some(code), "{time}: {said}");
+            assert_eq!(said.contains("TZ is `"), is_rejected, "{time}: {said}");
+        }
+    }
+}
