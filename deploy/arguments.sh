@@ -22,3 +22,13 @@ parse() {
         shift
     done
 }
+
+# find_sink: makes sink_binary an absolute path. Without --sink-binary, it is the hansa-sink next to the hansa binary, or stays empty.
+find_sink() {
+    local neighbor
+    neighbor=$(dirname "$binary")/hansa-sink
+    [[ -n $sink_binary || ! -x $neighbor ]] || sink_binary=$neighbor
+    [[ -n $sink_binary ]] || return 0
+    [[ -f $sink_binary && -x $sink_binary ]] || { say "--sink-binary names no program: build one with sink/ci --build"; exit 2; }
+    sink_binary=$(realpath "$sink_binary")
+}

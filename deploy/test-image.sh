@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts the container image and the compose file once for real.
 #
-#   deploy/test-image.sh --binary target/release/hansa [--base-tar FILE] [--require]
+#   deploy/test-image.sh --binary target/release/hansa [--sink-binary FILE] [--base-tar FILE] [--require]
 #
 # It starts a Docker engine of its own (own socket, own data root in a temporary
 # folder, no change to the host's packet filter); makes the base image; builds the
@@ -13,6 +13,8 @@
 # docker-compose installed.
 #
 #   --binary FILE    the hansa binary, built against this machine's glibc or older
+#   --sink-binary FILE
+#                    the hansa-sink binary; by default the one next to the hansa binary
 #   --base-tar FILE  keep the base file system here and use it again next time
 #   --require        exit 3 when something could not be run, instead of 0
 #
@@ -31,7 +33,7 @@ endpoint=127.0.0.1:7101
 client_ports=(7101 7102 7103)
 metrics_ports=(9464 9465 9466)
 
-binary='' base_tar='' require=no work='' engine='' step=arguments compose_command=()
+binary='' sink_binary='' base_tar='' require=no work='' engine='' step=arguments compose_command=()
 declare -A container
 
 # shellcheck source=deploy/arguments.sh
@@ -49,6 +51,7 @@ given_binary() {
     [[ -n $binary ]] || not_run "no --binary given; build one with: cargo build --release --package hansa"
     [[ -f $binary && -x $binary ]] || not_run "$binary is not an executable file"
     binary=$(realpath "$binary")
+    find_sink
 }
 
 # Ends the engine by its own process id and removes what was made, whatever
@@ -167,7 +170,12 @@ build_image() {
     strip --strip-debug -o "$work/context/hansa" "$binary" 2>/dev/null ||
         cp "$binary" "$work/context/hansa"
     chmod 0755 "$work/context/hansa"
-    engine_docker build --quiet --target runtime --build-arg "BASE_IMAGE=$base" \
+    local stage=runtime
+    if [[ -n $sink_binary ]]; then
+        stage=runtime-with-sink
+        "$here/container/bundle-sink.sh" "$sink_binary" "$work/context/sink" || fail "bundle-sink.sh"
+    fi
+    engine_docker build --quiet --target "$stage" --build-arg "BASE_IMAGE=$base" \
         --file "$here/container/Dockerfile" --tag "$image" "$work/context" \
         >"$work/build.log" 2>&1 || fail "$(tail -n 5 "$work/build.log")"
     local user health
@@ -179,6 +187,14 @@ build_image() {
         fail "the binary does not run in the image: $(cat "$work/version")"
     say "image built: $(cat "$work/version")," \
         "$(($(engine_docker inspect --format '{{.Size}}' "$image") >> 20)) MiB with its base"
+}
+
+check_sink() {
+    step=hansa-sink
+    [[ -n $sink_binary ]] || not_run "there is none next to the hansa binary, so pass --sink-binary"
+    engine_docker run --rm --network none --entrypoint hansa-sink "$image" --version >"$work/version" 2>&1 ||
+        fail "it does not run in the image: $(cat "$work/version")"
+    say "$(cat "$work/version") runs in the image"
 }
 
 # Until the region's health check says so.
@@ -324,7 +340,7 @@ stop_regions() {
     say "three regions stopped with exit code 0 within $((SECONDS - began)) s"
 }
 
-parse "binary base-tar" require "$@"
+parse "binary sink-binary base-tar" require "$@"
 given_binary
 tools
 start_engine
@@ -337,5 +353,6 @@ levels
 published_ports
 kill_one
 stop_regions
+check_sink
 step="end"
 say "ok"

@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
 # Makes what users install, and uses it as they do, outside of the checkout:
 #
-#   cargo xtask dist    makes the packages around a ready binary
+#   cargo xtask dist    makes the packages around ready binaries
 #   .deb                is installed into a folder and removed again, by dpkg
 #   .tar.gz             holds the same files
 #   manual, completions, unit, example configuration
 #                       are read by the programs that they are for
 #   hansa               starts a node from there
+#   hansa-sink          backs up that node, and restores a row
 #   Cargo.toml          as docs/build/rust-sdk.md begins with it, from git and from the packaged crates, builds a
 #                       program that asks this node
 #   cargo install       gives the binary, from git
 #
-#   deploy/test-packages.sh --binary target/debug/hansa [--all | --skip-builds] [--require]
+#   deploy/test-packages.sh --binary target/debug/hansa [--sink-binary FILE] [--all | --skip-builds] [--require]
 #
 #   --binary FILE   the hansa binary
+#   --sink-binary FILE
+#                   the hansa-sink binary; by default the one next to the hansa binary
 #   --all           compile the binary of the packaged crates, too: before a release
 #   --skip-builds   skip the program and `cargo install`, which take most of the time
 #   --require       exit 3 when something could not be run, instead of 0
@@ -25,7 +28,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 checkout=$(dirname "$here")
-binary='' all=no skip_builds=no require=no missing=no work='' node='' step=arguments
+binary='' sink_binary='' all=no skip_builds=no require=no missing=no work='' node='' backup='' step=arguments
 target=$(realpath "${CARGO_TARGET_DIR:-$checkout/target}")
 
 # shellcheck source=deploy/arguments.sh
@@ -33,18 +36,19 @@ target=$(realpath "${CARGO_TARGET_DIR:-$checkout/target}")
 fail() { say "FAILED at $step: $*"; exit 1; }
 not_run() { printf 'not run: packages: %s\n' "$*"; missing=yes; return 1; }
 
-parse binary "all skip-builds require" "$@"
+parse "binary sink-binary" "all skip-builds require" "$@"
 [[ $all = no || $skip_builds = no ]] || { say "--all and --skip-builds exclude each other"; exit 2; }
 [[ -x $binary ]] || { say "--binary names no program: build one with cargo build --release --package hansa"; exit 2; }
 binary=$(realpath "$binary")
+find_sink
 
 clean_up() {
-    local code=$?
+    local code=$? process
     trap - EXIT
-    if [[ -n $node ]]; then
-        kill -KILL "$node" 2>/dev/null || true
-        wait "$node" 2>/dev/null || true
-    fi
+    for process in $backup $node; do
+        kill -KILL "$process" 2>/dev/null || true
+        wait "$process" 2>/dev/null || true
+    done
     # These libraries lack uncommitted changes, although they are newer than the files in the checkout.
     [[ ! -e $work/installing ]] || forget 'hansa[a-z-]*' -newer "$work/installing"
     ((code == 0)) || tail -n 20 "$work"/*.out
@@ -58,7 +62,8 @@ make_packages() {
     step="cargo xtask dist"
     # Small files are nothing that this looks for.
     (cd "$checkout" && DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 \
-        cargo xtask dist --binary "$binary" --out "$work/packages") >"$work/dist.out" 2>&1 || fail "it makes no packages"
+        cargo xtask dist --binary "$binary" ${sink_binary:+--sink-binary "$sink_binary"} --out "$work/packages") >"$work/dist.out" 2>&1 ||
+        fail "it makes no packages"
     (cd "$work/packages" && sha256sum --quiet --check SHA256SUMS) || fail "SHA256SUMS does not fit"
     say "made $(cd "$work/packages" && echo *)"
 }
@@ -106,7 +111,7 @@ read_files() {
     if command -v systemd-analyze >/dev/null; then
         # It wants the units that every system has.
         cp -n /usr/lib/systemd/system/*.{target,slice,mount,socket} "$work/usr/lib/systemd/system/"
-        said=$(systemd-analyze --root="$work" verify hansa.service 2>&1) || fail "$said"
+        said=$(systemd-analyze --root="$work" verify hansa.service ${sink_binary:+hansa-sink.service} 2>&1) || fail "$said"
         [[ -z $said ]] || fail "$said"
     else
         not_run "systemd-analyze is missing" || true
@@ -131,6 +136,35 @@ start_node() {
     node=$!
     env -i "$work/usr/bin/hansa" kv put profiles ada Lyon --level strong --timeout 30s --endpoint "http://127.0.0.1:$port" \
         >"$work/put.out" 2>&1 || fail "it takes no write"
+}
+
+# is_restorable KEYSPACE: whether the list of a backup on standard input has a restorable time for the keyspace.
+is_restorable() {
+    python3 -c 'import json, sys
+sys.exit(not any(it["name"] == sys.argv[1] and it["restorable"] for it in json.load(sys.stdin)["keyspaces"]))' "$1"
+}
+
+check_sink() {
+    step=hansa-sink
+    local sink=$work/usr/bin/hansa-sink url=http://127.0.0.1:$port depends library said deadline=$((SECONDS + 120))
+    depends=$(dpkg-deb --field "$work"/packages/*.deb Depends)
+    [[ $depends = *librdkafka1* ]] || fail "the .deb does not depend on librdkafka: $depends"
+    for library in fjall delta_kernel rdkafka; do
+        grep -q "^  $library [0-9]" "$work/usr/share/doc/hansa/copyright" || fail "the license of $library is missing"
+    done
+    printf 'format = 1\nendpoints = { here = "%s" }\n[[backup]]\nname = "main"\nto = "file://%s"\nevery = "1s"\n' \
+        "$url" "$work/archive" >"$work/sinks.toml"
+    env -i "$sink" run "$work/sinks.toml" >"$work/sink.out" 2>&1 &
+    backup=$!
+    until env -i "$sink" backup list "$work/archive" --json 2>/dev/null | is_restorable profiles 2>/dev/null; do
+        kill -0 "$backup" 2>/dev/null && ((SECONDS < deadline)) || fail "its backup does not become restorable"
+        sleep 0.2
+    done
+    env -i "$sink" restore "$work/archive" profiles --at now --into restored --endpoints "$url" >"$work/restore.out" 2>&1 ||
+        fail "it does not restore the backup"
+    said=$(env -i "$work/usr/bin/hansa" kv get restored ada --level strong --timeout 30s --endpoint "$url" 2>&1) || fail "$said"
+    [[ $said = Lyon ]] || fail "the restored row is '$said'"
+    say "hansa-sink has backed up and restored a row"
 }
 
 # Cargo for what lies outside of the checkout. It finds libraries there that are ready; what it makes for itself it need not
@@ -214,6 +248,11 @@ make_packages
 install_package
 read_files
 start_node
+if [[ -n $sink_binary ]]; then
+    check_sink
+else
+    not_run "hansa-sink: there is none next to the hansa binary, so pass --sink-binary" || true
+fi
 if [[ $skip_builds = yes ]]; then
     not_run "cargo install, and the programs that use the SDK: left to \`cargo xtask release-check\`" || true
 else

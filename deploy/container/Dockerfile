@@ -1,17 +1,19 @@
-# Container image of a Hansa node.
+# Container image of a Hansa node. It also contains hansa-sink.
 #
 #   docker build -f deploy/container/Dockerfile -t hansa:local .
-#       Compiles the binary from source. Run it from the repository root.
+#       Compiles both binaries from source. Run it from the repository root.
 #   docker build -f deploy/container/Dockerfile --target runtime -t hansa:local DIR
 #       Uses a prebuilt binary. DIR must contain the executable `hansa` and an empty directory `data`.
-#       The binary must not need a newer glibc than the base image has.
+#       The binary must not need a newer glibc than the base image has. This image does not contain hansa-sink.
+#   docker build -f deploy/container/Dockerfile --target runtime-with-sink -t hansa:local DIR
+#       Also uses a prebuilt hansa-sink. First run `deploy/container/bundle-sink.sh BINARY DIR/sink`.
 #
 # The final image runs no commands at build time and needs no shell at run time, so a base image without a shell also
-# works. The base image must provide glibc and libgcc.
+# works. The base image must provide glibc and libgcc. For hansa-sink, it must be derived from Debian.
 ARG BASE_IMAGE=debian:12-slim
 ARG RUST_IMAGE=rust:1.95-slim-bookworm
 
-# Shared by both builds. The order of the stages lets a builder without BuildKit stop at `runtime` without pulling the
+# Shared by all builds. The order of the stages lets a builder without BuildKit stop at `runtime` without pulling the
 # Rust image.
 FROM ${BASE_IMAGE} AS base
 # A numeric user does not have to exist in the base image, and lets an orchestrator verify that it is not root.
@@ -38,9 +40,12 @@ COPY hansa /usr/local/bin/hansa
 WORKDIR /var/lib/hansa
 VOLUME /var/lib/hansa
 
+FROM runtime AS runtime-with-sink
+COPY sink/ /
+
 FROM ${RUST_IMAGE} AS builder
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends gcc libc6-dev make \
+    && apt-get install -y --no-install-recommends ca-certificates gcc libc6-dev librdkafka-dev make pkg-config \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
@@ -51,9 +56,12 @@ ARG BUILD_COMMIT
 RUN cargo build --profile dist --locked --package hansa --features jemalloc \
     && mkdir -p /out/data \
     && strip --strip-debug -o /out/hansa target/dist/hansa
+RUN cargo build --release --locked --manifest-path sink/Cargo.toml --target-dir target \
+    && deploy/container/bundle-sink.sh target/release/hansa-sink /out/sink
 
 FROM base AS image
 COPY --from=builder --chown=65532:65532 /out/data/ /var/lib/hansa/
 COPY --from=builder /out/hansa /usr/local/bin/hansa
+COPY --from=builder /out/sink/ /
 WORKDIR /var/lib/hansa
 VOLUME /var/lib/hansa

@@ -2,7 +2,7 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
-//! | `hansa-VERSION-ARCH-linux.tar.gz` | The installed files, to be unpacked into `/usr/local` |
+//! | `hansa-VERSION-ARCH-linux.tar.gz` | `hansa`, `hansa-sink` and their files, to be unpacked into `/usr/local` |
 //! | `hansa_VERSION_ARCH.deb` | The same files under `/usr` |
 //! | `*.crate` | The SDK, the binary and their workspace dependencies, as built by `cargo package` |
 //! | `SHA256SUMS` | The checksum of each package |
@@ -63,22 +63,26 @@ const EPOCH: &str = "SOURCE_DATE_EPOCH";
 /// The command-line options.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Options {
-    /// A prebuilt binary. Without it, the release binary is built.
+    /// A prebuilt `hansa`. Without it, the release binary is built.
     binary: Option<PathBuf>,
+    /// A prebuilt `hansa-sink`. Without it, the sink is built if `hansa` is built, and is otherwise left out.
+    sink_binary: Option<PathBuf>,
     /// The output directory.
     out: Option<PathBuf>,
 }
 
 impl Options {
-    /// Parses `[--binary FILE] [--out DIR]`. Returns `None` for any other argument.
+    /// Parses `[--binary FILE] [--sink-binary FILE] [--out DIR]`. Returns `None` for any other argument.
     pub(crate) fn read(mut words: &[&str]) -> Option<Options> {
         let mut options = Options {
             binary: None,
+            sink_binary: None,
             out: None,
         };
         while let [name, value, rest @ ..] = words {
             let place = match *name {
                 "--binary" => &mut options.binary,
+                "--sink-binary" => &mut options.sink_binary,
                 "--out" => &mut options.out,
                 _ => return None,
             };
@@ -100,22 +104,26 @@ pub(crate) fn run(root: &Path, target: &Path, options: &Options) -> anyhow::Resu
     fs::create_dir_all(&staging).with_context(|| format!("cannot make {}", staging.display()))?;
     // Some tools run in other folders.
     let (out, staging) = (out.canonicalize()?, staging.canonicalize()?);
+    // The sink comes first, so that a missing librdkafka is reported before any slow build.
+    let sink = match (&options.sink_binary, &options.binary) {
+        (Some(sink), _) => Some(sink.canonicalize().context("--sink-binary")?),
+        (None, None) => Some(build_sink(root, target)?),
+        (None, Some(_)) => None,
+    };
+    match &sink {
+        Some(sink) => check_version(sink, "hansa-sink")?,
+        None => eprintln!("warning: the packages will not contain hansa-sink: add --sink-binary"),
+    }
     let binary = match &options.binary {
         Some(binary) => binary.canonicalize().context("--binary")?,
         None => build(root, target)?,
     };
-    let said = output(Command::new(&binary).arg("--version"))?;
-    ensure!(
-        said.split_whitespace().take(2).eq(["hansa", VERSION]),
-        "{} reports version {}, but these sources are hansa {VERSION}",
-        binary.display(),
-        said.trim()
-    );
+    check_version(&binary, "hansa")?;
     let epoch = epoch(root)?;
 
     let name = format!("hansa-{VERSION}-{}-linux", std::env::consts::ARCH);
     let top = staging.join(&name);
-    tree::fill(root, &binary, &top)?;
+    tree::fill(root, &binary, sink.as_deref(), &top)?;
     let archive = format!("{name}.tar.gz");
     output(
         Command::new("tar")
@@ -161,6 +169,34 @@ fn build(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     Ok(target.join("dist").join("hansa"))
 }
 
+/// Builds the release binary of the sink, which is a separate workspace, and returns its path.
+fn build_sink(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
+    output(Command::new("pkg-config").args(["--print-errors", "--exists", "rdkafka"])).context(
+        "hansa-sink links librdkafka: install the packages librdkafka-dev and pkg-config",
+    )?;
+    let status = Command::new("cargo")
+        .args(["build", "--locked", "--release"])
+        .args(["--manifest-path", "sink/Cargo.toml", "--target-dir"])
+        .arg(target)
+        .current_dir(root)
+        .status()
+        .context("cannot start cargo")?;
+    ensure!(status.success(), "hansa-sink was not built");
+    Ok(target.join("release").join("hansa-sink"))
+}
+
+/// Checks that a binary is the named program, in the version of these sources.
+fn check_version(binary: &Path, name: &str) -> anyhow::Result<()> {
+    let said = output(Command::new(binary).arg("--version"))?;
+    ensure!(
+        said.split_whitespace().take(2).eq([name, VERSION]),
+        "{} reports version {}, but these sources are {name} {VERSION}",
+        binary.display(),
+        said.trim()
+    );
+    Ok(())
+}
+
 /// Returns the timestamp for packaged files: `SOURCE_DATE_EPOCH` if it is set, and otherwise the time of the last
 /// commit.
 fn epoch(root: &Path) -> anyhow::Result<String> {
@@ -203,6 +239,9 @@ mod tests {
         let read = Options::read(&["--out", "a", "--binary", "b"]).expect("it is right");
         assert_eq!(read.out, Some(PathBuf::from("a")));
         assert_eq!(read.binary, Some(PathBuf::from("b")));
+        assert_eq!(read.sink_binary, None);
+        let read = Options::read(&["--sink-binary", "c"]).expect("it is right");
+        assert_eq!(read.sink_binary, Some(PathBuf::from("c")));
         assert!(Options::read(&[]).is_some());
         assert_eq!(Options::read(&["--out"]), None);
         assert_eq!(Options::read(&["--outer", "a"]), None);

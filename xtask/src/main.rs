@@ -40,9 +40,10 @@ usage: cargo xtask COMMAND
   release-check    Run all checks in full, which takes hours
   fix              Run cargo fmt and clippy --fix, which change source files
   tidy             Check dependency rules, core purity, banned text and docs
-  dist [--binary FILE] [--out DIR]
+  dist [--binary FILE] [--sink-binary FILE] [--out DIR]
                    Build a .tar.gz, a .deb and the crates in target/packages. Without
-                   --binary, this first builds the release binary, which is slow
+                   --binary, this first builds hansa and hansa-sink, which is slow.
+                   With --binary alone, the packages do not contain hansa-sink
 
 ci and release-check accept a last option, --only GATE... or --skip GATE..., to select gates
 by name. CONTRIBUTING.md lists the gates.";

@@ -1,6 +1,6 @@
 //! Builds the Debian package from `deploy/debian/`, using Debian's own tools.
 //!
-//! The package does not create a user, because the systemd unit uses `DynamicUser`. It does not include node settings,
+//! The package does not create a user, because the systemd units use `DynamicUser`. It does not include node settings,
 //! because no default would suit a real machine (Debian Policy 10.7.3 calls for a conffile only if its default suits
 //! most systems). Installing the package therefore does not start a node.
 
@@ -71,7 +71,9 @@ fn control(root: &Path, staging: &Path, epoch: &str) -> anyhow::Result<()> {
     let run = |tool: &str, arguments: &[&str]| {
         output(Command::new(tool).args(arguments).current_dir(staging))
     };
-    run("dpkg-shlibdeps", &["package/usr/bin/hansa"])?;
+    let mut binaries = vec!["package/usr/bin/hansa", "package/usr/bin/hansa-sink"];
+    binaries.retain(|it| staging.join(it).exists());
+    run("dpkg-shlibdeps", &binaries)?;
     run("dpkg-gencontrol", &["-phansa", "-Ppackage"])?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Collects the licenses of all libraries that are compiled into the binary. Most of them must be distributed with it.
+//! Collects the licenses of all libraries that are compiled into the binaries. Most of them must be distributed with the binaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ const INTRODUCTION: &str = "\
 Hansa is licensed under MIT or Apache-2.0, at your choice: LICENSE-MIT and
 LICENSE-APACHE beside this file. Copyright (c) 2026 The Hansa developers.
 
-The program contains these libraries, whose notices follow:
+The programs contain these libraries, whose notices follow:
 
 ";
 
@@ -29,14 +29,14 @@ struct Metadata {
     resolve: Resolve,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Clone)]
 struct Package {
     id: String,
     name: String,
     version: String,
     license: Option<String>,
     manifest_path: String,
-    /// `None` for a crate of this workspace.
+    /// `None` for a crate of this repository.
     source: Option<String>,
 }
 
@@ -63,26 +63,18 @@ struct DependencyKind {
     kind: Option<String>,
 }
 
-/// Returns the notice file: a list of the libraries, then each distinct license text with the libraries that use it.
-pub(super) fn notice(root: &Path) -> anyhow::Result<String> {
-    let mut cargo = Command::new("cargo");
-    cargo.args([
-        "metadata",
-        "--locked",
-        "--format-version=1",
-        "--all-features",
-    ]);
-    cargo.args(["--filter-platform", &host()?]);
-    let metadata = output(cargo.current_dir(root))?;
-    let metadata: Metadata = serde_json::from_str(&metadata).context("cargo metadata")?;
-    let inside = closure(&metadata, "hansa");
+/// Returns the notice file: a list of the libraries, then each distinct license text with the libraries that use it. Each program
+/// is the name of a package, with the directory of its workspace.
+pub(super) fn notice(programs: &[(&str, PathBuf)]) -> anyhow::Result<String> {
+    let mut libraries: BTreeMap<String, Package> = BTreeMap::new();
+    for (program, workspace) in programs {
+        for package in libraries_of(program, workspace)? {
+            libraries.insert(format!("{} {}", package.name, package.version), package);
+        }
+    }
     let mut text = INTRODUCTION.to_owned();
     let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for package in &metadata.packages {
-        if package.source.is_none() || !inside.contains(package.id.as_str()) {
-            continue;
-        }
-        let name = format!("{} {}", package.name, package.version);
+    for (name, package) in libraries {
         let license = package.license.as_deref();
         writeln!(text, "  {name}: {}", license.unwrap_or("see below"))?;
         for found in texts_of(&package.manifest_path)? {
@@ -98,6 +90,24 @@ pub(super) fn notice(root: &Path) -> anyhow::Result<String> {
         )?;
     }
     Ok(text)
+}
+
+/// Returns the external packages that are compiled into a program.
+fn libraries_of(program: &str, workspace: &Path) -> anyhow::Result<Vec<Package>> {
+    let mut cargo = Command::new("cargo");
+    cargo.args([
+        "metadata",
+        "--locked",
+        "--format-version=1",
+        "--all-features",
+    ]);
+    cargo.args(["--filter-platform", &host()?]);
+    let metadata = output(cargo.current_dir(workspace))?;
+    let metadata: Metadata = serde_json::from_str(&metadata).context("cargo metadata")?;
+    let inside = closure(&metadata, program);
+    let packages = metadata.packages.iter();
+    let external = packages.filter(|it| it.source.is_some() && inside.contains(it.id.as_str()));
+    Ok(external.cloned().collect())
 }
 
 /// The platform that this compiler builds for.

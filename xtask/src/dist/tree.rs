@@ -37,16 +37,24 @@ const COPIES: [(&str, &str); 6] = [
     ("LICENSE-MIT", "share/doc/hansa/LICENSE-MIT"),
 ];
 
-/// Fills the folder `top`. The manual and the completions come from the binary itself.
-pub(super) fn fill(root: &Path, binary: &Path, top: &Path) -> anyhow::Result<()> {
+/// The unit of `hansa-sink`, in the repository and in a package.
+const SINK_UNIT: (&str, &str) = (
+    "deploy/systemd/hansa-sink.service",
+    "lib/systemd/system/hansa-sink.service",
+);
+
+/// Fills the folder `top`. The manual and the completions come from the `hansa` binary itself.
+pub(super) fn fill(
+    root: &Path,
+    binary: &Path,
+    sink: Option<&Path>,
+    top: &Path,
+) -> anyhow::Result<()> {
     let manual = top.join("share/man/man1");
     for folder in [&manual, &top.join("bin")] {
         fs::create_dir_all(folder)?;
     }
-    // Function names are kept for stack traces. Line tables, which are four fifths of the file, are removed.
-    let mut strip = Command::new("strip");
-    strip.args(["--strip-debug", "-o"]);
-    output(strip.arg(top.join("bin/hansa")).arg(binary))?;
+    strip(binary, &top.join("bin/hansa"))?;
     output(Command::new(binary).arg("man").arg(&manual))?;
     let pages = fs::read_dir(&manual)?.map(|page| Ok(page?.path()));
     let pages = pages.collect::<std::io::Result<Vec<_>>>()?;
@@ -55,13 +63,27 @@ pub(super) fn fill(root: &Path, binary: &Path, top: &Path) -> anyhow::Result<()>
         let script = output(Command::new(binary).args(["completions", shell]))?;
         write(&top.join(place), script.as_bytes())?;
     }
-    for (from, to) in COPIES {
+    let mut copies = COPIES.to_vec();
+    let mut programs = vec![("hansa", root.to_owned())];
+    if let Some(sink) = sink {
+        strip(sink, &top.join("bin/hansa-sink"))?;
+        copies.push(SINK_UNIT);
+        programs.push(("hansa-sink", root.join("sink")));
+    }
+    for (from, to) in copies {
         let content = fs::read(root.join(from)).with_context(|| format!("cannot read {from}"))?;
         write(&top.join(to), &content)?;
     }
-    let notice = licences::notice(root)?;
+    let notice = licences::notice(&programs)?;
     write(&top.join("share/doc/hansa/copyright"), notice.as_bytes())?;
     open(top)
+}
+
+/// Copies a binary. Function names are kept for stack traces. Line tables, which are four fifths of the file, are removed.
+fn strip(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let mut command = Command::new("strip");
+    output(command.args(["--strip-debug", "-o"]).arg(to).arg(from))?;
+    Ok(())
 }
 
 /// Writes a file, and creates its directory if necessary.
