@@ -3,8 +3,10 @@
 //!
 //! ```text
 //! catalog/SEQUENCE                              the index of the archive; the highest sequence number counts
+//! catalog/request-ID-TASK                       a request to the writer
 //! keyspaces/NAME/CHAIN/full/ID-TERM/            a full backup of one keyspace, as `hansa backup create` writes it
 //! keyspaces/NAME/CHAIN/changes/INDEX-TERM       a segment of changes
+//! reserve                                       space for commits on a full disk; only in a directory
 //! ```
 //!
 //! # Terms
@@ -23,7 +25,8 @@
 //!
 //! # Reading order
 //!
-//! 1. `archive/catalog.rs`: the catalog, and the times that can be restored.
+//! 1. `archive/catalog.rs`: the catalog, and the times that can be restored. `archive/policy.rs`, `archive/timeline.rs` and
+//!    `archive/request.rs` define its settings, its clocks and its answers to requests.
 //! 2. `archive/layout.rs`: the names of files.
 //! 3. `archive/storage.rs`: the directory or bucket.
 //! 4. `archive/segment.rs`: the format of a segment.
@@ -33,8 +36,11 @@
 pub(crate) mod catalog;
 pub(crate) mod inspect;
 pub(crate) mod layout;
+pub(crate) mod policy;
+pub(crate) mod request;
 pub(crate) mod segment;
 pub(crate) mod storage;
+pub(crate) mod timeline;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

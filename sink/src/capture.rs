@@ -10,42 +10,49 @@
 //!   not depend on clocks or on the takeover delay.
 //! * The cursor and the segments up to it are committed together. A process that is killed leaves only unreferenced files.
 //! * A file is deleted only after a committed catalog has stopped referring to it.
+//! * A process writes the archive only if its settings equal the policy in the catalog.
 //!
 //! # Reading order
 //!
 //! 1. This file: the settings, and the switch between standby and writer.
 //! 2. `capture/cluster.rs`: the calls to the cluster.
-//! 3. `capture/lease.rs`: commits and takeover.
-//! 4. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
-//! 5. `capture/changes.rs`: copying changes into a segment.
-//! 6. `capture/full.rs`: taking a full backup.
-//! 7. `capture/retention.rs`: deleting what the retention window does not need.
+//! 3. `capture/destination.rs`: writes to the store, also on a full disk.
+//! 4. `capture/lease.rs`: commits and takeover. `capture/admission.rs` checks the settings first.
+//! 5. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
+//! 6. `capture/changes.rs`: copying changes into a segment.
+//! 7. `capture/full.rs`: taking a full backup, with `capture/pieces.rs` and `capture/upload.rs`.
+//! 8. `capture/retention.rs`: deleting what the retention window does not need.
+//! 9. `capture/control.rs`: the commands that change a backup. `capture/writer/requests.rs` answers them.
 
+mod admission;
 mod changes;
 mod cluster;
+pub(crate) mod control;
+mod destination;
 mod full;
 mod lease;
+mod pieces;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod upload;
 mod writer;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use bytes::Bytes;
 use hansa_backup::provider::Provider;
 use hansa_backup::selection::{KEYS_ARE_EXCLUDED, KEYS_TYPE, is_readable_from, is_selected};
 use hansa_client::admin::KeyspaceInfo;
-use object_store::ObjectStoreExt as _;
-use object_store::path::Path;
 
-use crate::archive::storage::Storage;
+use crate::archive::policy::Policy;
 use crate::archive::{ArchiveLocation, Catalog};
+use crate::clock::now_ms;
 use crate::connect::ConnectionOptions;
-use crate::health::{BackupGauges, Dependency, Health};
-use crate::store::is_outage;
+use crate::health::{BackupGauges, Health};
 use cluster::{Cluster, LiveCluster, Survey};
+use destination::Destination;
 use lease::Lease;
 use writer::Writer;
 
@@ -64,12 +71,34 @@ pub(crate) struct Backup {
     pub(crate) provider: Option<Provider>,
 }
 
+impl Backup {
+    /// The settings that the catalog stores.
+    fn policy(&self) -> Policy {
+        let sorted = |names: &[String]| {
+            let mut names = names.to_vec();
+            names.sort();
+            names.dedup();
+            names
+        };
+        Policy {
+            keyspaces: sorted(&self.keyspaces),
+            without: sorted(&self.without),
+            full_every_ms: self.full_every.as_millis() as u64,
+            keep_ms: self.keep.as_millis() as u64,
+        }
+    }
+}
+
 /// The state that all tasks of one backup share.
 struct Job<C> {
     settings: Backup,
     cluster: C,
-    storage: Storage,
+    destination: Destination,
     health: Arc<Health>,
+    /// Returns the Unix time on this machine's clock, in milliseconds.
+    process_clock: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// The number of segments that are being written.
+    storing_segments: AtomicUsize,
 }
 
 /// Runs a backup until it fails.
@@ -78,11 +107,17 @@ pub(crate) async fn run(
     health: &Arc<Health>,
     settings: &Backup,
 ) -> anyhow::Result<()> {
+    let (storage, multipart) = (
+        settings.location.create()?,
+        settings.location.open_multipart()?,
+    );
     let job = Job {
         settings: settings.clone(),
         cluster: LiveCluster::new(connection.clone()),
-        storage: settings.location.create()?,
+        destination: Destination::new(storage, multipart, Arc::clone(health)),
         health: Arc::clone(health),
+        process_clock: Box::new(now_ms),
+        storing_segments: AtomicUsize::new(0),
     };
     serve(Arc::new(job)).await
 }
@@ -141,22 +176,6 @@ impl Selection {
 }
 
 impl<C> Job<C> {
-    /// Writes a file, and waits for as long as the store is unavailable. Every attempt sends the same bytes, so a delayed attempt
-    /// does no harm.
-    async fn put(&self, path: &Path, bytes: Bytes) -> anyhow::Result<()> {
-        let attempt = || self.try_put(path, bytes.clone());
-        self.health
-            .wait_out(Dependency::Destination, is_outage, attempt)
-            .await
-    }
-
-    async fn try_put(&self, path: &Path, bytes: Bytes) -> anyhow::Result<()> {
-        match self.storage.objects.put(path, bytes.into()).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(anyhow::Error::from(error).context(format!("cannot write {path}"))),
-        }
-    }
-
     /// Updates the metrics from a committed catalog. Each time is that of the keyspace for which it is worst.
     fn publish(&self, catalog: &Catalog, selection: &Selection, is_writer: bool) {
         let names = selection.names();

@@ -10,15 +10,17 @@ mod sink;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Deserialize;
 
+use crate::capture::Backup;
 use crate::connect::ConnectionOptions;
 use crate::file::read_text;
 use crate::follow::Source;
 use crate::health::{BackupGauges, Health};
-use backup::BackupTable;
+use backup::{BackupTable, warning};
 use sink::Sink;
 pub(crate) use sink::SinkKind;
 
@@ -104,6 +106,9 @@ impl Config {
                 key_prefix: String::new(),
                 health: Health::new(name),
             };
+            if let Some(text) = warning(&settings) {
+                source.health.log(&text);
+            }
             // The alert on the backup's age must also fire if the backup never starts.
             source.health.set_backup(BackupGauges::default());
             sinks.push((source, SinkKind::Backup(settings)));
@@ -128,6 +133,22 @@ impl Config {
             metrics_listen: metrics_listen.transpose()?,
             sinks,
         })
+    }
+
+    /// Returns the backup with this name, and its health.
+    pub(crate) fn into_backup(self, name: &str) -> anyhow::Result<(Backup, Arc<Health>)> {
+        let mut names = Vec::new();
+        for (source, kind) in self.sinks {
+            if let SinkKind::Backup(settings) = kind {
+                if source.name == name {
+                    return Ok((settings, source.health));
+                }
+                names.push(source.name);
+            }
+        }
+        bail!(
+            "the file has no backup named `{name}`, so nothing was changed: its backups are {names:?}"
+        )
     }
 }
 

@@ -52,6 +52,7 @@ mod store;
 mod supervise;
 mod webhook;
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -60,6 +61,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use hansa_client::Client;
 
+use capture::control;
 use config::{Config, SinkKind};
 use connect::ConnectionOptions;
 use follow::Source;
@@ -78,9 +80,9 @@ enum Command {
         /// Path to the TOML file that defines the sinks
         file: PathBuf,
     },
-    /// Examine a continuous backup without contacting the cluster
+    /// Examine or manage a continuous backup without contacting the cluster
     #[command(subcommand)]
-    Backup(archive::inspect::Command),
+    Backup(BackupCommand),
     /// Restore a keyspace to a time, into a new keyspace or a new cluster (safe to repeat)
     Restore(Box<restore::Options>),
     /// Put back the rows that changed within a time window
@@ -89,11 +91,43 @@ enum Command {
     Import(Box<import::Options>),
 }
 
+#[derive(clap::Subcommand)]
+enum BackupCommand {
+    #[command(flatten)]
+    Inspect(archive::inspect::Command),
+    /// Take a full backup now, and wait until it has finished
+    #[command(
+        after_help = "The process that writes the backup takes the full backup. If no process is writing it, the command fails after 45 seconds."
+    )]
+    Full {
+        #[command(flatten)]
+        options: control::Options,
+        /// Back up only this keyspace and its parts [default: all keyspaces of the backup]
+        #[arg(long)]
+        keyspace: Option<String>,
+    },
+    /// Delete the files that the retention window does not need now
+    #[command(
+        after_help = "The process that writes the backup deletes the files. If no process is writing it, the command deletes them itself after 45 seconds."
+    )]
+    Prune(control::Options),
+    /// Change the settings that a backup has stored to those in a configuration file
+    #[command(
+        after_help = "The stored settings are keyspaces, without, full_every and keep. Instances with other settings stop writing the backup, so restart them with the new file. The next instance deletes the files that the new settings do not need."
+    )]
+    Configure {
+        /// Path to the TOML file that defines the backup
+        file: PathBuf,
+        /// Name of the backup in that file
+        name: String,
+    },
+}
+
 #[tokio::main]
 async fn main() -> ExitCode {
     let outcome = match Command::parse() {
         Command::Run { file } => run(&file).await,
-        Command::Backup(command) => archive::inspect::run(command).await,
+        Command::Backup(command) => backup(command).await,
         Command::Restore(options) => restore::run(*options).await.map(|()| ExitCode::SUCCESS),
         Command::Undo(options) => restore::undo(*options).await.map(|()| ExitCode::SUCCESS),
         Command::Import(options) => import::run(*options).await.map(|()| ExitCode::SUCCESS),
@@ -105,6 +139,21 @@ async fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+async fn backup(command: BackupCommand) -> anyhow::Result<ExitCode> {
+    let text = match command {
+        BackupCommand::Inspect(command) => return archive::inspect::run(command).await,
+        BackupCommand::Full { options, keyspace } => control::full(&options, keyspace).await?,
+        BackupCommand::Prune(options) => control::prune(&options).await?,
+        BackupCommand::Configure { file, name } => {
+            let config = Config::read(&file).with_context(|| file.display().to_string())?;
+            let (settings, health) = config.into_backup(&name)?;
+            control::configure(&settings, health).await?
+        }
+    };
+    std::io::stdout().write_all(text.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Signals are not handled: every sink may be killed at any moment, and resumes from its saved position.

@@ -14,10 +14,14 @@ use hansa_client::admin::KeyspaceInfo;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::policy::Policy;
+use super::request::Answer;
+use super::timeline::Timeline;
 use crate::clock::format_time;
 
-/// The version of the catalog, the layout and the segments.
-const FORMAT: u32 = 1;
+/// The version of the catalog, the layout and the segments. Format 2 adds the fields that have a default. A writer of format 1 would
+/// drop those fields, so it must reject the catalog.
+const FORMAT: u32 = 2;
 
 /// The maximum size of a catalog, plan or manifest. A wrong file must not fill the memory.
 pub(super) const TEXT_BYTES_MAX: u64 = 64 << 20;
@@ -40,6 +44,14 @@ pub(crate) struct Catalog {
     pub(crate) next_id: u64,
     /// Oldest first.
     pub(crate) chains: Vec<Chain>,
+    /// `None` in a catalog of format 1, and before the first commit.
+    #[serde(default)]
+    pub(crate) policy: Option<Policy>,
+    #[serde(default)]
+    pub(crate) timeline: Timeline,
+    /// The answers to the latest requests, oldest first.
+    #[serde(default)]
+    pub(crate) answers: Vec<Answer>,
 }
 
 /// An unbroken stretch of one keyspace's changes.
@@ -68,6 +80,9 @@ pub(crate) struct Chain {
     /// Full backups with a lower ID may contain writes that the cluster has lost, so another full backup is due.
     pub(crate) outdated_before: u64,
     pub(crate) lost_writes: Vec<LostWrites>,
+    /// A command has requested a full backup with a higher ID than this.
+    #[serde(default)]
+    pub(crate) requested_after: u64,
 }
 
 /// A term wrote the segments from this index up to the first segment of the next term.
@@ -96,6 +111,9 @@ pub(crate) struct Full {
     pub(crate) first_segment: u64,
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
+    /// The backup does not expire before the timeline has this running time. See `capture/admission.rs`.
+    #[serde(default)]
+    pub(crate) held_until_running_ms: u64,
 }
 
 /// A period in which a region acknowledged writes that the cluster then lost.
@@ -136,6 +154,9 @@ impl Catalog {
             key,
             next_id: 1,
             chains: Vec::new(),
+            policy: None,
+            timeline: Timeline::default(),
+            answers: Vec::new(),
         }
     }
 
@@ -176,6 +197,12 @@ impl Catalog {
     pub(crate) fn take_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id - 1
+    }
+
+    /// The newest time that any chain has reached.
+    pub(crate) fn newest_ms(&self) -> u64 {
+        let times = self.chains.iter().map(|it| it.through_ms);
+        times.max().unwrap_or(0)
     }
 
     /// The names of all keyspaces and parts, sorted.

@@ -94,7 +94,7 @@ fn list_json(catalog: &Catalog) -> Value {
             "lost_writes": lost_writes,
         }));
     }
-    json!({"cluster_id": catalog.cluster_id, "encrypted": catalog.key.is_some(), "keyspaces": keyspaces})
+    json!({"cluster_id": catalog.cluster_id, "encrypted": catalog.key.is_some(), "settings": catalog.policy, "keyspaces": keyspaces})
 }
 
 fn full_json(chain: &Chain, full: &Full) -> Value {
@@ -107,13 +107,16 @@ fn full_json(chain: &Chain, full: &Full) -> Value {
     })
 }
 
-fn list_text(catalog: &Catalog) -> String {
+pub(crate) fn list_text(catalog: &Catalog) -> String {
     let encrypted = if catalog.key.is_some() {
         "encrypted"
     } else {
         "not encrypted"
     };
     let mut text = format!("backup of cluster {}, {encrypted}\n", catalog.cluster_id);
+    if let Some(policy) = &catalog.policy {
+        let _ = writeln!(text, "settings: {policy}");
+    }
     for name in catalog.keyspaces() {
         let (chains, ranges) = (catalog.chains_of(name), catalog.ranges(name));
         let mut lines: Vec<String> = ranges

@@ -6,6 +6,7 @@ use super::catalog::{Catalog, Chain, Full};
 
 pub(crate) const CATALOG: &str = "catalog";
 pub(crate) const KEYSPACES: &str = "keyspaces";
+pub(crate) const RESERVE: &str = "reserve";
 const FULL: &str = "full";
 const CHANGES: &str = "changes";
 

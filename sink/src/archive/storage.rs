@@ -8,11 +8,13 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hansa_backup::format::{Note, ShardDecoder, StoredPage};
+use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore};
 
 use super::catalog::{Catalog, TEXT_BYTES_MAX};
 use super::layout;
+use super::request::Request;
 use crate::backoff::Backoff;
 use crate::store::{self, is_outage};
 
@@ -77,6 +79,16 @@ impl ArchiveLocation {
         }
         self.open()
     }
+
+    /// Opens the interface for uploads in parts, if the archive is in a bucket.
+    pub(crate) fn open_multipart(&self) -> anyhow::Result<Option<Arc<dyn MultipartStore>>> {
+        match self {
+            ArchiveLocation::Folder(_) => Ok(None),
+            ArchiveLocation::Bucket { name, prefix } => {
+                Ok(Some(store::open_multipart(name, prefix)?))
+            }
+        }
+    }
 }
 
 /// An object store whose root is the archive.
@@ -85,6 +97,14 @@ pub(crate) struct Storage {
     pub(crate) objects: Arc<dyn ObjectStore>,
     /// The archive's directory, if it is local.
     pub(crate) folder: Option<PathBuf>,
+}
+
+/// The files in the directory of catalogs.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// In ascending order.
+    pub(crate) sequences: Vec<u64>,
+    pub(crate) requests: Vec<Request>,
 }
 
 /// The error for a file that does not exist.
@@ -100,21 +120,35 @@ impl std::fmt::Display for Missing {
 impl std::error::Error for Missing {}
 
 impl Storage {
-    /// The sequence numbers of the stored catalogs, in ascending order.
-    pub(crate) async fn catalog_sequences(&self) -> anyhow::Result<Vec<u64>> {
-        let mut files = self.objects.list(Some(&Path::from(layout::CATALOG)));
-        let mut sequences = Vec::new();
+    /// Lists the catalogs from a sequence number on, and all requests.
+    ///
+    /// A bucket with versioning remembers each deleted catalog, so a listing from 0 can be slow.
+    pub(crate) async fn list_catalogs(&self, from: u64) -> anyhow::Result<Listing> {
+        let directory = Path::from(layout::CATALOG);
+        let mut files = match from.checked_sub(1).map(layout::catalog) {
+            Some(offset) => self.objects.list_with_offset(Some(&directory), &offset),
+            None => self.objects.list(Some(&directory)),
+        };
+        let mut listing = Listing::default();
         while let Some(file) = files.try_next().await? {
-            sequences.extend(layout::catalog_sequence(file.location.as_ref()));
+            let path: &str = file.location.as_ref();
+            let sequence = layout::catalog_sequence(path).filter(|it| *it >= from);
+            listing.sequences.extend(sequence);
+            listing.requests.extend(Request::parse(path));
         }
-        sequences.sort_unstable();
-        Ok(sequences)
+        listing.sequences.sort_unstable();
+        Ok(listing)
     }
 
     /// Reads the newest catalog. It never falls back to an older catalog, which would hide damage.
     pub(crate) async fn newest_catalog(&self) -> anyhow::Result<Option<Catalog>> {
+        self.newest_catalog_from(0).await
+    }
+
+    /// Like [`Storage::newest_catalog`], but ignores the catalogs before a sequence number.
+    pub(crate) async fn newest_catalog_from(&self, from: u64) -> anyhow::Result<Option<Catalog>> {
         let mut missing = None;
-        while let Some(sequence) = self.catalog_sequences().await?.pop() {
+        while let Some(sequence) = self.list_catalogs(from).await?.sequences.pop() {
             let path = layout::catalog(sequence);
             match self
                 .read_text(&path)

@@ -1,6 +1,7 @@
 //! Copies the next changes of one keyspace into a segment.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hansa_backup::encryption::Key;
 use object_store::path::Path;
@@ -8,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Job;
 use super::cluster::{Cluster, LogError};
+use super::destination::is_temporary;
 use crate::archive::catalog::LostWrites;
 use crate::archive::segment::{self, SEGMENT_BYTES};
 
@@ -30,6 +32,22 @@ pub(super) struct Batch {
     pub(super) more: bool,
     pub(super) waits_for: Vec<String>,
     pub(super) lost: Vec<LostWrites>,
+}
+
+/// Counts a segment as being written, until this is dropped.
+struct Storing<'a>(&'a AtomicUsize);
+
+impl<'a> Storing<'a> {
+    fn new(count: &'a AtomicUsize) -> Storing<'a> {
+        count.fetch_add(1, Ordering::Relaxed);
+        Storing(count)
+    }
+}
+
+impl Drop for Storing<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Returns the position at which a new chain starts.
@@ -92,7 +110,8 @@ pub(super) async fn copy<C: Cluster>(
             batch.through_ms,
             pages,
         )?;
-        job.put(path, file).await?;
+        let _storing = Storing::new(&job.storing_segments);
+        job.destination.put(path, file, is_temporary).await?;
     }
     Ok(Ok(batch))
 }

@@ -3,23 +3,29 @@
 //! The chain's cursor is a position at level `stable`, so every replica has already stored the changes up to it. A shard
 //! that is read afterwards contains those changes, whichever replica it comes from.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
+use futures::future::try_join;
 use futures::stream::FuturesOrdered;
 use hansa_backup::encryption::Key;
-use hansa_backup::format::{MANIFEST, Manifest, Note, PLAN, Plan, Shard, ShardEncoder, TextFormat};
+use hansa_backup::format::{MANIFEST, Manifest, Note, PLAN, Plan, Shard, TextFormat};
 use hansa_backup::selection::is_readable_from;
 use hansa_client::admin::KeyspaceInfo;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStoreExt as _};
+use tokio::time::{sleep, timeout};
 
 use super::Job;
 use super::cluster::Cluster;
+use super::pieces::{Piece, Pieces};
+use super::upload::Upload;
 use crate::archive::{Chain, Full, layout};
 use crate::backoff::Backoff;
+use crate::store::{is_disk_full, is_outage};
 
 /// The number of shards that one full backup reads at once.
 const SHARDS_AT_ONCE: usize = 2;
@@ -27,11 +33,8 @@ const SHARDS_AT_ONCE: usize = 2;
 /// How often a shard is tried before the whole backup fails. The attempts span more than a minute, which outlasts a node's restart.
 const SHARD_ATTEMPTS: usize = 10;
 
-/// The size of the first parts of an upload. S3 requires at least 5 MiB.
-const PART_BYTES: usize = 8 << 20;
-
-/// The part size doubles after this many parts. The 10,000 parts that S3 allows then hold about 500 GB.
-const PARTS_PER_SIZE: usize = 2000;
+/// The rest of a shard is spooled once a part has taken this long. A read that waits also delays the other calls to its node.
+const SPOOL_AFTER: Duration = Duration::from_secs(5);
 
 /// A full backup that is being written.
 pub(super) struct FullBackup<C> {
@@ -60,7 +63,7 @@ impl<C: Cluster> FullBackup<C> {
         plan.key.clone_from(&self.wrapped_key);
         let format = plan.format();
         let text = TextFormat::backup().encode(format, &plan)?;
-        self.job.put(&self.path(PLAN), text.into()).await?;
+        self.put(PLAN, text).await?;
 
         let (mut notes, mut complete_ms) = (Vec::new(), self.full.started_ms);
         let (mut shards, mut running) = (plan.shards().into_iter(), FuturesOrdered::new());
@@ -79,7 +82,7 @@ impl<C: Cluster> FullBackup<C> {
 
         let manifest = Manifest::new(plan, notes);
         let text = TextFormat::backup().encode(format, &manifest)?;
-        self.job.put(&self.path(MANIFEST), text.into()).await?;
+        self.put(MANIFEST, text).await?;
         Ok(Full {
             plan_id: manifest.plan.id,
             complete_ms,
@@ -110,6 +113,12 @@ impl<C: Cluster> FullBackup<C> {
         layout::full_file(&self.chain, &self.full, file)
     }
 
+    /// Waits out an outage, but not a full disk. The backup then fails, and leaves its space to the changes.
+    async fn put(&self, file: &str, text: String) -> anyhow::Result<()> {
+        let (destination, path) = (&self.job.destination, self.path(file));
+        destination.put(&path, text.into(), is_outage).await
+    }
+
     /// Saves one shard. Returns its note, and the time after which it contains no change.
     async fn save(
         &self,
@@ -119,29 +128,28 @@ impl<C: Cluster> FullBackup<C> {
     ) -> anyhow::Result<(Note, u64)> {
         let (mut backoff, mut attempt) = (Backoff::default(), 0);
         loop {
-            let mut upload = Upload {
-                path: self.path(&shard.file()),
-                multipart: None,
-                parts: 0,
-            };
+            let mut upload = Upload::new(&self.job.destination, self.path(&shard.file()));
             let error = match self.copy(&shard, plan_id, near, attempt, &mut upload).await {
                 // This is not retried with other contents, because a failed request may still create the file.
                 Ok((rest, note, complete_ms)) => {
-                    upload.finish(&self.job, rest).await?;
-                    return Ok((note, complete_ms));
+                    let outcome = upload.finish(rest).await;
+                    if outcome.is_err() {
+                        upload.abort().await;
+                    }
+                    return outcome.map(|()| (note, complete_ms));
                 }
                 Err(error) => error.context(format!("cannot save shard {}", shard.index)),
             };
             upload.abort().await;
             attempt += 1;
-            if attempt == SHARD_ATTEMPTS {
+            if attempt == SHARD_ATTEMPTS || is_disk_full(&error) {
                 return Err(error);
             }
             self.job.health.warn(&format!(
                 "keyspace `{}`: retrying after an error: {error:#}",
                 shard.keyspace
             ));
-            tokio::time::sleep(backoff.next_delay()).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -152,75 +160,29 @@ impl<C: Cluster> FullBackup<C> {
         plan_id: u64,
         near: &[String],
         attempt: usize,
-        upload: &mut Upload,
-    ) -> anyhow::Result<(Vec<u8>, Note, u64)> {
-        let mut snapshot = self
+        upload: &mut Upload<'_>,
+    ) -> anyhow::Result<(Bytes, Note, u64)> {
+        let snapshot = self
             .job
             .cluster
             .read_shard(&shard.keyspace, shard.index, self.full.started_ms, attempt)
             .await?;
         self.check_keyspace(snapshot.keyspace.as_ref(), near)?;
-        let file = shard.file();
-        let mut encoder = ShardEncoder::new(Vec::new(), file.clone(), plan_id)?;
-        while let Some(page) = snapshot.pages.try_next().await? {
-            encoder.add(&self.key.encrypt(&file, &page))?;
-            upload.send_full_part(&self.job, encoder.output()).await?;
-        }
-        let (rest, note) = encoder.finish()?;
-        Ok((rest, note, snapshot.complete_ms))
-    }
-}
-
-/// Uploads one file in parts. A small file takes a single request.
-struct Upload {
-    path: Path,
-    multipart: Option<Box<dyn MultipartUpload>>,
-    parts: usize,
-}
-
-impl Upload {
-    /// Sends the beginning of the buffer if it fills a part.
-    async fn send_full_part<C>(
-        &mut self,
-        job: &Job<C>,
-        buffer: &mut Vec<u8>,
-    ) -> anyhow::Result<()> {
-        let size = PART_BYTES << (self.parts / PARTS_PER_SIZE).min(4);
-        if buffer.len() <= size {
-            return Ok(());
-        }
-        let rest = buffer.split_off(size);
-        let part = std::mem::replace(buffer, rest);
-        let multipart = match self.multipart.take() {
-            Some(multipart) => multipart,
-            None => job.storage.objects.put_multipart(&self.path).await?,
-        };
-        self.multipart
-            .insert(multipart)
-            .put_part(part.into())
-            .await?;
-        self.parts += 1;
-        Ok(())
-    }
-
-    async fn finish<C>(mut self, job: &Job<C>, rest: Vec<u8>) -> anyhow::Result<()> {
-        let Some(multipart) = &mut self.multipart else {
-            return job.put(&self.path, Bytes::from(rest)).await;
-        };
-        let outcome = match multipart.put_part(rest.into()).await {
-            Ok(()) => multipart.complete().await.map(drop),
-            Err(error) => Err(error),
-        };
-        if outcome.is_err() {
-            self.abort().await;
-        }
-        outcome.with_context(|| format!("cannot write {}", self.path))
-    }
-
-    async fn abort(&mut self) {
-        if let Some(mut multipart) = self.multipart.take() {
-            // The store may be unavailable. A bucket's lifecycle rule then removes the parts.
-            let _ = multipart.abort().await;
+        let key = Arc::clone(&self.key);
+        let mut pieces = Pieces::new(snapshot.pages, key, shard.file(), plan_id)?;
+        loop {
+            let part = match pieces.next().await? {
+                Piece::Part(part) => part,
+                Piece::End(rest, note) => return Ok((rest, note, snapshot.complete_ms)),
+            };
+            let mut sending = pin!(upload.send(part));
+            let outcome = timeout(SPOOL_AFTER, sending.as_mut()).await;
+            match outcome {
+                Ok(sent) => sent?,
+                Err(_) => {
+                    try_join(sending, pieces.spool_rest(&self.job.health)).await?;
+                }
+            }
         }
     }
 }

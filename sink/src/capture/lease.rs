@@ -1,20 +1,23 @@
 //! The right to write an archive. A process has it for as long as it keeps creating the next catalog.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hansa_backup::encryption::{Key, wrapped};
 use object_store::path::Path;
-use object_store::{ObjectStoreExt as _, PutMode};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Survey};
-use super::{Job, Selection};
-use crate::archive::storage::Storage;
+use super::destination::{Destination, is_temporary};
+use super::{Job, Selection, admission};
+use crate::archive::request::Request;
+use crate::archive::storage::{Listing, Storage};
 use crate::archive::{Catalog, layout};
+use crate::backoff;
 use crate::health::{BackupGauges, Dependency};
 use crate::store::is_outage;
 
@@ -31,6 +34,10 @@ pub(super) struct Lease {
     /// The last committed catalog, with the changes for the next commit.
     pub(super) catalog: Catalog,
     pub(super) key: Arc<Key>,
+    /// The requests that existed at the last commit.
+    pub(super) requests: Vec<Request>,
+    /// This term has deleted the catalogs before this sequence number.
+    oldest_sequence: u64,
 }
 
 /// Rejects a cluster that the archive does not belong to.
@@ -45,12 +52,23 @@ pub(super) fn check_cluster(catalog: &Catalog, survey: &Survey) -> anyhow::Resul
 }
 
 impl Lease {
+    fn new(catalog: Catalog, key: Arc<Key>) -> Lease {
+        Lease {
+            catalog,
+            key,
+            requests: Vec::new(),
+            oldest_sequence: 0,
+        }
+    }
+
     /// Waits as a standby until this process has committed the first catalog of a new term.
     pub(super) async fn acquire<C: Cluster>(job: &Job<C>) -> anyhow::Result<(Lease, Survey)> {
         let (health, every) = (&job.health, job.settings.every);
         health.set_backup(BackupGauges::default());
         let mut key: Option<(u64, Arc<Key>)> = None;
-        let mut last_change: Option<(u64, Instant)> = None;
+        let policy = job.settings.policy();
+        // The newest sequence number, and the time at which this process takes over unless that number changes.
+        let mut takeover: Option<(u64, Instant)> = None;
         loop {
             // A process that cannot reach the cluster must not take over.
             let survey = health.wait_out(
@@ -59,14 +77,14 @@ impl Lease {
                 || job.cluster.survey(),
             );
             let survey = survey.await?;
-            let stored = health.wait_out(Dependency::Destination, is_outage, || {
-                find_catalog(&job.storage)
-            });
-            let catalog = match stored.await? {
+            let known = takeover.map_or(0, |it| it.0);
+            let poll = Poll::run(&job.destination, known).await?;
+            let mut catalog = match poll.catalog {
                 Some(catalog) => catalog,
                 None => new_catalog(job, &survey).await?,
             };
             check_cluster(&catalog, &survey)?;
+            admission::check(&catalog, &policy, &survey, health.name())?;
             job.publish(&catalog, &Selection::new(&job.settings, &survey), false);
             // A standby with the wrong key must fail now, not when it is needed.
             let unwrapped = match key.take() {
@@ -75,18 +93,29 @@ impl Lease {
             };
             key = Some((catalog.id, Arc::clone(&unwrapped)));
 
-            if last_change.is_none() && catalog.sequence > 0 {
+            if takeover.is_none() && catalog.sequence > 0 {
                 health.log("standing by until no other instance is writing the backup");
             }
-            let unchanged = last_change.filter(|(sequence, _)| *sequence == catalog.sequence);
-            let since = unchanged.map_or_else(Instant::now, |(_, since)| since);
-            last_change = Some((catalog.sequence, since));
-            if catalog.sequence == 0 || since.elapsed() >= every * MISSED_COMMITS {
-                let mut lease = Lease {
-                    catalog,
-                    key: unwrapped,
-                };
-                if lease.begin_term(job).await? {
+            // Time in which the store has not responded does not count against the writer.
+            let deadline = match takeover {
+                Some((sequence, deadline)) if sequence == catalog.sequence => deadline + poll.took,
+                _ => Instant::now() + every * MISSED_COMMITS,
+            };
+            let deadline = deadline + poll.writer_backoff;
+            takeover = Some((catalog.sequence, deadline));
+            if catalog.sequence == 0 || Instant::now() >= deadline {
+                if catalog.policy.is_none() {
+                    admission::adopt(&mut catalog, policy.clone());
+                }
+                let mut lease = Lease::new(catalog, unwrapped);
+                if lease.begin_term(&job.destination).await? {
+                    if admission::has_held_fulls(&lease.catalog) {
+                        health.log(&format!(
+                            "the full backups of an earlier version are kept for longer than `keep`, because their own setting \
+                             is unknown: to apply `keep` to them, run {}",
+                            admission::configure_command(health.name())
+                        ));
+                    }
                     return Ok((lease, survey));
                 }
             }
@@ -94,20 +123,32 @@ impl Lease {
         }
     }
 
-    async fn begin_term<C>(&mut self, job: &Job<C>) -> anyhow::Result<bool> {
+    /// Commits a changed copy of the newest catalog as a term of its own, which ends the term of any writer. Returns the committed
+    /// catalog, or `None` if another process has committed first.
+    pub(super) async fn seize(
+        destination: &Destination,
+        catalog: Catalog,
+    ) -> anyhow::Result<Option<Catalog>> {
+        // This term writes no pages, so it needs no key.
+        let mut lease = Lease::new(catalog, Arc::default());
+        let is_committed = lease.begin_term(destination).await?;
+        Ok(is_committed.then_some(lease.catalog))
+    }
+
+    async fn begin_term(&mut self, destination: &Destination) -> anyhow::Result<bool> {
         self.catalog.term = self.catalog.sequence + 1;
         self.catalog.writer = fastrand::u64(..);
-        if !self.commit(job).await? {
+        if !self.commit(destination).await? {
             return Ok(false);
         }
         // Some S3-compatible servers ignore the condition of a write, so this checks that they reject the same file again.
-        let (path, bytes) = self.file()?;
-        let attempt = || create(&job.storage, &path, bytes.clone());
-        let is_created = job
+        let (sequence, (path, bytes)) = (self.catalog.sequence, self.file()?);
+        let attempt = || destination.create(&path, bytes.clone());
+        let is_created = destination
             .health
-            .wait_out(Dependency::Destination, is_outage, attempt)
+            .wait_out(Dependency::Destination, is_temporary, attempt)
             .await?;
-        if is_created && is_newest(job, self.catalog.sequence).await? {
+        if is_created && list(destination, sequence).await?.sequences == [sequence] {
             bail!(
                 "the store ignores conditional writes (`If-None-Match`), so two instances could damage the backup: use a \
                  store that supports them"
@@ -124,75 +165,64 @@ impl Lease {
     }
 
     /// Stores the catalog under the next sequence number. Returns `false` if another process has taken over.
-    pub(super) async fn commit<C>(&mut self, job: &Job<C>) -> anyhow::Result<bool> {
+    pub(super) async fn commit(&mut self, destination: &Destination) -> anyhow::Result<bool> {
         self.catalog.sequence += 1;
         let (sequence, (path, bytes)) = (self.catalog.sequence, self.file()?);
-        let attempt = || create_or_recognize(&job.storage, &path, bytes.clone());
-        if !job
+        let attempt = || create_or_recognize(destination, &path, bytes.clone());
+        if !destination
             .health
-            .wait_out(Dependency::Destination, is_outage, attempt)
+            .wait_out(Dependency::Destination, is_temporary, attempt)
             .await?
         {
             return Ok(false);
         }
         // A process that was paused for long finds its next sequence number free again, because old catalogs are deleted.
-        let sequences = stored_sequences(job).await?;
+        let Listing {
+            sequences,
+            requests,
+        } = list(destination, self.oldest_sequence).await?;
         if sequences.last().is_some_and(|it| *it > sequence) {
             return Ok(false);
         }
         if sequence > 1 && !sequences.contains(&(sequence - 1)) {
-            job.storage.objects.delete(&path).await?;
+            destination.delete(&path).await?;
             bail!(
                 "the backup was deleted while it was being written: restore its files, or set `to` to a new location"
             );
         }
+        self.requests = requests;
         for old in sequences {
+            self.oldest_sequence = old;
             if old + CATALOGS_KEPT > sequence {
                 break;
             }
-            match job.storage.objects.delete(&layout::catalog(old)).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => {
-                    job.health
-                        .warn(&format!("cannot delete an old catalog: {error}"));
-                    break;
-                }
+            if let Err(error) = destination.delete(&layout::catalog(old)).await {
+                destination.health.warn(&format!("{error:#}"));
+                break;
             }
         }
         Ok(true)
     }
 }
 
-async fn stored_sequences<C>(job: &Job<C>) -> anyhow::Result<Vec<u64>> {
-    let attempt = || job.storage.catalog_sequences();
-    job.health
+async fn list(destination: &Destination, from: u64) -> anyhow::Result<Listing> {
+    let attempt = || destination.storage.list_catalogs(from);
+    destination
+        .health
         .wait_out(Dependency::Destination, is_outage, attempt)
         .await
 }
 
-async fn is_newest<C>(job: &Job<C>, sequence: u64) -> anyhow::Result<bool> {
-    Ok(stored_sequences(job).await?.last() == Some(&sequence))
-}
-
-/// Creates a file. Returns `false` if the file exists.
-async fn create(storage: &Storage, path: &Path, bytes: Bytes) -> anyhow::Result<bool> {
-    match storage
-        .objects
-        .put_opts(path, bytes.into(), PutMode::Create.into())
-        .await
-    {
-        Ok(_) => Ok(true),
-        Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-        Err(error) => Err(anyhow::Error::from(error).context(format!("cannot write {path}"))),
-    }
-}
-
-/// Like [`create`], but also returns `true` if an earlier attempt whose reply was lost has created the file.
-async fn create_or_recognize(storage: &Storage, path: &Path, bytes: Bytes) -> anyhow::Result<bool> {
-    if create(storage, path, bytes.clone()).await? {
+/// Like [`Destination::create`], but also returns `true` if an earlier attempt whose reply was lost has created the file.
+async fn create_or_recognize(
+    destination: &Destination,
+    path: &Path,
+    bytes: Bytes,
+) -> anyhow::Result<bool> {
+    if destination.create(path, bytes.clone()).await? {
         return Ok(true);
     }
-    match storage.read_text(path).await {
+    match destination.storage.read_text(path).await {
         Ok(stored) => Ok(stored == bytes),
         Err(error) if is_outage(&error) => Err(error),
         // The file is not this process's catalog. As a standby, the process reports it if it is damaged.
@@ -200,8 +230,46 @@ async fn create_or_recognize(storage: &Storage, path: &Path, bytes: Bytes) -> an
     }
 }
 
-/// Returns the newest catalog, or `None` if a new archive can be created.
-async fn find_catalog(storage: &Storage) -> anyhow::Result<Option<Catalog>> {
+/// One read of the catalog by a standby.
+struct Poll {
+    /// `None` if a new archive can be created.
+    catalog: Option<Catalog>,
+    took: Duration,
+    /// After an outage, the longest time for which the writer may still wait before its next attempt. A takeover in that time would
+    /// needlessly restart its full backups.
+    writer_backoff: Duration,
+}
+
+impl Poll {
+    async fn run(destination: &Destination, known: u64) -> anyhow::Result<Poll> {
+        let (began, mut attempts) = (Instant::now(), 0_u64);
+        let attempt = || {
+            attempts += 1;
+            find_catalog(&destination.storage, known)
+        };
+        let catalog = destination
+            .health
+            .wait_out(Dependency::Destination, is_outage, attempt)
+            .await?;
+        let took = began.elapsed();
+        Ok(Poll {
+            catalog,
+            took,
+            writer_backoff: match attempts {
+                1 => Duration::ZERO,
+                _ => took.min(backoff::LONGEST),
+            },
+        })
+    }
+}
+
+/// Returns the newest catalog, or `None` if a new archive can be created. `known` is the last sequence number that was seen, or 0.
+async fn find_catalog(storage: &Storage, known: u64) -> anyhow::Result<Option<Catalog>> {
+    if known > 0
+        && let Some(catalog) = storage.newest_catalog_from(known).await?
+    {
+        return Ok(Some(catalog));
+    }
     if let Some(catalog) = storage.newest_catalog().await? {
         return Ok(Some(catalog));
     }

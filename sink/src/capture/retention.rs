@@ -10,14 +10,14 @@ use object_store::path::Path;
 
 use crate::archive::layout::{self, DataFile};
 use crate::archive::storage::Storage;
-use crate::archive::{Catalog, Chain};
+use crate::archive::{Catalog, Chain, Full};
 
 /// The number of files that are deleted together, which is the limit of one S3 request.
 const DELETES_AT_ONCE: usize = 1000;
 
 /// Removes what is needed only to restore times before the cutoff. Returns whether any files have become garbage.
 ///
-/// A selected keyspace always keeps its newest restorable time, however old that time is.
+/// A selected keyspace always keeps its newest restorable time, however old that time is. Held full backups also stay.
 pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -> bool {
     let mut protected = Vec::new();
     for name in selected {
@@ -45,23 +45,31 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
             );
         }
     }
+    let running_ms = catalog.timeline.running_ms;
     let is_needed = |chain: &Chain| {
         protected.contains(&chain.id)
             || chain.through_ms >= cutoff_ms
             || chain.unfinished.is_some()
-            || chain.fulls.iter().any(|it| it.complete_ms >= cutoff_ms)
+            || chain
+                .fulls
+                .iter()
+                .any(|it| it.complete_ms >= cutoff_ms || is_held(it, running_ms))
     };
     let before = catalog.chains.len();
     catalog.chains.retain(is_needed);
     let mut has_garbage = catalog.chains.len() < before;
     for chain in &mut catalog.chains {
-        has_garbage |= trim(chain, cutoff_ms);
+        has_garbage |= trim(chain, cutoff_ms, running_ms);
     }
     has_garbage
 }
 
+pub(super) fn is_held(full: &Full, running_ms: u64) -> bool {
+    full.held_until_running_ms > running_ms
+}
+
 /// Removes the full backups that a later one replaces for every time from the cutoff on, and the segments before the remaining ones.
-fn trim(chain: &mut Chain, cutoff_ms: u64) -> bool {
+fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
     let before = (chain.fulls.len(), chain.first_segment);
     // Each full backup replaces the earlier extra ones, unless the stream has reached them.
     let (newest, through_ms) = (chain.fulls.last().map(|it| it.id), chain.through_ms);
@@ -80,9 +88,9 @@ fn trim(chain: &mut Chain, cutoff_ms: u64) -> bool {
         newest_by(cutoff_ms),
         newest_by(cutoff_ms.min(chain.through_ms)),
     ];
-    chain
-        .fulls
-        .retain(|it| it.complete_ms > cutoff_ms || needed.contains(&Some(it.id)));
+    chain.fulls.retain(|it| {
+        it.complete_ms > cutoff_ms || needed.contains(&Some(it.id)) || is_held(it, running_ms)
+    });
 
     let fulls = chain.fulls.iter().chain(&chain.unfinished);
     let first = fulls.map(|it| it.first_segment).min();

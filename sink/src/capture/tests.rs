@@ -1,27 +1,41 @@
-//! Runs backups in virtual time, against a model of a cluster and an object store in memory.
+//! Runs backups in virtual time, against a model of a cluster and an object store in memory. This file has the model and the
+//! helpers, and each submodule tests one subject.
+
+mod changes_and_gaps;
+mod commands;
+mod expiry;
+mod faulty_store;
+mod integrity;
+mod settings;
+mod store_trouble;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Mutex, MutexGuard};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hansa_backup::log::{LoggedChange, RowState};
 use hansa_backup::page::PageBuilder;
-use hansa_client::admin::{LostWrites, ReadLogReply};
+use hansa_client::admin::{LostWrites, ReadLogReply, ShardPage};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, RowParts};
 use hansa_consistency::value::{Actor, Counter, State};
-use object_store::ObjectStore;
-use object_store::memory::InMemory;
+use object_store::multipart::MultipartStore;
+use object_store::path::Path;
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
+use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::{LogError, Snapshot};
 use super::*;
 use crate::archive::layout::DataFile;
+use crate::archive::storage::Storage;
 use crate::archive::{Archive, Chain, Full, inspect};
+use faulty_store::FaultyStore;
 
 const CLUSTER: ClusterId = ClusterId(7);
 const KEYSPACE: &str = "stock";
@@ -35,6 +49,9 @@ const PAGE_MS: u64 = 20_000;
 
 const KEEP_S: u64 = 400;
 
+/// A node aborts the read of a shard if no page is taken for this long.
+const PAGE_WITHIN: Duration = Duration::from_secs(60);
+
 #[derive(Clone, Default)]
 struct Conditions {
     /// The stable time does not pass this time.
@@ -45,6 +62,12 @@ struct Conditions {
     history_from_ms: u64,
     idle_from_ms: Option<u64>,
     lost: Vec<LostWrites>,
+    /// How far the clock in a survey, and the clock of the process, are ahead.
+    cluster_clock_error_ms: i64,
+    process_clock_error_ms: i64,
+    /// The number of pages of 1 MiB that are added to shard 1. They contain no valid rows.
+    large_pages: u8,
+    large_shard_reads: usize,
 }
 
 #[derive(Clone)]
@@ -101,9 +124,10 @@ fn keyspace(name: &str, value_type: &str) -> KeyspaceInfo {
 
 impl Cluster for Model {
     async fn survey(&self) -> anyhow::Result<Survey> {
+        let error_ms = self.conditions().cluster_clock_error_ms;
         Ok(Survey {
             cluster_id: "home".to_owned(),
-            clock_ms: self.now_ms(),
+            clock_ms: self.now_ms().saturating_add_signed(error_ms),
             keyspaces: vec![keyspace(KEYSPACE, "counter"), keyspace("people", KEYS_TYPE)],
             has_quorum: !self.conditions().is_cut_off,
             ..Survey::default()
@@ -155,6 +179,24 @@ impl Cluster for Model {
         if (shard, attempt) == (0, 0) {
             pages.push(Err(anyhow::anyhow!("the first node always fails")));
         }
+        if shard == 1 {
+            let mut conditions = self.conditions();
+            conditions.large_shard_reads += 1;
+            for number in 0..conditions.large_pages {
+                let bytes = Bytes::from(vec![number; 1 << 20]);
+                pages.push(Ok(ShardPage {
+                    check: xxh3_64(&bytes),
+                    page: bytes,
+                    ..ShardPage::default()
+                }));
+            }
+        }
+        let mut taken_at = Instant::now();
+        let take = move |page: anyhow::Result<ShardPage>| -> anyhow::Result<ShardPage> {
+            anyhow::ensure!(taken_at.elapsed() < PAGE_WITHIN, "the read was aborted");
+            taken_at = Instant::now();
+            page
+        };
         let restricted = self.conditions().is_restricted;
         Ok(Snapshot {
             keyspace: Some(KeyspaceInfo {
@@ -162,7 +204,7 @@ impl Cluster for Model {
                 ..keyspace(KEYSPACE, "counter")
             }),
             complete_ms,
-            pages: stream::iter(pages).boxed(),
+            pages: stream::iter(pages).map(take).boxed(),
         })
     }
 }
@@ -193,6 +235,8 @@ impl Instance {
 
 struct World {
     model: Model,
+    /// The store behind `storage`.
+    faults: Arc<FaultyStore>,
     storage: Storage,
     settings: Backup,
 }
@@ -201,41 +245,70 @@ async fn pass(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
+/// The oldest restorable time.
+fn oldest_ms(catalog: &Catalog) -> u64 {
+    *catalog.ranges(KEYSPACE)[0].start()
+}
+
 impl World {
     fn new() -> World {
+        let faults = Arc::new(FaultyStore::default());
         World {
             model: Model {
                 began: Instant::now(),
                 conditions: Arc::default(),
             },
             storage: Storage {
-                objects: Arc::new(InMemory::new()),
+                objects: faults.clone(),
                 folder: None,
             },
-            settings: Backup {
-                location: ArchiveLocation::Folder("unused".into()),
-                keyspaces: Vec::new(),
-                without: Vec::new(),
-                every: Duration::from_secs(10),
-                full_every: Duration::from_secs(150),
-                keep: Duration::from_secs(KEEP_S),
-                provider: None,
-            },
+            faults,
+            settings: World::settings(),
         }
+    }
+
+    fn settings() -> Backup {
+        Backup {
+            location: ArchiveLocation::Folder("unused".into()),
+            keyspaces: Vec::new(),
+            without: Vec::new(),
+            every: Duration::from_secs(10),
+            full_every: Duration::from_secs(150),
+            keep: Duration::from_secs(KEEP_S),
+            provider: None,
+        }
+    }
+
+    /// The archive as a command opens it.
+    fn destination(&self) -> Destination {
+        Destination::new(self.storage.clone(), None, Health::new("command"))
+    }
+
+    /// Runs `backup configure` with the current settings.
+    async fn configure(&self) -> String {
+        let (destination, policy) = (self.destination(), self.settings.policy());
+        control::store_policy(&destination, policy).await.unwrap()
     }
 
     fn start(&self) -> Instance {
         let objects = Arc::clone(&self.storage.objects);
         let store = Arc::new(ThrottledStore::new(objects, ThrottleConfig::default()));
-        let health = Health::new("test");
+        let storage = Storage {
+            objects: store.clone(),
+            folder: self.storage.folder.clone(),
+        };
+        let multipart: Arc<dyn MultipartStore> = self.faults.clone();
+        let (health, model) = (Health::new("test"), self.model.clone());
         let job = Job {
             settings: self.settings.clone(),
             cluster: self.model.clone(),
-            storage: Storage {
-                objects: store.clone(),
-                folder: None,
-            },
+            destination: Destination::new(storage, Some(multipart), Arc::clone(&health)),
             health: Arc::clone(&health),
+            process_clock: Box::new(move || {
+                let error_ms = model.conditions().process_clock_error_ms;
+                model.now_ms().saturating_add_signed(error_ms)
+            }),
+            storing_segments: AtomicUsize::new(0),
         };
         let instance = Instance {
             task: tokio::spawn(serve(Arc::new(job))),
@@ -284,6 +357,13 @@ impl World {
         (self.model.now_ms() - catalog.ranges(KEYSPACE).last().unwrap().end()) / 1000
     }
 
+    /// Checks that the archive covers the retention window without a gap, and little more.
+    fn assert_window(&self, catalog: &Catalog) {
+        let age_s = (self.model.now_ms() - oldest_ms(catalog)) / 1000;
+        assert!((KEEP_S..KEEP_S + 190).contains(&age_s), "{age_s}");
+        assert!(catalog.ranges(KEYSPACE).len() == 1 && self.at_risk(catalog) < 15);
+    }
+
     async fn assert_no_garbage(&self, catalog: &Catalog) {
         for path in self.files().await {
             let file = DataFile::parse(path.as_ref());
@@ -319,428 +399,4 @@ async fn restore(archive: &Archive, time_ms: u64) -> anyhow::Result<BTreeMap<Byt
         .into_iter()
         .map(|(key, row)| (key, row.into_state()))
         .collect())
-}
-
-#[tokio::test(start_paused = true)]
-async fn retention_keeps_the_window_and_little_more() {
-    let world = World::new();
-    let instance = world.start();
-    pass(KEEP_S + 100).await;
-    for _ in 0..8 {
-        pass(67).await;
-        let catalog = world.check().await;
-        assert_eq!(catalog.keyspaces(), [KEYSPACE]);
-        let ranges = catalog.ranges(KEYSPACE);
-        let oldest_s = (world.model.now_ms() - ranges[0].start()) / 1000;
-        assert!(
-            ranges.len() == 1 && (KEEP_S..KEEP_S + 190).contains(&oldest_s),
-            "{oldest_s}"
-        );
-        assert!(world.at_risk(&catalog) < 15);
-    }
-    // At most 59 segments, 5 full backups of 4 files, and 8 catalogs.
-    assert!(world.files().await.len() < 90);
-    assert!(instance.health.backup().newest_ms + 15_000 > world.model.now_ms());
-}
-
-#[tokio::test(start_paused = true)]
-async fn idle_keyspace_stays_restorable_without_segments() {
-    let world = World::new();
-    world.model.conditions().idle_from_ms = Some(START_MS + 30_000);
-    let _instance = world.start();
-    pass(60).await;
-    let segments = world.check().await.chains[0].next_segment;
-    pass(300).await;
-    let catalog = world.check().await;
-    assert_eq!(catalog.chains[0].next_segment, segments);
-    assert!(world.at_risk(&catalog) < 15);
-}
-
-#[tokio::test(start_paused = true)]
-async fn kills_at_any_moment_leave_an_unbroken_chain() {
-    let world = World::new();
-    let first = world.start();
-    pass(60).await;
-    drop(first);
-    for round in 0..40 {
-        let instance = world.start();
-        sleep(Duration::from_millis(30_000 + round * 650)).await;
-        drop(instance);
-        if round % 4 == 0 {
-            assert_eq!(world.check().await.ranges(KEYSPACE).len(), 1);
-        }
-    }
-    let _last = world.start();
-    pass(100).await;
-    let catalog = world.check().await;
-    assert!(catalog.gaps(KEYSPACE).is_empty() && world.at_risk(&catalog) < 15);
-    world.assert_no_garbage(&catalog).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn standby_takes_over_and_a_paused_writer_cannot_damage_the_chain() {
-    // After the longer pause, the catalog that the old writer creates has already been deleted again.
-    for pause_s in [70, 300] {
-        let world = World::new();
-        let (one, other) = (world.start(), world.start());
-        pass(95).await;
-        let is_writer = |it: &Instance| it.health.backup().is_writer;
-        assert_ne!(is_writer(&one), is_writer(&other));
-        let (old, new) = if is_writer(&one) {
-            (one, other)
-        } else {
-            (other, one)
-        };
-        old.delay_writes(Duration::from_secs(pause_s));
-        for _ in 0..12 {
-            pass(5).await;
-            assert!(world.at_risk(world.archive().await.catalog()) < 60);
-        }
-        assert!(is_writer(&new) && is_writer(&old));
-        old.delay_writes(Duration::ZERO);
-        let term = world.check().await.term;
-        pass(pause_s).await;
-        assert!(is_writer(&new) && !is_writer(&old));
-        let catalog = world.check().await;
-        assert_eq!((catalog.term, catalog.ranges(KEYSPACE).len()), (term, 1));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn exhausted_history_leaves_a_named_gap_until_it_expires() {
-    let world = World::new();
-    let instance = world.start();
-    pass(60).await;
-    drop(instance);
-    pass(100).await;
-    let inside_ms = world.model.now_ms();
-    world.model.conditions().history_from_ms = inside_ms;
-    let instance = world.start();
-    pass(120).await;
-    let catalog = world.check().await;
-    assert_eq!(
-        (
-            catalog.ranges(KEYSPACE).len(),
-            instance.health.backup().gaps
-        ),
-        (2, 1)
-    );
-    let archive = world.archive().await;
-    let error = archive.point(KEYSPACE, inside_ms).unwrap_err().to_string();
-    assert!(
-        error.contains("gap between") && error.contains("the history ran out"),
-        "{error}"
-    );
-    assert!(!inspect::verify(&archive).await.unwrap().is_intact());
-    pass(KEEP_S).await;
-    let catalog = world.check().await;
-    assert_eq!(catalog.chains.len(), 1);
-    world.assert_no_garbage(&catalog).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn paused_stream_keeps_its_last_time_and_full_backups_continue() {
-    let world = World::new();
-    let instance = world.start();
-    pass(60).await;
-    let paused_ms = world.model.now_ms();
-    world.model.conditions().paused_at_ms = Some(paused_ms);
-    pass(3 * KEEP_S).await;
-    let catalog = world.check().await;
-    assert_eq!(*catalog.ranges(KEYSPACE)[0].end(), paused_ms);
-    assert!(catalog.chains[0].fulls.len() <= 5);
-    assert!(instance.health.backup().full_ms + 200_000 > world.model.now_ms());
-    world.model.conditions().paused_at_ms = None;
-    pass(60).await;
-    let catalog = world.check().await;
-    assert!(catalog.gaps(KEYSPACE).is_empty() && world.at_risk(&catalog) < 15);
-}
-
-#[tokio::test(start_paused = true)]
-async fn writer_in_a_region_that_is_cut_off_yields_to_a_standby() {
-    let mut world = World::new();
-    let _cut_off = world.start();
-    pass(45).await;
-    let now_ms = world.model.now_ms();
-    *world.model.conditions() = Conditions {
-        paused_at_ms: Some(now_ms),
-        is_cut_off: true,
-        ..Conditions::default()
-    };
-    world.model.conditions = Arc::default();
-    let standby = world.start();
-    pass(90).await;
-    assert!(standby.health.backup().is_writer);
-    assert!(world.at_risk(&world.check().await) < 15);
-}
-
-#[tokio::test(start_paused = true)]
-async fn rejected_cursor_does_not_end_the_chain_without_a_quorum() {
-    let world = World::new();
-    let _instance = world.start();
-    pass(45).await;
-    world.model.conditions().is_cut_off = true;
-    pass(15).await;
-    world.model.conditions().history_from_ms = u64::MAX;
-    pass(100).await;
-    *world.model.conditions() = Conditions::default();
-    pass(40).await;
-    let catalog = world.check().await;
-    assert!(catalog.chains.len() == 1 && world.at_risk(&catalog) < 15);
-}
-
-#[tokio::test(start_paused = true)]
-async fn paused_stream_starts_extra_full_backups_and_keeps_the_newest() {
-    let mut world = World::new();
-    world.settings.full_every = Duration::from_secs(86_400);
-    world.settings.keep = world.settings.full_every;
-    let instance = world.start();
-    pass(45).await;
-    let paused_ms = world.model.now_ms();
-    world.model.conditions().paused_at_ms = Some(paused_ms);
-    for _ in 0..3 {
-        pass(630).await;
-        assert!(instance.health.backup().full_ms + 200_000 > world.model.now_ms());
-        let fulls = world.check().await.chains.remove(0).fulls;
-        assert!(fulls.len() == 2 && fulls[1].is_extra, "{fulls:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn full_backup_stores_no_shard_of_a_keyspace_that_became_restricted() {
-    let world = World::new();
-    world.model.conditions().is_restricted = true;
-    let _instance = world.start();
-    for _ in 0..10 {
-        pass(10).await;
-        assert!(
-            world
-                .files()
-                .await
-                .iter()
-                .all(|it| it.extension() != Some("rows"))
-        );
-    }
-}
-
-#[test]
-fn gap_is_kept_while_it_overlaps_the_window() {
-    let mut catalog = Catalog::new("home".to_owned(), None);
-    for (id, complete_ms, through_ms) in [(1, 10, 20), (2, 600, 900)] {
-        let mut chain = Chain::new(id);
-        chain.define(&keyspace(KEYSPACE, "counter"));
-        chain.through_ms = through_ms;
-        chain.fulls.push(Full {
-            complete_ms,
-            ..Full::default()
-        });
-        catalog.chains.push(chain);
-    }
-    catalog.chains[0].ended = Some("the history ran out".to_owned());
-    for (cutoff_ms, gaps) in [(599, 1), (600, 0)] {
-        retention::expire(&mut catalog, cutoff_ms, &[KEYSPACE]);
-        assert_eq!(catalog.gaps(KEYSPACE).len(), gaps);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn lost_writes_are_recorded_and_start_a_full_backup() {
-    let world = World::new();
-    let _instance = world.start();
-    pass(45).await;
-    let to_ms = world.model.now_ms();
-    world.model.conditions().lost = vec![LostWrites {
-        region: "eu".to_owned(),
-        from_ms: 0,
-        to_ms,
-    }];
-    pass(45).await;
-    let catalog = world.check().await;
-    assert_eq!(
-        (
-            catalog.chains[0].lost_writes.len(),
-            catalog.chains[0].fulls.len()
-        ),
-        (1, 2)
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn every_damaged_or_missing_file_is_named() {
-    let world = World::new();
-    let instance = world.start();
-    pass(55).await;
-    drop(instance);
-    let archive = world.archive().await;
-    let newest_ms = *archive.catalog().ranges(KEYSPACE)[0].end();
-    let files = world.files().await;
-    let is_referenced = |path: &&Path| {
-        DataFile::parse(path.as_ref()).is_some_and(|it| it.is_referenced(archive.catalog()))
-    };
-    let referenced: Vec<&Path> = files.iter().filter(is_referenced).collect();
-    assert!(referenced.len() >= 8);
-    for (index, path) in referenced.iter().copied().enumerate() {
-        let intact = world.read(path).await;
-        let mut flipped = intact.to_vec();
-        flipped[intact.len() / 2] ^= 1;
-        let neighbor = world.read(referenced[(index + 1) % referenced.len()]).await;
-        let mut damages = vec![
-            None,
-            Some(flipped.into()),
-            Some(intact.slice(..intact.len() - 1)),
-        ];
-        // A manifest contains its plan, so it can stand in for the plan.
-        damages.extend((path.filename() != Some("plan")).then_some(Some(neighbor)));
-        for damage in damages {
-            match damage {
-                Some(bytes) => world.write(path, bytes).await,
-                None => world.storage.objects.delete(path).await.unwrap(),
-            }
-            let report = inspect::verify(&archive).await.unwrap();
-            assert!(
-                report.damaged.len() == 1 && report.damaged[0].0 == *path,
-                "{path}: {report:?}"
-            );
-            if path.filename() != Some("plan") {
-                let point = archive.point(KEYSPACE, newest_ms).unwrap();
-                let checked = archive.check(&point, newest_ms).await.unwrap_err();
-                let restored = restore(&archive, newest_ms).await.unwrap_err();
-                assert_eq!(
-                    [checked.to_string(), restored.to_string()],
-                    [path.to_string(), path.to_string()]
-                );
-            }
-            world.write(path, intact.clone()).await;
-        }
-    }
-
-    let catalogs = files
-        .iter()
-        .filter(|it| DataFile::parse(it.as_ref()).is_none());
-    let catalogs: Vec<&Path> = catalogs.collect();
-    world
-        .write(catalogs[catalogs.len() - 1], "hansa".into())
-        .await;
-    assert!(
-        world
-            .start()
-            .error()
-            .await
-            .contains("the catalog file is damaged")
-    );
-    for path in catalogs {
-        world.storage.objects.delete(path).await.unwrap();
-    }
-    assert!(
-        world
-            .start()
-            .error()
-            .await
-            .contains("backup files but no catalog")
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn encrypted_archive_has_no_plaintext_and_needs_its_key() {
-    let directory = tempfile::tempdir().unwrap();
-    let provider = |byte: u8| {
-        let path = directory.path().join(byte.to_string());
-        fs::write(&path, [byte; 32]).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-        Some(Provider::File(path))
-    };
-    let mut world = World::new();
-    world.settings.provider = provider(1);
-    let _instance = world.start();
-    pass(60).await;
-    assert_eq!(world.check().await.ranges(KEYSPACE).len(), 1);
-    for path in world.files().await {
-        assert!(
-            !world
-                .read(&path)
-                .await
-                .windows(7)
-                .any(|it| it == b"secret-"),
-            "{path}"
-        );
-    }
-    for (wrong, expected) in [(None, "is encrypted"), (provider(2), "is not the key")] {
-        world.settings.provider = wrong;
-        let error = world.start().error().await;
-        assert!(error.contains(expected), "{error}");
-    }
-}
-
-#[test]
-fn selection_omits_subject_keys_and_keyspaces_of_other_regions() {
-    let part = KeyspaceInfo {
-        part_of: "users".to_owned(),
-        restricted: true,
-        regions: vec!["eu".to_owned()],
-        ..keyspace("users-de", "register")
-    };
-    let mut survey = Survey {
-        keyspaces: vec![
-            keyspace("users", "register"),
-            part,
-            keyspace("people", KEYS_TYPE),
-        ],
-        ..Survey::default()
-    };
-    let words = |text: &str| {
-        text.split_whitespace()
-            .map(str::to_owned)
-            .collect::<Vec<_>>()
-    };
-    for (region, keyspaces, without, readable, blocked) in [
-        ("eu", "", "", "users users-de", ""),
-        ("us", "users", "", "users", "users-de"),
-        ("us", "", "users-de", "users", ""),
-        ("eu", "people typo", "", "", "people typo"),
-    ] {
-        survey.near = words(region);
-        let settings = Backup {
-            keyspaces: words(keyspaces),
-            without: words(without),
-            ..World::new().settings
-        };
-        let selection = Selection::new(&settings, &survey);
-        assert_eq!(
-            selection.names(),
-            [words(readable), words(blocked)].concat()
-        );
-        assert_eq!(selection.blocked.len(), words(blocked).len());
-    }
-}
-
-#[tokio::test]
-async fn sweep_removes_the_partial_files_of_earlier_terms() {
-    let directory = tempfile::tempdir().unwrap();
-    let storage = ArchiveLocation::Folder(directory.path().to_owned())
-        .open()
-        .unwrap();
-    let files = [
-        ("catalog/00000000000000000005#1", false),
-        ("catalog/00000000000000000006#1", true),
-        ("keyspaces/stock/1/full/2-1/stock-0000.rows#1", false),
-        ("keyspaces/stock/1/changes/000000000000-1", false),
-        ("keyspaces/stock/9/changes/000000000000-5#1", true),
-        ("keyspaces/stock/1/changes/000000000000-9", true),
-        ("keyspaces/notes.txt", true),
-    ];
-    for (name, _) in files {
-        let path = directory.path().join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, "x").unwrap();
-    }
-    let catalog = Catalog {
-        term: 5,
-        sequence: 5,
-        next_id: 3,
-        ..Catalog::new("home".to_owned(), None)
-    };
-    retention::sweep(&storage, &catalog).await.unwrap();
-    for (name, is_kept) in files {
-        assert_eq!(directory.path().join(name).exists(), is_kept, "{name}");
-    }
 }

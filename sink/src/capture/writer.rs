@@ -3,8 +3,11 @@
 //! In each interval, the writer starts one task per keyspace that copies its new changes, and commits the results. Full
 //! backups, surveys and sweeps are further tasks. Only the loop changes the catalog, so a slow task never delays a commit.
 
+mod requests;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hansa_client::admin::KeyspaceInfo;
@@ -17,10 +20,12 @@ use super::cluster::{Cluster, LogError, Survey};
 use super::full::FullBackup;
 use super::lease::{Lease, check_cluster};
 use super::{Job, Selection, retention};
+use crate::archive::timeline::Clocks;
 use crate::archive::{Chain, Full, layout};
 use crate::backoff::Backoff;
 use crate::clock::format_time;
 use crate::health::Dependency;
+use crate::store::is_disk_full;
 
 /// The number of keyspaces whose changes are copied at once. Each needs memory for one segment.
 const COPIES_AT_ONCE: usize = 8;
@@ -39,6 +44,12 @@ const EXTRA_FULL_EVERY_MS: u64 = 600_000;
 
 /// The pause after a failed sweep, which lists the whole archive.
 const SWEEP_RETRY: Duration = Duration::from_secs(600);
+
+/// The longest pause after a full backup has filled the disk. The changes cannot be saved while it does so.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(600);
+
+/// A full backup that was begun further in the future than this was scheduled by a wrong clock, and does not delay the next one.
+const SCHEDULED_AHEAD_MAX_MS: u64 = 60_000;
 
 /// The writer's state for one keyspace, apart from the catalog.
 #[derive(Default)]
@@ -90,6 +101,11 @@ pub(super) struct Writer<C> {
     sweep_at: Option<Instant>,
     /// Whether the cluster has served this writer since the last commit. Otherwise it does not commit, so that a standby takes over.
     has_news: bool,
+    /// The timeline contains this writer's running time up to this moment.
+    counted_until: Instant,
+    /// The requests to prune that wait for the next sweep, and those that wait for the end of the current sweep.
+    prunes_due: Vec<u64>,
+    prunes_running: Vec<u64>,
 }
 
 impl<C: Cluster> Writer<C> {
@@ -109,6 +125,9 @@ impl<C: Cluster> Writer<C> {
             is_sweeping: false,
             sweep_at: Some(Instant::now()),
             has_news: false,
+            counted_until: Instant::now(),
+            prunes_due: Vec::new(),
+            prunes_running: Vec::new(),
         }
     }
 
@@ -124,6 +143,8 @@ impl<C: Cluster> Writer<C> {
             while self.is_copying() && self.handle_next(began + every / 2).await? {}
             self.cancel_obsolete_fulls();
             self.start_due_fulls();
+            // A segment can take many intervals on a slow link. On a full disk, it waits for a commit to free space.
+            self.has_news |= self.job.storing_segments.load(Ordering::Relaxed) > 0;
             if std::mem::take(&mut self.has_news) && !self.commit().await? {
                 return Ok(());
             }
@@ -163,34 +184,57 @@ impl<C: Cluster> Writer<C> {
         Ok(true)
     }
 
+    /// Advances the timeline, and returns the start of the retention window.
+    fn advance_window(&mut self) -> u64 {
+        let now = Clocks {
+            cluster_ms: self.clock_ms,
+            process_ms: (self.job.process_clock)(),
+        };
+        let keep_ms = self.job.settings.keep.as_millis() as u64;
+        let elapsed_ms = self.counted_until.elapsed().as_millis() as u64;
+        self.counted_until += Duration::from_millis(elapsed_ms);
+        let timeline = &mut self.lease.catalog.timeline;
+        timeline.advance(now, elapsed_ms, keep_ms);
+        // A request to prune confirms that the time in which no backup was running has really passed.
+        match self.prunes_due.is_empty() {
+            true => timeline.cutoff_ms(now, keep_ms),
+            false => timeline.wall_clock_cutoff_ms(now, keep_ms),
+        }
+    }
+
     async fn commit(&mut self) -> anyhow::Result<bool> {
-        let cutoff_ms = self
-            .clock_ms
-            .saturating_sub(self.job.settings.keep.as_millis() as u64);
+        let cutoff_ms = self.advance_window();
         if retention::expire(&mut self.lease.catalog, cutoff_ms, &self.selection.names()) {
             self.sweep_at.get_or_insert_with(Instant::now);
         }
-        if !self.lease.commit(&self.job).await? {
+        if !self.lease.commit(&self.job.destination).await? {
             return Ok(false);
         }
         self.job.publish(&self.lease.catalog, &self.selection, true);
-        if !self.is_sweeping && self.sweep_at.is_some_and(|it| it <= Instant::now()) {
+        let is_sweep_due =
+            !self.prunes_due.is_empty() || self.sweep_at.is_some_and(|it| it <= Instant::now());
+        if is_sweep_due && !self.is_sweeping {
             (self.is_sweeping, self.sweep_at) = (true, None);
-            let (storage, committed) = (self.job.storage.clone(), self.lease.catalog.clone());
+            self.prunes_running = std::mem::take(&mut self.prunes_due);
+            let storage = self.job.destination.storage.clone();
+            let committed = self.lease.catalog.clone();
             self.tasks
                 .spawn(async move { Event::Swept(retention::sweep(&storage, &committed).await) });
         }
+        self.handle_requests().await;
         Ok(true)
     }
 
     fn on_swept(&mut self, outcome: anyhow::Result<()>) {
         self.is_sweeping = false;
-        if let Err(error) = outcome {
-            self.job
-                .health
-                .warn(&format!("cannot delete expired files: {error:#}"));
+        let error = outcome
+            .err()
+            .map(|it| format!("cannot delete expired files: {it:#}"));
+        if let Some(error) = &error {
+            self.job.health.warn(error);
             self.sweep_at = Some(Instant::now() + SWEEP_RETRY);
         }
+        self.answer_prunes(error.as_deref());
     }
 
     fn report_health(&self) {
@@ -363,10 +407,11 @@ impl<C: Cluster> Writer<C> {
 
     /// The time at which the next regular full backup of a chain is due.
     fn scheduled_full_ms(&self, chain: &Chain) -> u64 {
-        let last = chain
-            .fulls
-            .iter()
-            .rfind(|it| !it.is_extra && it.id >= chain.outdated_before);
+        let last = chain.fulls.iter().rfind(|it| {
+            !it.is_extra
+                && it.id >= chain.outdated_before.max(chain.requested_after)
+                && it.scheduled_ms <= self.clock_ms + SCHEDULED_AHEAD_MAX_MS
+        });
         last.map_or(0, |it| {
             it.scheduled_ms + self.job.settings.full_every.as_millis() as u64
         })
@@ -375,13 +420,12 @@ impl<C: Cluster> Writer<C> {
     /// Cancels the full backups of chains that have ended, and of keyspaces that this process may no longer read.
     fn cancel_obsolete_fulls(&mut self) {
         for chain in &mut self.lease.catalog.chains {
-            let is_readable = || {
-                self.selection
-                    .readable
-                    .iter()
-                    .any(|it| it.name == chain.keyspace.name)
-            };
-            if chain.unfinished.is_some() && (chain.ended.is_some() || !is_readable()) {
+            let mut readable = self.selection.readable.iter();
+            let is_readable = readable.any(|it| it.name == chain.keyspace.name);
+            if !is_readable {
+                chain.requested_after = 0;
+            }
+            if chain.unfinished.is_some() && (chain.ended.is_some() || !is_readable) {
                 chain.unfinished = None;
                 if let Some(task) = self.fulls.remove(&chain.id) {
                     task.abort();
@@ -484,7 +528,11 @@ impl<C: Cluster> Writer<C> {
                 self.job.health.warn(&format!(
                     "keyspace `{name}`: a full backup failed and will be retried: {error:#}"
                 ));
-                progress.full_retry_at = Some(Instant::now() + progress.full_backoff.next_delay());
+                let pause = match is_disk_full(&error) {
+                    true => DISK_FULL_RETRY.min(self.job.settings.full_every),
+                    false => progress.full_backoff.next_delay(),
+                };
+                progress.full_retry_at = Some(Instant::now() + pause);
                 self.sweep_at.get_or_insert_with(Instant::now);
             }
         }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::sink::{check_name, time};
 use crate::capture::Backup;
+use crate::clock::format_period;
 
 const DAY_S: u64 = 24 * 3600;
 
@@ -92,12 +93,35 @@ impl BackupTable {
     }
 }
 
+/// Describes settings that are valid, but probably a mistake.
+pub(super) fn warning(backup: &Backup) -> Option<String> {
+    let [keep, full_every] =
+        [backup.keep, backup.full_every].map(|it| format_period(it.as_millis() as u64));
+    (backup.keep < backup.full_every).then(|| {
+        format!(
+            "warning: `keep` ({keep}) is shorter than `full_every` ({full_every}), so only the last {keep} are sure to be \
+             restorable. The unit `m` means minutes: for three months, write \"90d\""
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn settings(lines: &str) -> anyhow::Result<Backup> {
         toml::from_str::<BackupTable>(&format!("name = 'main'\n{lines}"))?.settings()
+    }
+
+    #[test]
+    fn keep_that_is_shorter_than_full_every_causes_a_warning() {
+        let warn = |line: &str| warning(&settings(&format!("to = 'file:///b'\n{line}")).unwrap());
+        let text = warn("keep = '3m'").unwrap();
+        assert!(
+            text.contains("`keep` (3m) is shorter than `full_every` (1d)"),
+            "{text}"
+        );
+        assert_eq!(warn("keep = '24h'"), None);
     }
 
     #[test]

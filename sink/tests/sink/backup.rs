@@ -56,6 +56,85 @@ async fn backup_writes_ordinary_full_backups_and_verify_names_damage() {
     );
 }
 
+/// Runs `hansa-sink` with these arguments in the node's folder. Returns its exit code and all of its output.
+fn output_of(node: &Node, arguments: &[&str]) -> (Option<i32>, String) {
+    let output = sink(node.folder.path()).args(arguments).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code(), text)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_take_a_full_backup_prune_and_change_the_stored_settings() {
+    let node = Node::start(&[]).await;
+    let archive = node.folder.path().join("archive");
+    let section = |keep: &str| {
+        format!(
+            "[[backup]]\nname = 'main'\nto = 'file://{}'\nkeyspaces = ['data']\nevery = '1s'\nkeep = '{keep}'\n",
+            archive.display()
+        )
+    };
+    let succeeds = |line: &str, expected: &str| {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        let (code, text) = output_of(&node, &arguments);
+        assert!(code == Some(0) && text.contains(expected), "{line}: {text}");
+    };
+    let old = node.run(&section("7d"), &[]);
+    until("the first full backup", async || {
+        node.log().contains("finished a full backup")
+    })
+    .await;
+    succeeds("backup full archive", "data: full backup of 1 rows");
+    succeeds("backup prune archive", "pruned");
+
+    assert_eq!(node.run(&section("3m"), &[]).code().await, Some(1));
+    for expected in [
+        "`keep` (3m) is shorter than `full_every` (1d)",
+        "`keep` is 7d in the backup and 3m in the file",
+        "hansa-sink backup configure FILE main",
+    ] {
+        assert!(node.log().contains(expected), "{expected}");
+    }
+
+    let port = node.ports;
+    let head = format!("format = 1\nendpoints = {{ r = 'http://127.0.0.1:{port}' }}\n");
+    fs::write(node.folder.path().join("new.toml"), head + &section("90d")).unwrap();
+    let (code, text) = output_of(&node, &["backup", "configure", "new.toml", "typo"]);
+    assert!(
+        code == Some(1) && text.contains("no backup named `typo`"),
+        "{text}"
+    );
+    succeeds("backup configure new.toml main", "keep = 90d");
+    assert_eq!(old.code().await, Some(1));
+    let _new = node.run(&section("90d"), &[]);
+    succeeds("backup full archive --keyspace data", "data: full backup");
+    succeeds("backup verify archive", "keep = 90d");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archive_of_format_1_is_restored() {
+    let node = Node::start(&[]).await;
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/format-1");
+    let endpoint = format!("--endpoints=127.0.0.1:{}", node.ports);
+    let (code, text) = output_of(
+        &node,
+        &[
+            "restore",
+            archive,
+            "stock",
+            "--at=latest",
+            endpoint.as_str(),
+        ],
+    );
+    assert_eq!(code, Some(0), "{text}");
+    for (key, value) in [("ada", "three"), ("bob", "two")] {
+        until("the restored row", async || {
+            let row = node.client.get("stock", key).await;
+            row.is_ok_and(|it| it.bytes().is_some_and(|bytes| bytes == value.as_bytes()))
+        })
+        .await;
+    }
+}
+
 /// Checks that a large shard reaches S3 intact in several parts. The node's keyspace `alerts` must be empty.
 ///
 /// This shares the store of another test, because a new SeaweedFS takes many seconds to accept its first large write.
