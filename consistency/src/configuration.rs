@@ -302,7 +302,9 @@ impl Encode for Topology {
             out.list(nodes.iter().map(|node| u64::from(node.0)));
         }
         out.list(self.keyspaces.iter().enumerate().map(|(at, keyspace)| {
-            let read_only = self.read_only.iter().filter(|it| usize::from(it.0.0) == at);
+            let id = KeyspaceId(at as u16);
+            let all_regions = (id, RegionId(0))..=(id, RegionId(u8::MAX));
+            let read_only = self.read_only.range(all_regions);
             Placed(keyspace.clone(), read_only.map(|it| it.1).collect())
         }));
         let system = self.system.clone().map(|it| Placed(it, Vec::new()));

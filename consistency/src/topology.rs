@@ -155,6 +155,19 @@ impl Topology {
         }
     }
 
+    /// Whether a keyspace is purged. A purged keyspace keeps its position, and its ID is never used again.
+    pub(crate) fn is_purged(&self, id: KeyspaceId) -> bool {
+        self.keyspace(id).is_some_and(|it| it.regions.is_empty())
+    }
+
+    /// The keyspaces that are not purged, in order, without the system keyspace.
+    #[doc(hidden)]
+    pub fn unpurged_keyspaces(&self) -> impl Iterator<Item = KeyspaceId> + '_ {
+        let all = (0..).map(KeyspaceId).zip(&self.keyspaces);
+        all.filter(|(_, it)| !it.regions.is_empty())
+            .map(|(id, _)| id)
+    }
+
     /// Every shard of every keyspace that is not purged, in order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let named = (0..).map(KeyspaceId).zip(&self.keyspaces);

@@ -150,6 +150,14 @@ impl History {
         }
     }
 
+    /// Removes the segments of the purged keyspaces whose shards have no history left.
+    fn remove_purged(&mut self, is_purged: impl Fn(KeyspaceId) -> bool) {
+        let shards = &self.shards;
+        let has_history = |id: KeyspaceId| shards.range(ShardId::all_of(id)).next().is_some();
+        self.keyspaces
+            .retain(|id, _| !is_purged(*id) || has_history(*id));
+    }
+
     /// The keyspace with the largest history, if the total size exceeds `most`.
     fn largest_above(&self, most: u64) -> Option<KeyspaceId> {
         let sizes = || self.keyspaces.iter().map(|(id, it)| (it.bytes(), *id));
@@ -305,6 +313,8 @@ impl Replica {
     /// Closes the segments that are due, and discards those that exceed the age or size limit.
     pub(crate) fn shorten_history(&mut self, turn: &mut Turn<'_>) {
         self.update_horizons(turn);
+        let history = &mut self.logs.history;
+        history.remove_purged(|id| self.topology.is_purged(id));
         let (age, most) = (self.retention.history, self.retention.history_bytes);
         let due = turn.now.oldest_kept(age / HISTORY_SEGMENTS);
         let old = turn.now.oldest_kept(age);

@@ -11,7 +11,8 @@
 //! The oldest conflicts are removed when the log exceeds its size or age limit. A keyspace's conflicts are also removed
 //! when the keyspace leaves the region, because they contain its values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
@@ -38,14 +39,37 @@ pub(crate) struct ConflictLog {
     extent: ConflictLogExtent,
     /// A lower bound on the time at which the oldest conflict was found.
     oldest: Hlc,
-    /// The number of conflicts found in each keyspace since startup.
+    /// The number of conflicts found since startup in each keyspace that is not purged.
     pub(crate) found: BTreeMap<KeyspaceId, u64>,
     /// The size limit of the log.
     bytes_max: u64,
     /// The keyspaces that have left this region, and whose conflicts are being dropped. `swept` is the number of the
     /// next conflict to check.
-    departed: BTreeSet<KeyspaceId>,
+    departed: KeyspaceRanges,
     swept: u64,
+}
+
+/// A set of keyspaces, as ascending ranges of their IDs. Its size does not grow with the number of purged keyspaces, because there is at
+/// most one range between two keyspaces that are not in the set.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct KeyspaceRanges(Vec<Range<u16>>);
+
+impl KeyspaceRanges {
+    /// Adds a keyspace whose ID is higher than all IDs in the set.
+    fn push(&mut self, id: KeyspaceId) {
+        match self.0.last_mut() {
+            Some(last) if last.end == id.0 => last.end += 1,
+            _ => self.0.push(id.0..id.0 + 1),
+        }
+    }
+
+    fn contains(&self, id: KeyspaceId) -> bool {
+        self.0.iter().any(|it| it.contains(&id.0))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// The range of conflict numbers in the log, and the log's size.
@@ -80,6 +104,8 @@ impl Replica {
     /// Drops conflicts that exceed the size or age limit, or whose keyspace has left this region.
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
         self.maintenance.conflicts.shorten(turn);
+        let found = &mut self.maintenance.conflicts.found;
+        found.retain(|id, _| !self.topology.is_purged(*id));
         let departed = self.departed_keyspaces();
         let most = self.batches.swept_conflicts as u64;
         self.maintenance.conflicts.sweep(turn, departed, most);
@@ -87,20 +113,25 @@ impl Replica {
 
     /// The keyspaces that have left this node: they are not placed in this region, and this node holds none of their
     /// shards. Empty on a removed node, which keeps all its records.
-    fn departed_keyspaces(&self) -> BTreeSet<KeyspaceId> {
+    fn departed_keyspaces(&self) -> KeyspaceRanges {
+        let mut departed = KeyspaceRanges::default();
         if !self.topology.has(self.me.node) {
-            return BTreeSet::new();
+            return departed;
         }
-        let is_held = |keyspace: KeyspaceId| {
+        let first_held_from = |keyspace: KeyspaceId| {
             let next = self.shards.range(ShardId { keyspace, index: 0 }..).next();
-            next.is_some_and(|(shard, _)| shard.keyspace == keyspace)
+            next.map(|(shard, _)| shard.keyspace)
         };
-        let all = (0..).map(KeyspaceId).zip(&self.topology.keyspaces);
-        let elsewhere = all.filter(|(_, it)| !it.regions.contains(&self.me.region));
-        elsewhere
-            .map(|(id, _)| id)
-            .filter(|id| !is_held(*id))
-            .collect()
+        let mut next_held = first_held_from(KeyspaceId(0));
+        for (id, keyspace) in (0..).map(KeyspaceId).zip(&self.topology.keyspaces) {
+            if next_held.is_some_and(|it| it < id) {
+                next_held = first_held_from(id);
+            }
+            if next_held != Some(id) && !keyspace.regions.contains(&self.me.region) {
+                departed.push(id);
+            }
+        }
+        departed
     }
 }
 
@@ -117,7 +148,7 @@ impl ConflictLog {
             oldest: Hlc::ZERO,
             found: BTreeMap::new(),
             bytes_max: CONFLICT_LOG_BYTES_MAX,
-            departed: BTreeSet::new(),
+            departed: KeyspaceRanges::default(),
             swept: 0,
         }
     }
@@ -187,7 +218,7 @@ impl ConflictLog {
     }
 
     /// Checks up to `most` conflicts, and drops those of departed keyspaces. Starts again with the oldest conflict when `departed` changes.
-    fn sweep(&mut self, turn: &mut Turn<'_>, departed: BTreeSet<KeyspaceId>, most: u64) {
+    fn sweep(&mut self, turn: &mut Turn<'_>, departed: KeyspaceRanges, most: u64) {
         if departed != self.departed {
             (self.departed, self.swept) = (departed, 0);
         }
@@ -200,7 +231,7 @@ impl ConflictLog {
         while self.swept < end && bytes_read < SWEPT_BYTES_AT_ONCE {
             if let Some((conflict, bytes)) = read(turn, self.swept) {
                 bytes_read += bytes;
-                if self.departed.contains(&conflict.row.shard().keyspace) {
+                if self.departed.contains(conflict.row.shard().keyspace) {
                     self.drop_conflict(turn, self.swept);
                 }
             }
@@ -329,8 +360,24 @@ mod tests {
         }
     }
 
-    fn kept(turn: &Turn<'_>, numbers: std::ops::Range<u64>) -> Vec<u64> {
+    fn kept(turn: &Turn<'_>, numbers: Range<u64>) -> Vec<u64> {
         numbers.filter(|it| read(turn, *it).is_some()).collect()
+    }
+
+    fn departed(ids: &[u16]) -> KeyspaceRanges {
+        let mut ranges = KeyspaceRanges::default();
+        for id in ids {
+            ranges.push(KeyspaceId(*id));
+        }
+        ranges
+    }
+
+    #[test]
+    fn consecutive_keyspaces_share_one_range() {
+        let ranges = departed(&[1, 2, 3, 5]);
+        assert_eq!(ranges.0, [1..4, 5..6]);
+        let contained = (0..7).filter(|it| ranges.contains(KeyspaceId(*it)));
+        assert_eq!(contained.collect::<Vec<u16>>(), [1, 2, 3, 5]);
     }
 
     #[test]
@@ -356,11 +403,11 @@ mod tests {
         let mut turn = Turn::new(at(1000), &EmptyStore);
         meet(&mut conflicts, &mut turn, 1, 10);
         meet(&mut conflicts, &mut turn, 2, 10);
-        conflicts.sweep(&mut turn, [KeyspaceId(1)].into(), 2);
+        conflicts.sweep(&mut turn, departed(&[1]), 2);
         assert_eq!(kept(&turn, 0..2), [0, 1]);
-        conflicts.sweep(&mut turn, [KeyspaceId(0), KeyspaceId(1)].into(), 1);
+        conflicts.sweep(&mut turn, departed(&[0, 1]), 1);
         assert_eq!(kept(&turn, 0..2), [1]);
-        conflicts.sweep(&mut turn, [KeyspaceId(0), KeyspaceId(1)].into(), 1);
+        conflicts.sweep(&mut turn, departed(&[0, 1]), 1);
         assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
     }
 
@@ -394,9 +441,9 @@ mod tests {
                 SWEPT_BYTES_AT_ONCE as usize / 2,
             );
         }
-        conflicts.sweep(&mut turn, [KeyspaceId(0)].into(), 10);
+        conflicts.sweep(&mut turn, departed(&[0]), 10);
         assert_eq!(kept(&turn, 0..3), [2]);
-        conflicts.sweep(&mut turn, [KeyspaceId(0)].into(), 10);
+        conflicts.sweep(&mut turn, departed(&[0]), 10);
         assert_eq!((kept(&turn, 0..3), conflicts.extent.bytes), (vec![], 0));
     }
 }

@@ -270,6 +270,7 @@ impl Replica {
         let now = turn.now.monotonic;
         let repairs = &mut self.maintenance.repairs;
         if !repairs.passes.is_empty() {
+            repairs.pace.remove_purged(|id| self.topology.is_purged(id));
             repairs
                 .pace
                 .adapt(self.peers.values().map(|peer| &peer.shared[..]));

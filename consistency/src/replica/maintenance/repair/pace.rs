@@ -54,6 +54,11 @@ impl Pace {
         *most = steps.max(*most);
     }
 
+    /// Removes the measurements of purged keyspaces.
+    pub(super) fn remove_purged(&mut self, is_purged: impl Fn(KeyspaceId) -> bool) {
+        self.steps_per_shard.retain(|id, _| !is_purged(*id));
+    }
+
     /// Recomputes the pause. For each peer, `shared` yields the sorted list of the shards that both nodes store.
     pub(super) fn adapt<'a>(&mut self, shared: impl Iterator<Item = &'a [ShardId]>) {
         let mut total: u64 = 0;
