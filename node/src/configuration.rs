@@ -241,7 +241,7 @@ impl ConfigurationFollower {
         );
         let keep = move || {
             let covered: Result<(), StoreError> =
-                keys.map_or(Ok(()), |it| it.cover(newest.topology.keyspaces.len()));
+                keys.map_or(Ok(()), |it| it.cover(newest.topology.unpurged_keyspaces()));
             covered.map_err(io::Error::other)?;
             write(&dir, &newest)
         };

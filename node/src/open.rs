@@ -233,9 +233,9 @@ pub(crate) fn open_with(
     make_durable(plan.dir).map_err(io_error("creating the data directory", plan.dir))?;
     let lock = lock(plan.dir)?;
     let mut identity = identify(plan)?;
-    let keyspaces = plan.names.keyspaces().len();
-    let keys =
-        provider.map(|it| retry_during_outage(stop, || Keyring::open(plan.dir, it, keyspaces)));
+    let keyspaces: Vec<_> = plan.names.topology().unpurged_keyspaces().collect();
+    let keys = provider
+        .map(|it| retry_during_outage(stop, || Keyring::open(plan.dir, it, keyspaces.clone())));
     let keys = keys.transpose()?;
     let is_home = plan.names.is_home(plan.names.region_of(plan.node));
     if let Some(keys) = keys.as_ref().filter(|it| is_home && it.overview().plain) {
@@ -577,7 +577,6 @@ fn look(
         dir: plan.dir,
         store: &*store,
         keys: keys.map(|it| &**it),
-        keyspaces: plan.names.keyspaces().len(),
         verification,
         has_damaged_tables: matches!(prepared, Prepared::Deferred),
     };

@@ -119,7 +119,7 @@ impl Source {
         let keys = settings
             .keys
             .as_ref()
-            .map(|it| Keyring::open(dir, it, names.keyspaces().len()));
+            .map(|it| Keyring::open(dir, it, names.topology().unpurged_keyspaces()));
         Ok(Source {
             _lock,
             store,

@@ -62,8 +62,6 @@ pub(super) struct Check<'a> {
     pub(super) dir: &'a Path,
     pub(super) store: &'a dyn Store,
     pub(super) keys: Option<&'a Keyring>,
-    /// The number of keyspaces in the topology.
-    pub(super) keyspaces: usize,
     pub(super) verification: Verification,
     /// Whether the store has damaged tables that the node will replace later (`open/heal.rs`). The full verification is then skipped,
     /// because it would fail.
@@ -101,13 +99,13 @@ impl Check<'_> {
     /// keeps the node from creating a new key in place of the missing key.
     fn essential_ranges(&self) -> Vec<(Family, Vec<u8>)> {
         let mut ranges = vec![(Family::Meta, Vec::new())];
-        let overview = self.keys.map(Keyring::overview);
-        if let Some(overview) = overview.filter(|it| !it.plain && !it.keys.is_empty()) {
-            for number in 0..self.keyspaces as u16 {
-                let mut owners = overview.keys.iter().filter_map(|it| it.keyspace);
-                if !owners.any(|it| it.0 == number) {
-                    ranges.push((Family::Data, number.to_be_bytes().to_vec()));
-                }
+        let Some(keys) = self.keys else {
+            return ranges;
+        };
+        let overview = keys.overview();
+        if !overview.plain && !overview.keys.is_empty() {
+            for keyspace in keys.uncovered_keyspaces() {
+                ranges.push((Family::Data, keyspace.0.to_be_bytes().to_vec()));
             }
         }
         ranges

@@ -6,12 +6,15 @@
 //! A key is durable in that file before any record is encrypted with it. After a rotation, the engine rewrites all its
 //! tables with the new keys. Old keys are dropped only at startup, which reads every record. Until then, the engine's
 //! journal could bring back records that use an old key.
+//!
+//! The key of a purged keyspace stays current until the next rotation of all keys, which *retires* it without a successor. It is then
+//! dropped like any other old key.
 
 mod file;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::UNIX_EPOCH;
 
@@ -33,8 +36,6 @@ pub(crate) const FILE: &str = "keys";
 pub(crate) struct Keyring {
     path: PathBuf,
     provider: Provider,
-    /// The number of keyspaces in the topology.
-    keyspaces: AtomicU16,
     /// The contents of the key file. The lock is held while the file is written. Reads and writes of records never wait for this lock.
     kept: Mutex<KeyringState>,
     ready: RwLock<LoadedKeys>,
@@ -45,8 +46,19 @@ pub(crate) struct Keyring {
 struct KeyringState {
     key: FileKey,
     listed: Listed,
+    /// The keyspaces that need their own key, and `None` for all other records.
+    owners: BTreeSet<Option<u16>>,
     /// The number of rotations since startup.
     rotations: u64,
+}
+
+impl KeyringState {
+    /// The owners that do not have a key yet.
+    fn missing(&self) -> Vec<Option<u16>> {
+        let keys = self.listed.keys.iter().filter(|it| !it.retired);
+        let covered: BTreeSet<Option<u16>> = keys.map(|it| it.keyspace).collect();
+        self.owners.difference(&covered).copied().collect()
+    }
 }
 
 /// The keys, ready to encrypt and decrypt records.
@@ -92,7 +104,7 @@ pub(crate) struct KeyInfo {
 impl LoadedKeys {
     fn of(listed: &Listed) -> LoadedKeys {
         let cipher = |key: &DataKey| (key.id, (Cipher::new(&key.secret), AtomicBool::new(false)));
-        let used = listed.keys.iter().filter(|_| !listed.plain);
+        let used = listed.keys.iter().filter(|it| !listed.plain && !it.retired);
         LoadedKeys {
             all: listed.keys.iter().map(cipher).collect(),
             oldest: listed.keys.first().map(|it| it.made_at),
@@ -128,11 +140,12 @@ impl LoadedKeys {
 }
 
 impl Keyring {
-    /// Reads the keys of a data directory without changing anything. [`Keyring::complete`] creates the missing keys.
+    /// Reads the keys of a data directory without changing anything. [`Keyring::complete`] creates the missing keys. `keyspaces` are the
+    /// keyspaces that are not purged.
     pub(crate) fn open(
         dir: &Path,
         provider: &Provider,
-        keyspaces: usize,
+        keyspaces: impl IntoIterator<Item = KeyspaceId>,
     ) -> Result<Arc<Keyring>, StoreError> {
         let path = dir.join(FILE);
         let (key, listed) = match file::read(&path, provider)? {
@@ -147,11 +160,11 @@ impl Keyring {
         Ok(Arc::new(Keyring {
             path,
             provider: provider.clone(),
-            keyspaces: AtomicU16::new(keyspaces as u16),
             ready: RwLock::new(LoadedKeys::of(&listed)),
             kept: Mutex::new(KeyringState {
                 key,
                 listed,
+                owners: owners_of(keyspaces),
                 rotations: 0,
             }),
             nonce: (rand::random(), AtomicU64::new(rand::random())),
@@ -161,23 +174,30 @@ impl Keyring {
     /// Creates the missing keys. Call this before the first write. `has_records` is true if the store existed before this startup.
     pub(crate) fn complete(&self, has_records: bool) -> Result<(), StoreError> {
         let mut kept = self.kept();
-        let mut next = kept.listed.clone();
-        let lacks = |keyspace: &Option<u16>| next.keys.iter().all(|it| it.keyspace != *keyspace);
-        let missing: Vec<_> = self.owners().filter(lacks).collect();
-        if missing.is_empty() || next.plain {
+        let missing = kept.missing();
+        if missing.is_empty() || kept.listed.plain {
             return Ok(());
         }
+        let mut next = kept.listed.clone();
         next.rewrite_due |= has_records && next.keys.is_empty();
         add(&mut next, missing);
         self.take(&mut kept, next, None)
     }
 
-    /// Sets the number of keyspaces, and creates keys for the new keyspaces. Until a keyspace has its own key, its records use the key for
-    /// all other records. Blocks while the key file is written.
-    pub(crate) fn cover(&self, keyspaces: usize) -> Result<(), StoreError> {
-        self.keyspaces
-            .fetch_max(keyspaces as u16, Ordering::Relaxed);
+    /// Sets the keyspaces that are not purged, and creates keys for the new keyspaces. Until a keyspace has its own key, its records use the
+    /// key for all other records. Blocks while the key file is written.
+    pub(crate) fn cover(
+        &self,
+        keyspaces: impl IntoIterator<Item = KeyspaceId>,
+    ) -> Result<(), StoreError> {
+        self.kept().owners = owners_of(keyspaces);
         self.complete(true)
+    }
+
+    /// The keyspaces that are not purged and do not have their own key yet.
+    pub(crate) fn uncovered_keyspaces(&self) -> Vec<KeyspaceId> {
+        let missing = self.kept().missing();
+        missing.into_iter().flatten().map(KeyspaceId).collect()
     }
 
     /// Drops the old keys that no read has needed. Call this only right after all records were read.
@@ -214,10 +234,16 @@ impl Keyring {
         }
         match rotation {
             Rotation::Keyspace(id) if !next.plain => add(&mut next, [None, Some(id.0)]),
-            Rotation::Keyspace(_) | Rotation::All => add(&mut next, self.owners()),
+            Rotation::Keyspace(_) | Rotation::All => {
+                for old in &mut next.keys {
+                    old.retired |= !kept.owners.contains(&old.keyspace);
+                }
+                add(&mut next, kept.owners.iter().copied());
+            }
             Rotation::Plain => {}
         }
-        if next.keys.len() > DATA_KEYS_MAX {
+        let all = next.keys.iter();
+        if all.filter(|it| kept.owners.contains(&it.keyspace)).count() > DATA_KEYS_MAX {
             return Err(StoreError::no_key(format!(
                 "the rotation would exceed the limit of {DATA_KEYS_MAX} data keys; restart the node to discard unused \
                  keys, then rotate again"
@@ -282,11 +308,6 @@ impl Keyring {
         nonce
     }
 
-    /// The keyspaces that have their own key, and `None` for all other records.
-    fn owners(&self) -> impl Iterator<Item = Option<u16>> + use<> {
-        std::iter::once(None).chain((0..self.keyspaces.load(Ordering::Relaxed)).map(Some))
-    }
-
     /// Writes a new key list durably, and then starts to use it. If `key` is given, it replaces the key that encrypts the file.
     fn take(
         &self,
@@ -310,6 +331,11 @@ impl Keyring {
     }
 }
 
+fn owners_of(keyspaces: impl IntoIterator<Item = KeyspaceId>) -> BTreeSet<Option<u16>> {
+    let numbers = keyspaces.into_iter().map(|it| Some(it.0));
+    numbers.chain([None]).collect()
+}
+
 /// Creates a key for each keyspace in `owners`. `None` stands for the records outside any keyspace.
 fn add(listed: &mut Listed, owners: impl IntoIterator<Item = Option<u16>>) {
     for keyspace in owners {
@@ -323,6 +349,7 @@ fn add(listed: &mut Listed, owners: impl IntoIterator<Item = Option<u16>>) {
             keyspace,
             made_at,
             secret: fresh_secret(),
+            retired: false,
         });
     }
 }

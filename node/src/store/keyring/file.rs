@@ -49,6 +49,9 @@ pub(super) struct DataKey {
     /// When the key was created, in Unix seconds.
     pub(super) made_at: u64,
     pub(super) secret: Secret,
+    /// Whether the key no longer encrypts new records although it has no successor, because its keyspace is purged.
+    #[serde(default)]
+    pub(super) retired: bool,
 }
 
 /// The key that encrypts the list of data keys in the file. The file stores it only as the provider wrapped it.

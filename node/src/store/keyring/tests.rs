@@ -32,7 +32,7 @@ impl Disk {
     }
 
     fn keys(&self) -> Result<Arc<Keyring>, StoreError> {
-        Keyring::open(self.dir.path(), &self.provider, 2)
+        Keyring::open(self.dir.path(), &self.provider, [0, 1].map(KeyspaceId))
     }
 
     fn store(&self, keys: Option<&Arc<Keyring>>) -> Arc<dyn Store> {
@@ -215,6 +215,43 @@ fn records_stay_readable_after_a_key_rotation_before_they_are_reencrypted() {
         keys.rotate(Rotation::All).unwrap();
         holds(&*store, 2)
     });
+}
+
+#[test]
+fn the_key_of_a_purged_keyspace_is_dropped_after_the_next_rotation() {
+    let disk = Disk::new(Engine::Fjall);
+    let (store, keys) = disk.start();
+    write(&*store, 0..10);
+    let current = |keys: &Keyring| -> Vec<Option<KeyspaceId>> {
+        let all = keys.overview().keys.into_iter();
+        all.filter(|it| it.is_current)
+            .map(|it| it.keyspace)
+            .collect()
+    };
+    let unpurged = [None, Some(KeyspaceId(0)), Some(KeyspaceId(1))];
+    keys.cover([0, 1, 9000].map(KeyspaceId)).unwrap();
+    keys.cover([0, 1].map(KeyspaceId)).unwrap();
+    assert_eq!(current(&keys)[3..], [Some(KeyspaceId(9000))]);
+    keys.rotate(Rotation::All).unwrap();
+    assert_eq!(current(&keys), unpurged);
+    keys.rewrite(&*store).unwrap();
+    drop(store);
+    let (store, keys) = disk.start();
+    assert_eq!(keys.overview().keys.len(), unpurged.len());
+    assert!(holds(&*store, 10));
+}
+
+#[test]
+fn the_keys_of_purged_keyspaces_do_not_prevent_a_rotation() {
+    let disk = Disk::new(Engine::Memory);
+    let (_, keys) = disk.start();
+    let purged = DataKey {
+        keyspace: Some(2),
+        ..keys.kept().listed.keys[0].clone()
+    };
+    keys.kept().listed.keys.resize(DATA_KEYS_MAX, purged);
+    keys.rotate(Rotation::All).unwrap();
+    assert_eq!(keys.overview().keys.len(), DATA_KEYS_MAX + 3);
 }
 
 #[test]
