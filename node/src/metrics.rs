@@ -13,8 +13,10 @@
 //! 5. `metrics/http.rs`: the `/metrics` and `/healthz` endpoints.
 //! 6. `metrics/verification.rs`: the progress of the scrub and of repair.
 //! 7. `metrics/operations.rs`: client requests and their latency.
+//! 8. `metrics/keyspaces.rs`: the series of each keyspace, which end when the keyspace is purged.
 
 mod http;
+mod keyspaces;
 mod operations;
 mod peers;
 mod security;
@@ -24,12 +26,12 @@ pub(crate) mod verification;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hansa_certs::chain::Validity;
 use hansa_consistency::effect::Note;
-use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Status;
 use prometheus_client::encoding::{EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -39,12 +41,12 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
 
 use crate::driver::{Condition, GroupStats, Observer, ReadStats};
-use crate::limits::KEYSPACES_MAX;
 use crate::limits::RENEW_BEFORE;
 use crate::settings::{LiveNames, Names};
 
 pub(crate) use self::http::pages;
 pub use self::http::{Health, serve};
+use self::keyspaces::KeyspaceSeries;
 use self::operations::UsedSeries;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
 use self::streams::StreamMetrics;
@@ -312,8 +314,7 @@ pub struct Metrics {
     pub(crate) streams: StreamMetrics,
     names: LiveNames,
     disk_timer: Mutex<DiskWaitTimer>,
-    /// Keyspace names by number, with an entry for every possible keyspace.
-    keyspaces: Vec<OnceLock<Word>>,
+    keyspaces: KeyspaceSeries,
     topology_epoch: Gauge,
     configuration_version: Gauge,
     topology_drift: Gauge,
@@ -323,7 +324,8 @@ pub struct Metrics {
     store_bytes: Gauge,
     operations: Family<Words<4>, Counter>,
     operation_seconds: Family<Words<3>, Histogram, fn() -> Histogram>,
-    used_series: UsedSeries,
+    /// The series of requests that name an unknown keyspace.
+    unknown_keyspace: UsedSeries,
     pipes: Gauge,
     connections: Family<Labels<1>, Gauge>,
     connections_refused: Family<Labels<1>, Counter>,
@@ -393,7 +395,7 @@ impl Metrics {
         let mut metrics = Metrics {
             registry: registry_of(&names, node),
             security: SecurityMetrics::default(),
-            keyspaces: vec![OnceLock::new(); KEYSPACES_MAX],
+            keyspaces: KeyspaceSeries::default(),
             topology_epoch: Gauge::default(),
             configuration_version: Gauge::default(),
             topology_drift: Gauge::default(),
@@ -409,7 +411,7 @@ impl Metrics {
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latency),
             streams: StreamMetrics::default(),
-            used_series: UsedSeries::default(),
+            unknown_keyspace: UsedSeries::default(),
             pipes: Gauge::default(),
             connections: Family::default(),
             connections_refused: Family::default(),
@@ -636,9 +638,7 @@ impl Metrics {
 
     /// Records the topology in use. `drift` is the number of differences between it and the node's topology file.
     pub(crate) fn goes_by(&self, names: &Names, drift: usize) {
-        for (word, keyspace) in self.keyspaces.iter().zip(names.keyspaces()) {
-            word.get_or_init(|| Word::Shared(keyspace.name.as_str().into()));
-        }
+        self.update_keyspaces(names);
         self.topology_epoch.set(names.epoch() as i64);
         self.configuration_version.set(names.version() as i64);
         self.topology_drift.set(drift as i64);
@@ -699,15 +699,7 @@ impl Metrics {
         self.move_shards_left.set(status.moves.shards_left as i64);
         self.ended_logs.set(status.ended_logs as i64);
         self.entries_applied.set(status.entries_applied as i64);
-        let keyspaces = self.keyspaces.iter().map_while(OnceLock::get);
-        for (id, keyspace) in (0..).map(KeyspaceId).zip(keyspaces) {
-            let found = status.conflicts.get(&id).copied().unwrap_or(0);
-            let counter = self
-                .conflicts
-                .get_or_create(&[("keyspace", keyspace.clone())]);
-            // Set the counter instead of incrementing it, because the replica reports its total since startup.
-            counter.inner().store(found, Ordering::Relaxed);
-        }
+        self.set_conflicts(&status.conflicts);
         for peer in &status.peers {
             let labels = peer_labels(&self.names.get(), peer.node);
             let seconds = |time: Option<Duration>| time.map_or(-1.0, |time| time.as_secs_f64());

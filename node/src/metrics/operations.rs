@@ -10,8 +10,7 @@ use hansa_consistency::key::KeyspaceId;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 
-use super::{Metrics, WAITS, Word};
-use crate::limits::KEYSPACES_MAX;
+use super::{Metrics, WAITS, Word, Words};
 
 /// The command, level and outcome of a request.
 type RequestLabels = [&'static str; 3];
@@ -32,13 +31,17 @@ impl Series {
     }
 }
 
-/// The series in use, by keyspace. The last list is for requests that name an unknown keyspace.
-pub(super) struct UsedSeries(Vec<RwLock<Vec<Series>>>);
+/// The series that the requests to one keyspace have used.
+#[derive(Default)]
+pub(super) struct UsedSeries(RwLock<Vec<Series>>);
 
-impl Default for UsedSeries {
-    fn default() -> UsedSeries {
-        UsedSeries((0..=KEYSPACES_MAX).map(|_| RwLock::default()).collect())
-    }
+fn all_labels(keyspace: &Word, [command, level, outcome]: RequestLabels) -> Words<4> {
+    [
+        ("keyspace", keyspace.clone()),
+        ("command", Word::Fixed(command)),
+        ("level", Word::Fixed(level)),
+        ("outcome", Word::Fixed(outcome)),
+    ]
 }
 
 impl Metrics {
@@ -50,9 +53,12 @@ impl Metrics {
         outcome: &'static str,
         took: Duration,
     ) {
-        let index = keyspace.map_or(KEYSPACES_MAX, |it| usize::from(it.0));
-        let name = self.keyspaces.get(index).and_then(|it| it.get());
-        let list = &self.used_series.0[name.map_or(KEYSPACES_MAX, |_| index)];
+        // Hold the lock until the request is counted, so that a concurrent purge cannot miss a new series.
+        let (keyspaces, unknown) = (self.keyspaces.read(), Word::Fixed("unknown"));
+        let (name, UsedSeries(list)) = match keyspace.and_then(|id| keyspaces.get(&id)) {
+            Some(it) => (&it.label, &it.requests),
+            None => (&unknown, &self.unknown_keyspace),
+        };
         let labels = [command, level, outcome];
         // Ignore lock poisoning: the only update is a single insertion, so a panic cannot leave the list invalid.
         let used = list.read().unwrap_or_else(PoisonError::into_inner);
@@ -61,7 +67,7 @@ impl Metrics {
             return;
         }
         drop(used);
-        let series = self.series(name.cloned().unwrap_or(Word::Fixed("unknown")), labels);
+        let series = self.series(name, labels);
         series.record(took);
         let mut used = list.write().unwrap_or_else(PoisonError::into_inner);
         if used.iter().all(|it| it.labels != labels) {
@@ -69,14 +75,19 @@ impl Metrics {
         }
     }
 
-    fn series(&self, keyspace: Word, labels: RequestLabels) -> Series {
-        let [command, level, outcome] = labels;
-        let counted = [
-            ("keyspace", keyspace),
-            ("command", Word::Fixed(command)),
-            ("level", Word::Fixed(level)),
-            ("outcome", Word::Fixed(outcome)),
-        ];
+    /// Removes the series that the requests to a keyspace have used.
+    pub(super) fn remove_operations(&self, keyspace: &Word, used: UsedSeries) {
+        for series in used.0.into_inner().unwrap_or_else(PoisonError::into_inner) {
+            let counted = all_labels(keyspace, series.labels);
+            self.operations.remove(&counted);
+            let [timed @ .., _] = counted;
+            self.operation_seconds.remove(&timed);
+        }
+    }
+
+    fn series(&self, keyspace: &Word, labels: RequestLabels) -> Series {
+        let [command, _, outcome] = labels;
+        let counted = all_labels(keyspace, labels);
         let count = self.operations.get_or_create_owned(&counted);
         let [timed @ .., _] = counted;
         // Record the latency only of successful requests that do not wait for changes. Rejections are often immediate, so they would

@@ -37,13 +37,26 @@ impl SecurityMetrics {
 
     /// Returns the counters for a keyspace and a region. All callers share them.
     pub(crate) fn crossing(&self, keyspace: &str, region: &str) -> Crossing {
-        let labels = vec![
-            ("keyspace", keyspace.to_owned()),
-            ("peer_region", region.to_owned()),
-        ];
+        let labels = crossing_labels(keyspace, region);
         Crossing {
             sent_bytes: self.sent.get_or_create(&labels).clone(),
             refused: self.refused.get_or_create(&labels).clone(),
         }
     }
+
+    /// Removes the counters of a keyspace for these regions.
+    pub(super) fn remove_keyspace(&self, keyspace: &str, regions: &[String]) {
+        for region in regions {
+            let labels = crossing_labels(keyspace, region);
+            self.sent.remove(&labels);
+            self.refused.remove(&labels);
+        }
+    }
+}
+
+fn crossing_labels(keyspace: &str, region: &str) -> PeerLabels {
+    vec![
+        ("keyspace", keyspace.to_owned()),
+        ("peer_region", region.to_owned()),
+    ]
 }

@@ -1,6 +1,8 @@
 //! Metrics for change streams, the change history and consumers.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hansa_consistency::replica::Status;
 use hansa_proto::v1;
@@ -20,6 +22,8 @@ pub(crate) struct StreamMetrics {
     waiting: Gauge,
     pub(crate) told: Counter,
     stalled: Family<PeerLabels, Counter>,
+    /// The labels of the series in `stalled`, which a family cannot list.
+    stalled_labels: Mutex<BTreeSet<PeerLabels>>,
     history: Gauge,
     stable_behind: Gauge,
     lag: Family<PeerLabels, Gauge<f64, AtomicU64>>,
@@ -63,7 +67,27 @@ impl StreamMetrics {
             ("keyspace", keyspace.to_owned()),
             ("level", level.to_owned()),
         ];
+        let mut all = self.lock_stalled_labels();
         self.stalled.get_or_create(&labels).inc();
+        all.insert(labels);
+    }
+
+    /// Removes the series of a keyspace.
+    pub(super) fn remove_keyspace(&self, keyspace: &str) {
+        let label = ("keyspace", keyspace.to_owned());
+        self.lock_stalled_labels().retain(|labels| {
+            let stays = !labels.contains(&label);
+            if !stays {
+                self.stalled.remove(labels);
+            }
+            stays
+        });
+    }
+
+    fn lock_stalled_labels(&self) -> MutexGuard<'_, BTreeSet<PeerLabels>> {
+        // Poisoning is harmless: the set is valid at every moment.
+        let labels = self.stalled_labels.lock();
+        labels.unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn status(&self, status: &Status) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::key::RegionId;
+use hansa_consistency::key::{KeyspaceId, RegionId};
 use hansa_consistency::replica::{PairProgress, PeerStatus, RepairProgress, Standing};
 use hansa_consistency::request::Level;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
