@@ -17,7 +17,7 @@ use hansa_consistency::limits::CLOCKS_APART_MAX_MS;
 use hansa_consistency::request::Level;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::KEYSPACES_MAX;
+use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};
 use crate::settings::{Names, level_from, level_name};
 use crate::store::directory::replace_file;
 
@@ -87,6 +87,17 @@ impl Chosen {
         };
         next
     }
+
+    /// Removes the levels of keyspaces that were purged so long ago that the cluster no longer has their names.
+    #[must_use]
+    pub(crate) fn without_unknown_keyspaces(mut self, names: &Names) -> Chosen {
+        // A cluster that has used fewer numbers still has all names.
+        if names.keyspaces().len() > KEYSPACES_MAX {
+            let known = names.known_keyspace_names();
+            self.levels.retain(|name, _| known.contains(name.as_str()));
+        }
+        self
+    }
 }
 
 /// One keyspace's level.
@@ -129,13 +140,14 @@ impl DefaultLevels {
                  settings");
             Chosen::default()
         });
+        let since = after_all_clocks(clock());
         let none = |_| KeyspaceLevel {
             level: AtomicU8::new(0),
-            since: AtomicU64::new(after_all_clocks(clock()).0),
+            since: AtomicU64::new(since.0),
         };
         let levels = DefaultLevels {
             path,
-            current: (0..KEYSPACES_MAX).map(none).collect(),
+            current: (0..KEYSPACE_NUMBERS_MAX).map(none).collect(),
             version: AtomicU64::new(0),
             chosen: Mutex::new(StoredLevels {
                 names,

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
-use hansa_consistency::configuration::FORMAT_3;
+use hansa_consistency::configuration::{FORMAT_3, FORMAT_4};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
@@ -118,6 +118,11 @@ impl Greeting {
     /// Whether all nodes have agreed on format 3 or a newer one. Once true, it stays true.
     pub(crate) fn writes_format_3(&self) -> bool {
         self.formats.written() >= FORMAT_3
+    }
+
+    /// Whether all nodes have agreed on format 4 or a newer one. Once true, it stays true.
+    pub(crate) fn writes_format_4(&self) -> bool {
+        self.formats.written() >= FORMAT_4
     }
 
     /// Whether a node, which may be this node, is known to accept this format.

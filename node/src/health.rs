@@ -195,8 +195,8 @@ fn spare_of(voters: &NodesByName<'_>) -> Option<usize> {
     spare(all, up)
 }
 
-/// Returns the warning that few numeric IDs are left for new nodes, if the reply has it. The warning concerns the whole cluster, so one
-/// reply is enough.
+/// Returns the warning that few numeric IDs are left for new nodes or keyspaces, if the reply has it. The warning concerns the whole
+/// cluster, so one reply is enough.
 fn number_shortage(reply: &StatusReply) -> Option<(Severity, String)> {
     let trouble = &reply.node_numbers_trouble;
     (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))

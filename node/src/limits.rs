@@ -433,8 +433,12 @@ pub const QUIET_BYTES: u64 = 16 << 20;
 /// The most nodes in a topology.
 pub const NODES_MAX: usize = 1024;
 
-/// The most keyspaces in a topology.
+/// The most keyspaces in a cluster. A dropped keyspace counts until it is purged, because nodes keep its shards until then.
 pub const KEYSPACES_MAX: usize = 256;
+
+/// The most keyspaces that a cluster can create over its lifetime. Each keyspace gets a number that is never reused. A number adds up to 80
+/// bytes to a peer's handshake, which must stay below [`MESSAGE_BYTES_MAX`].
+pub(crate) const KEYSPACE_NUMBERS_MAX: usize = 16_384;
 
 /// The largest topology file that can be applied, in bytes, including the values from `--set`.
 pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
@@ -482,7 +486,8 @@ pub const PROVIDER_WITHIN: Duration = hansa_backup::provider::PROVIDER_WITHIN;
 /// The largest output of a key provider, in bytes. A wrapped key takes a few hundred.
 pub const WRAPPED_BYTES_MAX: u64 = hansa_backup::provider::WRAPPED_BYTES_MAX;
 
-/// The most data keys of one node. Each rotation adds one per keyspace, and unused keys are dropped only at startup.
+/// The most data keys of one node, without the keys of purged keyspaces. Each rotation adds one per keyspace, and unused keys are dropped
+/// only at startup.
 pub const DATA_KEYS_MAX: usize = 16_384;
 
 /// How often a node that encrypts its store checks whether its keys were rotated.

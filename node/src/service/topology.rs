@@ -343,9 +343,12 @@ impl Edge {
         Ok(next)
     }
 
-    /// Returns a warning if few *node numbers* are left for new nodes. Stored data identifies each node by such a number.
+    /// Returns a warning if few *numbers* are left for new nodes or new keyspaces. Stored data identifies each of them by such a number.
     pub(super) fn number_shortage(&self) -> Option<String> {
-        self.names().number_shortage(self.may_reuse_numbers())
+        let names = self.names();
+        let of_nodes = names.number_shortage(self.may_reuse_numbers());
+        let warnings = of_nodes.into_iter().chain(names.keyspace_number_shortage());
+        warnings.reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// Whether the cluster writes stored format 3 or later, in which a new node can get the numeric ID of a removed node.
@@ -370,6 +373,7 @@ impl Edge {
         let others = members.filter(|node| *node != self.node);
         Reuse {
             is_supported: self.may_reuse_numbers(),
+            writes_format_4: self.greeting().is_some_and(|it| it.writes_format_4()),
             known_to_all: others.map(known_to).fold(names.version(), u64::min),
             given_up: BTreeSet::new(),
         }

@@ -18,12 +18,14 @@
 //! 9. `topology/dropped.rs`: dropped keyspaces.
 //! 10. `topology/protection.rs`: residency, read-only regions and encryption.
 //! 11. `topology/zones.rs`: the zones of nodes.
+//! 12. `topology/keyspace_limits.rs`: the limits on the number of keyspaces.
 
 pub(super) mod apply;
 pub(super) mod change;
 mod dropped;
 pub(super) mod file;
 pub(super) mod fleet;
+mod keyspace_limits;
 pub(super) mod names;
 pub(super) mod numbers;
 pub(super) mod protection;

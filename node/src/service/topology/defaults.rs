@@ -31,7 +31,10 @@ impl Edge {
         let about = level.map_or("topology", Level::name).to_owned();
         let set = |newest: Chosen| match newest.level(&request.keyspace) == level {
             true => Ok(newest),
-            false => Ok(newest.with(&request.keyspace, level)),
+            false => {
+                let next = newest.with(&request.keyspace, level);
+                Ok(next.without_unknown_keyspaces(&self.names()))
+            }
         };
         let change = |newest: Chosen| match request.if_version {
             Some(version) if version != newest.version => Err(changed(newest.version)),

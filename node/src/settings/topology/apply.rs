@@ -13,9 +13,10 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 
 use super::dropped::Dropped;
+use super::keyspace_limits;
 use super::names::layout;
 use super::numbers::Reuse;
-use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
+use crate::limits::{NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 use crate::settings::{Change, KEYS_TYPE, Names, SettingsError, TopologySpec};
 
 /// The fields that a running cluster can change. The function `not_made` builds the error that lists unsupported changes, and leaves these
@@ -164,12 +165,7 @@ impl Names {
         // are dropped or restored.
         check_restricted_regions(self, &next)?;
         check_ttls(self, &next, reuse.is_supported)?;
-        if next.keyspaces().len() > KEYSPACES_MAX {
-            return Err(ChangeRefused(format!(
-                "a cluster can have at most {KEYSPACES_MAX} keyspaces over its lifetime, including dropped keyspaces; use \
-                 an existing keyspace"
-            )));
-        }
+        keyspace_limits::check(self, &next, reuse.writes_format_4)?;
         if next.regions().len() > REGIONS_MAX {
             return Err(ChangeRefused(format!(
                 "a cluster can have at most {REGIONS_MAX} region names over its lifetime, including removed regions; reuse \

@@ -2,13 +2,25 @@
 //!
 //! A dropped keyspace keeps its number, by which stored data refers to it. Its replicas also keep its data until it is *purged*. Until
 //! then, a topology that lists the keyspace again restores it.
+//!
+//! A number is never reused, because cursors, stopped nodes and old disks may still refer to it. To keep the configuration small, only the
+//! most recently purged keyspaces keep their names and settings. Each of the others is reduced to a *placeholder*, which has only the
+//! number, type and shard count. The core requires that those never change.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::Mixing;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::DROPPED_KEPT_FOR;
+use super::{level_name, mixing_name};
+use crate::limits::{DROPPED_KEPT_FOR, KEYSPACES_MAX};
 use crate::settings::{ChangeRefused, KEYS_TYPE, KeyspaceSettings, Protection, TopologySpec};
+
+/// How many purged keyspaces keep their names and settings. Nodes before stored format 4 cannot read placeholders. With this value, the
+/// first placeholder appears only after the cluster has used more than [`KEYSPACES_MAX`] numbers, which requires that format.
+const PURGED_NAMES_KEPT: usize = KEYSPACES_MAX;
 
 /// A dropped keyspace, with the settings that it had.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -21,9 +33,37 @@ struct Keyspace {
     read_only: BTreeSet<String>,
     /// When the keyspace is due to be purged, in Unix milliseconds. `None` once it is purged.
     kept_until_ms: Option<u64>,
+    /// The topology epoch in which the keyspace was purged, if it was recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    purged_in_epoch: Option<u64>,
 }
 
 impl Keyspace {
+    fn placeholder(number: usize, value_type: String, shards: u16) -> Keyspace {
+        Keyspace {
+            number,
+            settings: KeyspaceSettings {
+                name: String::new(),
+                value_type,
+                regions: Vec::new(),
+                replicas: 1,
+                shards,
+                default_level: level_name(Level::Eventual).to_owned(),
+                mixing: mixing_name(Mixing::StrongWins).to_owned(),
+                ttl: None,
+            },
+            restricted: false,
+            encrypted_by: None,
+            read_only: BTreeSet::new(),
+            kept_until_ms: None,
+            purged_in_epoch: None,
+        }
+    }
+
+    fn is_placeholder(&self) -> bool {
+        self.settings.name.is_empty()
+    }
+
     fn is_kept_as(&self, name: &str) -> bool {
         self.kept_until_ms.is_some() && self.settings.name == name
     }
@@ -38,9 +78,43 @@ impl Keyspace {
     }
 }
 
+/// A dropped keyspace as the configuration stores it.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredKeyspace {
+    /// The number, type and shard count.
+    Placeholder(usize, String, u16),
+    Named(Box<Keyspace>),
+}
+
 /// All dropped keyspaces, in the order of their numbers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<StoredKeyspace>", into = "Vec<StoredKeyspace>")]
 pub(super) struct Dropped(Vec<Keyspace>);
+
+impl From<Vec<StoredKeyspace>> for Dropped {
+    fn from(stored: Vec<StoredKeyspace>) -> Dropped {
+        let load = |it: StoredKeyspace| match it {
+            StoredKeyspace::Placeholder(number, value_type, shards) => {
+                Keyspace::placeholder(number, value_type, shards)
+            }
+            StoredKeyspace::Named(keyspace) => *keyspace,
+        };
+        Dropped(stored.into_iter().map(load).collect())
+    }
+}
+
+impl From<Dropped> for Vec<StoredKeyspace> {
+    fn from(dropped: Dropped) -> Vec<StoredKeyspace> {
+        let store = |it: Keyspace| match it.is_placeholder() {
+            true => {
+                StoredKeyspace::Placeholder(it.number, it.settings.value_type, it.settings.shards)
+            }
+            false => StoredKeyspace::Named(Box::new(it)),
+        };
+        dropped.0.into_iter().map(store).collect()
+    }
+}
 
 impl Dropped {
     pub(super) fn is_empty(&self) -> bool {
@@ -49,7 +123,18 @@ impl Dropped {
 
     /// Whether the keyspace with this number is dropped.
     pub(super) fn has(&self, number: usize) -> bool {
-        self.0.iter().any(|it| it.number == number)
+        self.get(number).is_some()
+    }
+
+    fn get(&self, number: usize) -> Option<&Keyspace> {
+        let at = self.0.binary_search_by_key(&number, |it| it.number).ok()?;
+        self.0.get(at)
+    }
+
+    /// The names of all dropped keyspaces except placeholders.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        let named = self.0.iter().filter(|it| !it.is_placeholder());
+        named.map(|it| it.settings.name.as_str())
     }
 
     /// The names of the dropped keyspaces that are not purged yet, each with the time at which its purge is due, in Unix milliseconds.
@@ -62,6 +147,7 @@ impl Dropped {
     /// gets a name that is not valid in a file, so that a new keyspace can use its old name.
     pub(super) fn among(&self, named: &TopologySpec) -> TopologySpec {
         let mut all = named.clone();
+        let mut listed = std::mem::take(&mut all.topology.keyspaces).into_iter();
         for it in &self.0 {
             let mut settings = it.settings.clone();
             let is_there = |name: &String| named.topology.regions.iter().any(|it| it.name == *name);
@@ -79,11 +165,14 @@ impl Dropped {
                 .iter()
                 .any(|name| !it.read_only.contains(name));
             let keyspaces = &mut all.topology.keyspaces;
-            keyspaces.insert(it.number.min(keyspaces.len()), settings);
+            let gap = it.number.saturating_sub(keyspaces.len());
+            keyspaces.extend(listed.by_ref().take(gap));
+            keyspaces.push(settings);
             if is_voted_on {
                 all.set_read_only(&it.settings.name, &it.read_only);
             }
         }
+        all.topology.keyspaces.extend(listed);
         all
     }
 
@@ -106,10 +195,10 @@ impl Dropped {
                 .position(|it| it.name == *name)
         };
         let keyspaces = &mut next.topology.keyspaces;
-        keyspaces.sort_by_key(|it| number(&it.name).unwrap_or(usize::MAX));
+        keyspaces.sort_by_cached_key(|it| number(&it.name).unwrap_or(usize::MAX));
         let mut dropped = Vec::new();
         for (number, settings) in all.topology.keyspaces.iter().enumerate() {
-            let known = self.0.iter().find(|it| it.number == number);
+            let known = self.get(number);
             let named = keyspaces.iter().find(|it| it.name == settings.name);
             let protection = all.protection(&settings.name);
             match (known, named) {
@@ -121,6 +210,7 @@ impl Dropped {
                     encrypted_by: protection.encrypted_by,
                     read_only: protection.read_only,
                     kept_until_ms: Some(now_ms + DROPPED_KEPT_FOR.as_millis() as u64),
+                    purged_in_epoch: None,
                 }),
                 (Some(_), Some(named)) => {
                     let wanted = next
@@ -139,23 +229,38 @@ impl Dropped {
         purge
             .iter()
             .try_for_each(|name| dropped.purge(name, next))?;
+        dropped.reduce_to_placeholders();
         dropped.check_has_regions(next)?;
         Ok(dropped)
     }
 
-    /// Purges a dropped keyspace. This is idempotent. Fails if `next` has a keyspace of this name, even if an earlier keyspace
-    /// of that name was purged.
+    /// Purges a dropped keyspace. This is idempotent until the keyspace becomes a placeholder. Fails if `next` has a keyspace of this name,
+    /// even if an earlier keyspace of that name was purged.
     fn purge(&mut self, name: &str, next: &TopologySpec) -> Result<(), ChangeRefused> {
         let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
-        if stays || !self.0.iter().any(|it| it.settings.name == name) {
+        if stays || !self.names().any(|it| it == name) {
             return Err(ChangeRefused::new(format!(
                 "cannot purge `{name}` because it is not a dropped keyspace; to purge a keyspace, remove it from the topology"
             )));
         }
         for it in self.0.iter_mut().filter(|it| it.is_kept_as(name)) {
             it.kept_until_ms = None;
+            it.purged_in_epoch = Some(next.topology.epoch);
         }
         Ok(())
+    }
+
+    /// Replaces the purged keyspaces with placeholders, except for the most recently purged keyspaces.
+    fn reduce_to_placeholders(&mut self) {
+        let all = self.0.iter_mut();
+        let mut purged: Vec<&mut Keyspace> = all
+            .filter(|it| it.kept_until_ms.is_none() && !it.is_placeholder())
+            .collect();
+        purged.sort_by_key(|it| Reverse((it.purged_in_epoch, it.number)));
+        for it in purged.into_iter().skip(PURGED_NAMES_KEPT) {
+            let value_type = it.settings.value_type.clone();
+            *it = Keyspace::placeholder(it.number, value_type, it.settings.shards);
+        }
     }
 
     fn check_has_regions(&self, named: &TopologySpec) -> Result<(), ChangeRefused> {

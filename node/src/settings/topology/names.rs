@@ -79,6 +79,8 @@ pub struct Names {
     node_ids: BTreeMap<String, NodeId>,
     keyspaces: Vec<KeyspaceNames>,
     keyspace_ids: BTreeMap<String, KeyspaceId>,
+    /// The numbers of the keyspaces that are not dropped, in order.
+    named_ids: Vec<KeyspaceId>,
 }
 
 impl Names {
@@ -122,25 +124,30 @@ impl Names {
             });
         }
         let stored = all.dropped.among(described);
-        let (policies, keyspaces): (Vec<_>, Vec<_>) = (stored.topology.keyspaces.iter())
-            .map(|it| policy(&stored.topology, &all.regions, &stored.protections, it))
-            .collect::<Option<Vec<_>>>()
-            .ok_or_else(|| {
-                Problem::new(
-                    "keyspaces",
-                    "a keyspace setting has an unknown value",
-                    "check the topology file",
-                )
-            })?
-            .into_iter()
-            .unzip();
-        let ids = keyspaces
-            .iter()
-            .map(|it| it.name.clone())
-            .zip((0..).map(KeyspaceId));
-        let keyspace_ids = ids
-            .filter(|(_, id)| !all.dropped.has(id.0.into()))
+        let stored_ids: BTreeMap<&str, KeyspaceId> = (stored.topology.keyspaces.iter())
+            .map(|it| it.name.as_str())
+            .zip((0..).map(KeyspaceId))
             .collect();
+        let (policies, keyspaces): (Vec<Keyspace>, Vec<KeyspaceNames>) =
+            (stored.topology.keyspaces.iter())
+                .map(|it| policy(&stored_ids, &all.regions, &stored.protections, it))
+                .collect::<Option<Vec<_>>>()
+                .ok_or_else(|| {
+                    Problem::new(
+                        "keyspaces",
+                        "a keyspace setting has an unknown value",
+                        "check the topology file",
+                    )
+                })?
+                .into_iter()
+                .unzip();
+        let (mut keyspace_ids, mut named_ids) = (BTreeMap::new(), Vec::new());
+        for (id, it) in (0..).map(KeyspaceId).zip(&keyspaces) {
+            if !all.dropped.has(usize::from(id.0)) {
+                keyspace_ids.insert(it.name.clone(), id);
+                named_ids.push(id);
+            }
+        }
         let later = layout(&stored).into_iter().skip(all.layout.len());
         let mut topology = Topology {
             cluster: ClusterId::of(&settings.cluster_id),
@@ -165,6 +172,7 @@ impl Names {
             nodes,
             node_ids,
             keyspace_ids,
+            named_ids,
             keyspaces,
         })
     }
@@ -248,6 +256,13 @@ impl Names {
     /// The dropped keyspaces whose data is kept, and until when, in milliseconds since 1970.
     pub(crate) fn dropped(&self) -> impl Iterator<Item = (&str, u64)> {
         self.numbers.iter().flat_map(|it| it.dropped.kept())
+    }
+
+    /// The names of the existing keyspaces, and of the dropped keyspaces whose names the configuration still has.
+    pub(crate) fn known_keyspace_names(&self) -> BTreeSet<&str> {
+        let dropped = self.numbers.iter().flat_map(|it| it.dropped.names());
+        let existing = self.keyspace_ids.keys().map(String::as_str);
+        existing.chain(dropped).collect()
     }
 
     pub(super) fn numbers(&self) -> Numbers {
@@ -364,8 +379,8 @@ impl Names {
 
     /// The keyspaces that are not dropped, with their numbers.
     pub(crate) fn named_keyspaces(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceNames)> {
-        let all = (0..).map(KeyspaceId).zip(&self.keyspaces);
-        all.filter(|(_, it)| self.keyspace_ids.contains_key(&it.name))
+        let ids = self.named_ids.iter();
+        ids.filter_map(|id| Some((*id, self.keyspace_names(*id)?)))
     }
 
     /// Whether a keyspace has a time to live and is not of type register.
@@ -556,7 +571,7 @@ fn read_only(stored: &TopologySpec, regions: &[String]) -> BTreeSet<(KeyspaceId,
 }
 
 fn policy(
-    settings: &TopologySettings,
+    ids: &BTreeMap<&str, KeyspaceId>,
     regions: &[String],
     protections: &Protections,
     keyspace: &super::KeyspaceSettings,
@@ -579,29 +594,23 @@ fn policy(
         },
     };
     let own = protections.get(&keyspace.name).cloned().unwrap_or_default();
-    let all = || {
-        (0..)
-            .map(KeyspaceId)
-            .zip(settings.keyspaces.iter().map(|it| &it.name))
-    };
-    let id_of = |name: String| all().find_map(|(id, it)| (*it == name).then_some(id));
-    let is_part = |name| {
-        protections
-            .get(name)
-            .is_some_and(|it| it.part_of.as_ref() == Some(&keyspace.name))
-    };
+    let id_of = |name: &str| ids.get(name).copied();
+    let mut parts: Vec<KeyspaceId> = protections
+        .iter()
+        .filter(|(_, it)| it.part_of.as_ref() == Some(&keyspace.name))
+        .filter_map(|(name, _)| id_of(name.as_str()))
+        .collect();
+    parts.sort_unstable();
     let holds_keys = keyspace.value_type == KEYS_TYPE;
     let names = KeyspaceNames {
         name: keyspace.name.clone(),
         default_level: level_from(&keyspace.default_level)?,
         restricted: own.restricted || holds_keys,
         holds_keys,
-        encrypted_by: own.encrypted_by.and_then(id_of),
-        part_of: own.part_of.and_then(id_of),
+        encrypted_by: own.encrypted_by.as_deref().and_then(id_of),
+        part_of: own.part_of.as_deref().and_then(id_of),
         prefix: own.prefix,
-        parts: all()
-            .filter_map(|(id, name)| is_part(name).then_some(id))
-            .collect(),
+        parts,
     };
     Some((policy, names))
 }

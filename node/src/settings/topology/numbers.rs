@@ -36,11 +36,13 @@ const WARN_BELOW: usize = 128;
 /// Replaces [`WARN_BELOW`] before format 3. The threshold is higher, because every join then uses up a number and an upgrade takes time.
 const WARN_BELOW_WITHOUT_REUSE: usize = 512;
 
-/// The facts about a running cluster that decide which node numbers a change may reuse.
+/// The facts about a running cluster that decide which node and keyspace numbers a change may use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reuse {
     /// Whether all nodes have agreed on stored format 3.
     pub(crate) is_supported: bool,
+    /// Whether all nodes have agreed on stored format 4, which allows more than 256 keyspace numbers.
+    pub(crate) writes_format_4: bool,
     /// The newest configuration version that every member is known to have.
     pub(crate) known_to_all: u64,
     /// The nodes that the change force-removes.

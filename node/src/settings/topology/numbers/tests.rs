@@ -17,6 +17,7 @@ const FILE: &str = r#"cluster_id = "c"
 fn supported() -> Reuse {
     Reuse {
         is_supported: true,
+        writes_format_4: false,
         known_to_all: u64::MAX,
         given_up: BTreeSet::new(),
     }
