@@ -12,7 +12,8 @@
 //! # Terms
 //!
 //! * A *chain* is an unbroken stretch of one keyspace's change stream, with the full backups that were taken during it.
-//! * A *segment* holds consecutive changes of a chain. An idle keyspace needs no segments.
+//! * A *segment* holds the changes between two cursors of a chain. A cursor has one time per region, so the segments are not in the
+//!   order of time. An idle keyspace needs no segments.
 //! * A *term* is the period in which one process writes the archive. Its number is that of its first catalog.
 //! * The *state at a time* is the merge of all log entries up to that time.
 //!
@@ -20,13 +21,13 @@
 //!
 //! * A file belongs to the archive only if the newest catalog refers to it, and it is durable before that catalog is.
 //! * A file's name contains the term that wrote it, so no process overwrites the files of another process.
-//! * A full backup contains every entry up to its start, and no entry after its completion. The state at a time is therefore a full
-//!   backup that was complete by then, merged with the changes from the backup's start up to that time.
+//! * A full backup contains every change in the segments before its first segment, and no entry after its completion. The state at a time
+//!   is therefore a full backup that was complete by then, merged with the changes up to that time in all later segments.
 //!
 //! # Reading order
 //!
 //! 1. `archive/catalog.rs`: the catalog, and the times that can be restored. `archive/policy.rs`, `archive/timeline.rs` and
-//!    `archive/request.rs` define its settings, its clocks and its answers to requests.
+//!    `archive/request.rs` define its settings, its clocks and its answers to requests. `archive/coverage.rs` tracks the regions.
 //! 2. `archive/layout.rs`: the names of files.
 //! 3. `archive/storage.rs`: the directory or bucket.
 //! 4. `archive/segment.rs`: the format of a segment.
@@ -34,6 +35,7 @@
 //! 6. `archive/inspect.rs`: the commands `backup list` and `backup verify`.
 
 pub(crate) mod catalog;
+pub(crate) mod coverage;
 pub(crate) mod inspect;
 pub(crate) mod layout;
 pub(crate) mod policy;
@@ -155,7 +157,7 @@ impl Archive {
         })
     }
 
-    /// Reads the changes from the start of the full backup up to and including a time.
+    /// Reads the changes that the full backup may lack, up to and including a time.
     pub(crate) fn changes(
         &self,
         point: &RestorePoint,
@@ -163,6 +165,7 @@ impl Archive {
     ) -> anyhow::Result<ChangeReader> {
         Ok(ChangeReader {
             segments: self.segments(point, until_ms)?,
+            until_ms,
             path: Path::default(),
             pages: Vec::new().into_iter(),
             key: self.key()?,
@@ -170,12 +173,12 @@ impl Archive {
     }
 
     fn segments(&self, point: &RestorePoint, until_ms: u64) -> anyhow::Result<Segments> {
-        if until_ms > point.chain.through_ms {
+        if until_ms > point.chain.end_ms() {
             bail!(
                 "the backup of keyspace `{}` has no unbroken changes up to {}: they end at {}",
                 point.chain.keyspace.name,
                 crate::clock::format_time(until_ms),
-                crate::clock::format_time(point.chain.through_ms)
+                crate::clock::format_time(point.chain.end_ms())
             );
         }
         let (storage, chain, archive) =
@@ -194,7 +197,7 @@ impl Archive {
         let indexes = stream::iter(point.full.first_segment..point.chain.next_segment);
         Ok(Segments {
             ahead: indexes.map(read).buffered(SEGMENTS_AT_ONCE).boxed(),
-            until_ms,
+            last_ms: until_ms.saturating_add(point.chain.late_ms),
             is_done: false,
         })
     }
@@ -269,10 +272,10 @@ impl RowReader {
     }
 }
 
-/// The segments of a chain, up to the first one that reaches a time.
+/// The segments of a chain, up to the first one that is complete through a time.
 struct Segments {
     ahead: BoxStream<'static, anyhow::Result<(Path, Segment)>>,
-    until_ms: u64,
+    last_ms: u64,
     is_done: bool,
 }
 
@@ -284,14 +287,15 @@ impl Segments {
         let next = self.ahead.next().await.transpose()?;
         self.is_done = next
             .as_ref()
-            .is_none_or(|(_, it)| it.through_ms >= self.until_ms);
+            .is_none_or(|(_, it)| it.through_ms >= self.last_ms);
         Ok(next)
     }
 }
 
-/// The changes of all shards, in timestamp order. The full backup may already contain the first ones.
+/// The changes of all shards, in the order in which they were saved. The full backup may already contain some of them.
 pub(crate) struct ChangeReader {
     segments: Segments,
+    until_ms: u64,
     /// The current segment, and its remaining pages.
     path: Path,
     pages: std::vec::IntoIter<StoredPage>,
@@ -314,7 +318,7 @@ impl ChangeReader {
             let page = page.map_err(|why| anyhow!("{path}: {why}"))?;
             let decoded = hansa_backup::log::changes(&page.page.into());
             let (cluster, mut changes) = decoded.with_context(|| path.to_string())?;
-            changes.retain(|it| it.logged.ms() <= self.segments.until_ms);
+            changes.retain(|it| it.logged.ms() <= self.until_ms);
             if !changes.is_empty() {
                 return Ok(Some((cluster, changes)));
             }

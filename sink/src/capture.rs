@@ -2,7 +2,8 @@
 //! archive and its terms.
 //!
 //! Any number of processes can run the same backup. One of them is the *writer*, and the others are *standbys*. The
-//! writer *commits* a new catalog in every interval. A standby takes over when the catalog stops changing.
+//! writer *commits* a new catalog in every interval. A standby takes over when the catalog stops changing, or when the writer
+//! is on the smaller side of a partition.
 //!
 //! # Invariants
 //!
@@ -15,7 +16,7 @@
 //! # Reading order
 //!
 //! 1. This file: the settings, and the switch between standby and writer.
-//! 2. `capture/cluster.rs`: the calls to the cluster.
+//! 2. `capture/cluster.rs`: the calls to the cluster. `capture/choice.rs` chooses the node that supplies the changes.
 //! 3. `capture/destination.rs`: writes to the store, also on a full disk.
 //! 4. `capture/lease.rs`: commits and takeover. `capture/admission.rs` checks the settings first.
 //! 5. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
@@ -26,6 +27,7 @@
 
 mod admission;
 mod changes;
+mod choice;
 mod cluster;
 pub(crate) mod control;
 mod destination;
@@ -38,6 +40,7 @@ mod tests;
 mod upload;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -185,12 +188,24 @@ impl<C> Job<C> {
             let fulls = catalog.chains_of(name).into_iter().flat_map(|it| &it.fulls);
             fulls.map(|it| it.complete_ms).max().unwrap_or(0)
         };
+        let (mut complete, mut missing) = (Vec::new(), BTreeMap::<String, u64>::new());
+        for name in &names {
+            let mut chains = catalog.chains_of(name).into_iter();
+            let chain = chains.rfind(|it| it.range().is_some());
+            complete.push(chain.map_or(0, |it| it.through_ms));
+            for absent in chain.into_iter().flat_map(|it| it.missing_at(it.end_ms())) {
+                let since_ms = missing.entry(absent.region).or_insert(u64::MAX);
+                *since_ms = absent.since_ms.min(*since_ms);
+            }
+        }
         self.health.set_backup(BackupGauges {
             is_writer,
             newest_ms: names.iter().map(newest).min().unwrap_or(0),
             oldest_ms: names.iter().map(oldest).max().unwrap_or(0),
             full_ms: names.iter().map(full).min().unwrap_or(0),
             gaps: names.iter().map(|it| catalog.gaps(it).len() as u64).sum(),
+            complete_ms: complete.into_iter().min().unwrap_or(0),
+            missing,
         });
     }
 }

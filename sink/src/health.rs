@@ -2,7 +2,7 @@
 
 mod server;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::panic::Location;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -92,7 +92,7 @@ struct Wait {
     logged_at: Option<Instant>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Counters {
     delivered: u64,
     failed: u64,
@@ -105,7 +105,7 @@ struct Counters {
 }
 
 /// The state of a continuous backup. Times are Unix times in milliseconds, or 0 if there is no such time.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(crate) struct BackupGauges {
     pub(crate) is_writer: bool,
     /// The newest and the oldest time to which every keyspace can be restored.
@@ -114,6 +114,10 @@ pub(crate) struct BackupGauges {
     /// Every keyspace has a full backup from this time or later.
     pub(crate) full_ms: u64,
     pub(crate) gaps: u64,
+    /// Every keyspace has the writes of all regions up to this time.
+    pub(crate) complete_ms: u64,
+    /// The regions whose writes some newest restorable time lacks, each with the time up to which the backup has them.
+    pub(crate) missing: BTreeMap<String, u64>,
 }
 
 /// Returns whether a message may be logged now. If so, records the time.
@@ -166,7 +170,7 @@ impl Health {
 
     #[cfg(test)]
     pub(crate) fn backup(&self) -> BackupGauges {
-        self.lock().counters.backup.unwrap_or_default()
+        self.lock().counters.backup.clone().unwrap_or_default()
     }
 
     /// Writes a line to standard error, without throttling.

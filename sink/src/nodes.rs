@@ -1,5 +1,6 @@
 //! Finds the nodes of a cluster from a few endpoints, for the administrative calls of backups and restores.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use anyhow::{anyhow, ensure};
@@ -17,12 +18,21 @@ pub(crate) struct Node {
     url: String,
 }
 
+impl Node {
+    /// The number of regions that the node reaches, including its own.
+    pub(crate) fn reached_regions(&self) -> usize {
+        let peers = self.status.peers.iter().filter(|it| it.reachable);
+        let regions = peers.map(|it| &it.region).chain([&self.status.region]);
+        regions.collect::<BTreeSet<_>>().len()
+    }
+}
+
 /// A cluster as it was at one moment.
 #[derive(Clone)]
 pub(crate) struct Nodes {
     pub(crate) cluster_id: String,
     pub(crate) topology: TopologyReply,
-    /// The nodes that have responded. Voting nodes come first, and among them the nearest.
+    /// The nodes that have responded. Voting nodes come first, among them those on the larger side of a partition, and then the nearest.
     pub(crate) responding: Vec<Node>,
     /// The region of this process if it is configured, and otherwise the regions of the endpoints.
     pub(crate) near: Vec<String>,
@@ -91,6 +101,8 @@ impl Nodes {
         found.sort_by_key(|it| {
             (
                 it.status.standing() != Standing::Voting,
+                !it.status.strong_available,
+                Reverse(it.reached_regions()),
                 !near.contains(&it.status.region),
             )
         });

@@ -9,7 +9,7 @@
 //! * Memory does not depend on the size of the keyspace. Changes are sorted in temporary files, and rows are sent in batches. Only
 //!   `--keys-from` holds more: one shard of the keys of data subjects.
 //! * A restore checks all files that it needs before it writes the first row.
-//! * A restore records its time in the target keyspace before it writes the first row, so a keyspace never mixes two times.
+//! * A restore records its time and its files in the target keyspace before it writes the first row, so a keyspace never mixes two states.
 //! * Sending a row again is harmless, so a command can be killed at any moment.
 //! * Values that are encrypted per subject are never decrypted here. The nodes leave out those of erased subjects.
 //!
@@ -18,10 +18,11 @@
 //! 1. `time.rs` and `source.rs`: the arguments, and the keyspaces that they select.
 //! 2. `history.rs`: the past states of rows. `spool.rs` sorts their changes.
 //! 3. This file: the steps of a restore. `target.rs` creates the keyspace, `keys.rs` copies the keys of subjects, `record.rs` stores
-//!    the progress, and `copy.rs` writes the rows.
+//!    the progress, `basis.rs` fixes the files, and `copy.rs` writes the rows.
 //! 4. `undo.rs`: the undo command.
 //! 5. `calls.rs` and `progress.rs`: retries and progress reports.
 
+mod basis;
 mod calls;
 mod copy;
 mod history;
@@ -40,6 +41,7 @@ use anyhow::{Context as _, ensure};
 use hansa_backup::selection::{NAME_BYTES_MAX, is_name};
 use hansa_client::admin::KeyspaceInfo;
 
+use self::basis::Basis;
 use self::calls::{Caller, find_nodes};
 use self::keys::KeyOptions;
 use self::progress::row_count;
@@ -160,7 +162,7 @@ async fn find_jobs(
             time_ms,
         };
         let is_resumed = earlier.is_some();
-        let record = match earlier {
+        let mut record = match earlier {
             Some((store, record)) => store.check_goal(&record, &goal).map(|()| record)?,
             None => Record {
                 goal,
@@ -168,9 +170,17 @@ async fn find_jobs(
                 position: Vec::new(),
                 counts: Counts::default(),
                 is_complete: false,
+                basis: None,
             },
         };
-        let point = archive.point(name, time_ms)?;
+        let mut point = archive.point(name, time_ms)?;
+        let basis = record.basis.get_or_insert(Basis::of(archive, &point));
+        if !record.is_complete {
+            basis.limit(archive, &mut point)?;
+            for missing in &basis.missing {
+                eprintln!("warning: the backup of `{name}` is incomplete at that time: {missing}");
+            }
+        }
         jobs.push(Job {
             source: settings_of(archive, &point, nodes)?,
             point,
@@ -285,13 +295,22 @@ async fn finish(
         return Ok(());
     }
     let mut store = RecordStore::new(Caller::new(nodes, target)?, target);
-    store.save(record).await?;
+    let (stored, mut archive) = (store.save(record).await?, archive.clone());
+    // Another command may have begun the same restore in the meantime, with other files.
+    if stored.basis != record.basis
+        && let Some(basis) = stored.basis
+    {
+        archive = options.source.open().await?;
+        job.point = archive.point(&record.goal.keyspace, record.goal.time_ms)?;
+        basis.limit(&archive, &mut job.point)?;
+        record.basis = Some(basis);
+    }
     match job.is_resumed {
         true => eprintln!("{target}: resuming after {} rows", record.counts.restored),
         false => eprintln!("{target}: writing rows"),
     }
     let temporary = options.source.temporary_directory();
-    copy::copy_rows(archive, &job.point, &temporary, target, &mut store, record).await
+    copy::copy_rows(&archive, &job.point, &temporary, target, &mut store, record).await
 }
 
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
@@ -321,6 +340,9 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             if rows > 0 {
                 println!("  left out: {} ({why})", row_count(rows));
             }
+        }
+        for missing in job.record.basis.iter().flat_map(|it| &it.missing) {
+            println!("  incomplete: {missing}");
         }
     }
     Ok(())

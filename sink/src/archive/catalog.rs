@@ -14,6 +14,7 @@ use hansa_client::admin::KeyspaceInfo;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::coverage::RegionTimes;
 use super::policy::Policy;
 use super::request::Answer;
 use super::timeline::Timeline;
@@ -52,6 +53,18 @@ pub(crate) struct Catalog {
     /// The answers to the latest requests, oldest first.
     #[serde(default)]
     pub(crate) answers: Vec<Answer>,
+    /// `None` in a catalog of format 1, and before the first commit.
+    #[serde(default)]
+    pub(crate) reach: Option<Reach>,
+}
+
+/// How much of the cluster the writer reaches. A standby with a greater reach takes over.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct Reach {
+    /// Whether some responding node can reach a quorum.
+    pub(crate) has_quorum: bool,
+    /// The greatest number of regions that a responding node reaches, including its own.
+    pub(crate) regions: usize,
 }
 
 /// An unbroken stretch of one keyspace's changes.
@@ -63,8 +76,17 @@ pub(crate) struct Chain {
     definition: String,
     /// The position in the change stream after the last segment.
     pub(crate) cursor: String,
-    /// The segments contain every change up to and including this time.
+    /// The segments contain the changes of all regions up to and including this time.
     pub(crate) through_ms: u64,
+    /// No region is behind `through_ms`. Empty if only nodes of version 0.2.0 have served the chain, whose cursor is then at level `stable`.
+    #[serde(default)]
+    pub(crate) regions: RegionTimes,
+    /// The newest time that the other regions have reached while a region was missing. See `archive/coverage.rs`.
+    #[serde(default)]
+    pub(crate) reached_ms: u64,
+    /// A strong write can be logged late. No change is this far or further before the `through_ms` of an earlier segment.
+    #[serde(default)]
+    pub(crate) late_ms: u64,
     /// The reason why the chain cannot be continued.
     pub(crate) ended: Option<String>,
     /// The chain has the segments `first_segment..next_segment`.
@@ -101,10 +123,11 @@ pub(crate) struct Full {
     pub(crate) plan_id: u64,
     /// The time at which the backup was begun, for the schedule.
     pub(crate) scheduled_ms: u64,
-    /// Whether the backup was taken outside the schedule, because the change stream was paused.
-    pub(crate) is_extra: bool,
-    /// The backup contains every change up to this time.
+    /// The backup contains every change up to this time, except for those that were logged late.
     pub(crate) started_ms: u64,
+    /// The segments before `first_segment` contain no change after this time. 0 if the nodes did not report regions.
+    #[serde(default)]
+    pub(crate) passed_ms: u64,
     /// The backup contains no change after this time.
     pub(crate) complete_ms: u64,
     /// The first segment with changes that the backup may lack.
@@ -157,6 +180,7 @@ impl Catalog {
             policy: None,
             timeline: Timeline::default(),
             answers: Vec::new(),
+            reach: None,
         }
     }
 
@@ -201,7 +225,7 @@ impl Catalog {
 
     /// The newest time that any chain has reached.
     pub(crate) fn newest_ms(&self) -> u64 {
-        let times = self.chains.iter().map(|it| it.through_ms);
+        let times = self.chains.iter().map(Chain::end_ms);
         times.max().unwrap_or(0)
     }
 
@@ -252,11 +276,7 @@ impl Catalog {
                 "the backup does not contain keyspace `{keyspace}`: `hansa-sink backup list` shows its keyspaces"
             );
         }
-        for chain in chains
-            .into_iter()
-            .rev()
-            .filter(|it| time_ms <= it.through_ms)
-        {
+        for chain in chains.into_iter().rev().filter(|it| time_ms <= it.end_ms()) {
             if let Some(full) = chain.fulls.iter().rfind(|it| it.complete_ms <= time_ms) {
                 return Ok(RestorePoint {
                     chain: chain.clone(),
@@ -324,10 +344,10 @@ impl Chain {
         info.context("the catalog contains an invalid keyspace definition")
     }
 
-    /// The times that can be restored from this chain.
+    /// The times that can be restored from this chain, including the incomplete times.
     pub(crate) fn range(&self) -> Option<RangeInclusive<u64>> {
         let oldest = self.fulls.iter().map(|it| it.complete_ms).min()?;
-        (oldest <= self.through_ms).then_some(oldest..=self.through_ms)
+        (oldest <= self.end_ms()).then_some(oldest..=self.end_ms())
     }
 
     /// Appends a segment that this term has written.

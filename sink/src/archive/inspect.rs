@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
-use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use anyhow::ensure;
@@ -11,6 +10,7 @@ use object_store::path::Path;
 use serde_json::{Value, json};
 
 use super::catalog::{Gap, LostWrites, format_range};
+use super::coverage::Missing;
 use super::layout::{self, DataFile};
 use super::segment::Segment;
 use super::{Archive, ArchiveLocation, Catalog, Chain, Full, ShardReader};
@@ -65,8 +65,19 @@ fn period_json(from_ms: u64, to_ms: Option<u64>) -> Value {
     json!({"from_ms": from_ms, "to_ms": to_ms, "from": format_time(from_ms), "to": to_ms.map(format_time)})
 }
 
-fn list_json(catalog: &Catalog) -> Value {
-    let range = |it: RangeInclusive<u64>| period_json(*it.start(), Some(*it.end()));
+/// The restorable times of a chain, or `None` if it has none.
+fn range_json(chain: &Chain) -> Option<Value> {
+    let (from_ms, to_ms) = chain.range()?.into_inner();
+    let complete_to_ms = (from_ms <= chain.through_ms).then_some(chain.through_ms);
+    let missing = |it: Missing| json!({"region": it.region, "since_ms": it.since_ms, "since": format_time(it.since_ms)});
+    let mut json = period_json(from_ms, Some(to_ms));
+    json["complete_to_ms"] = json!(complete_to_ms);
+    json["complete_to"] = json!(complete_to_ms.map(format_time));
+    json["missing_regions"] = chain.missing_at(to_ms).into_iter().map(missing).collect();
+    Some(json)
+}
+
+pub(crate) fn list_json(catalog: &Catalog) -> Value {
     let gap = |it: Gap| {
         let mut json = period_json(it.from_ms, it.to_ms);
         json["reason"] = it.reason.into();
@@ -88,7 +99,7 @@ fn list_json(catalog: &Catalog) -> Value {
         keyspaces.push(json!({
             "name": name,
             "type": chains.last().map(|it| &it.keyspace.value_type),
-            "restorable": catalog.ranges(name).into_iter().map(range).collect::<Value>(),
+            "restorable": chains.iter().copied().filter_map(range_json).collect::<Value>(),
             "gaps": catalog.gaps(name).into_iter().map(gap).collect::<Value>(),
             "full_backups": fulls,
             "lost_writes": lost_writes,
@@ -118,12 +129,15 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
         let _ = writeln!(text, "settings: {policy}");
     }
     for name in catalog.keyspaces() {
-        let (chains, ranges) = (catalog.chains_of(name), catalog.ranges(name));
-        let mut lines: Vec<String> = ranges
-            .iter()
-            .map(|it| format!("restorable {}", format_range(it)))
-            .collect();
-        if ranges.is_empty() {
+        let (chains, mut lines) = (catalog.chains_of(name), Vec::new());
+        for chain in &chains {
+            if let Some(range) = chain.range() {
+                lines.push(format!("restorable {}", format_range(&range)));
+                let missing = chain.missing_at(*range.end());
+                lines.extend(missing.iter().map(|it| format!("incomplete: {it}")));
+            }
+        }
+        if lines.is_empty() {
             lines.push("not restorable yet".to_owned());
         }
         lines.extend(catalog.gaps(name).iter().map(Gap::to_string));

@@ -18,7 +18,7 @@ use super::storage::Storage;
 pub(crate) const SEGMENT_BYTES: usize = 4 << 20;
 
 pub(super) struct Segment {
-    /// Later segments contain no change up to and including this time.
+    /// Later segments contain no change up to and including this time, except for those that `Chain::late_ms` allows for.
     pub(super) through_ms: u64,
     /// The pages of changes, as they are stored.
     pub(super) pages: Vec<StoredPage>,

@@ -48,7 +48,7 @@ pub(super) fn check(
         let chains = catalog.chains_of(&info.name);
         let is_active = chains
             .iter()
-            .any(|it| it.through_ms + ACTIVE_WITHIN_MS >= newest_ms);
+            .any(|it| it.end_ms() + ACTIVE_WITHIN_MS >= newest_ms);
         if is_active && !is_selected(info, &policy.keyspaces, &policy.without) {
             bail!(
                 "the backup at this location covers keyspace `{}`, but the file does not select it, so this process does not \
@@ -75,7 +75,7 @@ pub(super) fn adopt(catalog: &mut Catalog, policy: Policy) {
             continue;
         }
         // A full backup is needed for the times up to the next one.
-        let mut needed_until_ms = chain.through_ms;
+        let mut needed_until_ms = chain.end_ms();
         for full in chain.fulls.iter_mut().rev() {
             let age_ms = newest_ms - needed_until_ms;
             full.held_until_running_ms = window_ms.saturating_sub(age_ms);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hansa_backup::encryption::Key;
+use hansa_client::admin::ReadLogReply;
 use object_store::path::Path;
 use tokio::time::Instant;
 
@@ -11,6 +12,7 @@ use super::Job;
 use super::cluster::{Cluster, LogError};
 use super::destination::is_temporary;
 use crate::archive::catalog::LostWrites;
+use crate::archive::coverage::RegionTimes;
 use crate::archive::segment::{self, SEGMENT_BYTES};
 
 /// The position of a chain, and the place of its next segment.
@@ -26,6 +28,9 @@ pub(super) struct Position {
 pub(super) struct Batch {
     pub(super) cursor: String,
     pub(super) through_ms: u64,
+    pub(super) regions: RegionTimes,
+    /// The earliest time of the changes, if the nodes report it.
+    pub(super) earliest_ms: Option<u64>,
     /// The number of changes in the segment. No segment was written if this is 0.
     pub(super) changes: usize,
     /// Whether the stream may have more changes already.
@@ -50,10 +55,17 @@ impl Drop for Storing<'_> {
     }
 }
 
+fn region_times(reply: &ReadLogReply) -> RegionTimes {
+    let regions = reply.regions.iter();
+    let times = regions.map(|it| (it.region.clone(), it.through_ms));
+    times.collect()
+}
+
 /// Returns the position at which a new chain starts.
 pub(super) async fn begin<C: Cluster>(job: &Job<C>, keyspace: &str) -> Result<Batch, LogError> {
     let reply = job.cluster.read_log(keyspace, "").await?;
     Ok(Batch {
+        regions: region_times(&reply),
         cursor: reply.cursor,
         through_ms: reply.through_ms,
         ..Batch::default()
@@ -82,6 +94,13 @@ pub(super) async fn copy<C: Cluster>(
             Err(error) => return Ok(Err(error)),
         };
         batch.more = reply.more && reply.cursor != batch.cursor;
+        if !reply.regions.is_empty() {
+            batch.regions = region_times(&reply);
+        }
+        if reply.earliest_ms > 0 {
+            let known_ms = batch.earliest_ms.unwrap_or(u64::MAX);
+            batch.earliest_ms = Some(known_ms.min(reply.earliest_ms));
+        }
         batch.cursor = reply.cursor;
         batch.through_ms = batch.through_ms.max(reply.through_ms);
         batch.waits_for = reply.waits_for;

@@ -12,6 +12,9 @@ use hansa_client::{Error, ErrorKind};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
+use super::choice::Choice;
+use crate::archive::Chain;
+use crate::archive::catalog::Reach;
 use crate::connect::ConnectionOptions;
 use crate::nodes::{Node, Nodes};
 
@@ -20,6 +23,9 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The timeout for a page of a shard. A node reads only a few shards at once, and queues further calls.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of nodes in one region whose pages of changes are compared. One node can be far behind the rest of its region.
+const REPLIES_PER_REGION: usize = 2;
 
 /// The state of the cluster at one moment.
 #[derive(Clone, Default)]
@@ -30,8 +36,7 @@ pub(super) struct Survey {
     pub(super) keyspaces: Vec<KeyspaceInfo>,
     /// The incarnation of each responding node.
     pub(super) incarnations: BTreeMap<String, u32>,
-    /// Whether some responding node can reach a quorum.
-    pub(super) has_quorum: bool,
+    pub(super) reach: Reach,
     /// See [`Nodes::near`].
     pub(super) near: Vec<String>,
 }
@@ -62,12 +67,11 @@ pub(super) trait Cluster: Send + Sync + 'static {
         cursor: &str,
     ) -> impl Future<Output = Result<ReadLogReply, LogError>> + Send;
 
-    /// Starts to read a shard from a replica that has every change up to the stable time `started_ms`. Each attempt prefers another node.
+    /// Starts to read a shard from a replica that has every change that the chain's cursor has passed. Each attempt prefers another node.
     fn read_shard(
         &self,
-        keyspace: &str,
+        chain: &Chain,
         shard: u32,
-        started_ms: u64,
         attempt: usize,
     ) -> impl Future<Output = anyhow::Result<Snapshot>> + Send;
 }
@@ -143,6 +147,7 @@ impl Cluster for LiveCluster {
         let nodes = Nodes::find_again(&self.connection, &known).await?;
         let statuses = || nodes.responding.iter().map(|it| &it.status);
         let clock_ms = statuses().map(|it| Hlc(it.server_hlc).ms()).min();
+        let regions = nodes.responding.iter().map(Node::reached_regions).max();
         let survey = Survey {
             cluster_id: nodes.cluster_id.clone(),
             clock_ms: clock_ms
@@ -151,7 +156,10 @@ impl Cluster for LiveCluster {
             incarnations: statuses()
                 .map(|it| (it.node.clone(), it.incarnation))
                 .collect(),
-            has_quorum: statuses().any(|it| it.strong_available),
+            reach: Reach {
+                has_quorum: statuses().any(|it| it.strong_available),
+                regions: regions.unwrap_or(0),
+            },
             near: nodes.near.clone(),
         };
         *self.nodes.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(nodes));
@@ -160,18 +168,20 @@ impl Cluster for LiveCluster {
 
     async fn read_log(&self, keyspace: &str, cursor: &str) -> Result<ReadLogReply, LogError> {
         let (mut failures, mut rejected) = (Failures::default(), None);
-        let (mut stalled, mut stalled_regions) = (None, Vec::new());
+        let mut choice = Choice::default();
+        let mut replies: BTreeMap<String, usize> = BTreeMap::new();
         for node in self.within(keyspace) {
-            if stalled_regions.contains(&node.status.region) {
+            let of_region = replies.entry(node.status.region.clone()).or_default();
+            if *of_region == REPLIES_PER_REGION {
                 continue;
             }
             let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
-            match admin.read_log(keyspace, cursor).await {
-                Ok(reply) if reply.cursor != cursor => return Ok(reply),
-                // The cursor of an idle keyspace also advances, so this region is behind or is waiting for a replica.
+            match admin.read_log_by_region(keyspace, cursor).await {
                 Ok(reply) => {
-                    stalled = stalled.or(Some(reply));
-                    stalled_regions.push(node.status.region);
+                    *of_region += 1;
+                    if choice.offer(cursor, &node.status, reply) {
+                        break;
+                    }
                 }
                 Err(error) => match error.reason() {
                     "CURSOR_TOO_OLD" => {
@@ -186,7 +196,7 @@ impl Cluster for LiveCluster {
                 },
             }
         }
-        stalled.ok_or_else(|| match rejected {
+        choice.into_reply().ok_or_else(|| match rejected {
             Some(reason) if !failures.is_temporary => LogError::CursorRejected(reason),
             _ => LogError::Unavailable(failures.into_error()),
         })
@@ -194,39 +204,64 @@ impl Cluster for LiveCluster {
 
     async fn read_shard(
         &self,
-        keyspace: &str,
+        chain: &Chain,
         shard: u32,
-        started_ms: u64,
         attempt: usize,
     ) -> anyhow::Result<Snapshot> {
-        let (mut nodes, mut failures) = (self.within(keyspace), Failures::default());
+        let (mut nodes, mut failures) = (self.within(&chain.keyspace.name), Failures::default());
         let first = attempt.checked_rem(nodes.len()).unwrap_or(0);
         nodes.rotate_left(first);
+        let mut is_behind = false;
         for node in nodes {
-            match snapshot(&node, keyspace, shard, started_ms).await {
+            match snapshot(&node, chain, shard).await {
                 Ok(Some(snapshot)) => return Ok(snapshot),
-                Ok(None) => {}
+                Ok(None) => is_behind = true,
                 Err(error) => failures.add(error),
             }
         }
-        Err(failures.into_error())
+        let error = failures.into_error();
+        Err(match is_behind {
+            true => error.context("waiting for a node that has all saved changes"),
+            false => error,
+        })
     }
 }
 
-/// Returns `None` if the node may lack changes up to `started_ms`.
-async fn snapshot(
-    node: &Node,
-    keyspace: &str,
-    shard: u32,
-    started_ms: u64,
-) -> Result<Option<Snapshot>, Error> {
-    // A node without a quorum may have been evicted without knowing it, and the stable time then advances without it.
-    if !node.status.strong_available {
-        let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
-        if admin.read_log(keyspace, "").await?.through_ms < started_ms {
-            return Ok(None);
+/// Whether a node has every change that the chain's cursor has passed.
+async fn has_cursor(node: &Node, chain: &Chain) -> Result<bool, Error> {
+    let keyspace = chain.keyspace.name.as_str();
+    let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
+    if chain.regions.is_empty() {
+        // Every replica has the changes up to a stable cursor. But a node without a quorum may have been evicted without knowing it, and
+        // the stable time then advances without it.
+        return Ok(node.status.strong_available
+            || admin.read_log(keyspace, "").await?.through_ms >= chain.through_ms);
+    }
+    match admin.read_log_by_region(keyspace, &chain.cursor).await {
+        Ok(reply) if !reply.regions.is_empty() => Ok(reply.has_cursor),
+        Err(error) if error.reason() != "CURSOR_TOO_OLD" => Err(error),
+        // The node runs version 0.2.0, or the full backup has outlasted the change history.
+        _ => {
+            let position = admin.read_log_by_region(keyspace, "").await?;
+            Ok(is_beyond(&position, chain))
         }
     }
+}
+
+/// Whether a node's current position is after the chain's cursor in every region. The same millisecond does not prove that.
+pub(super) fn is_beyond(position: &ReadLogReply, chain: &Chain) -> bool {
+    chain.regions.iter().all(|(name, time_ms)| {
+        let region = position.regions.iter().find(|it| it.region == *name);
+        region.map_or(position.through_ms, |it| it.through_ms) > *time_ms
+    })
+}
+
+/// Returns `None` if the node may lack a change that the chain's cursor has passed.
+async fn snapshot(node: &Node, chain: &Chain, shard: u32) -> Result<Option<Snapshot>, Error> {
+    if !has_cursor(node, chain).await? {
+        return Ok(None);
+    }
+    let keyspace = chain.keyspace.name.as_str();
     let admin = node.admin.waiting_at_least(SHARD_TIMEOUT);
     let pages = admin.read_shard(keyspace, shard).await?;
     // The node took its snapshot before it responded. It accepts no entry that is further ahead of its clock than this bound.

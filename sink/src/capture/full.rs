@@ -1,7 +1,7 @@
 //! Takes a full backup of one keyspace, in the format of `hansa backup create`.
 //!
-//! The chain's cursor is a position at level `stable`, so every replica has already stored the changes up to it. A shard
-//! that is read afterwards contains those changes, whichever replica it comes from.
+//! A restore reads only the segments after the chain's cursor at the start of the backup. Each shard therefore comes from a replica that has
+//! every change that this cursor has passed. If no replica has them, the backup fails and is tried again.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ const SPOOL_AFTER: Duration = Duration::from_secs(5);
 /// A full backup that is being written.
 pub(super) struct FullBackup<C> {
     pub(super) job: Arc<Job<C>>,
+    /// The chain as it was at the start of the backup.
     pub(super) chain: Chain,
     pub(super) full: Full,
     pub(super) key: Arc<Key>,
@@ -165,7 +166,7 @@ impl<C: Cluster> FullBackup<C> {
         let snapshot = self
             .job
             .cluster
-            .read_shard(&shard.keyspace, shard.index, self.full.started_ms, attempt)
+            .read_shard(&self.chain, shard.index, attempt)
             .await?;
         self.check_keyspace(snapshot.keyspace.as_ref(), near)?;
         let key = Arc::clone(&self.key);

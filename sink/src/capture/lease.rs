@@ -21,7 +21,7 @@ use crate::backoff;
 use crate::health::{BackupGauges, Dependency};
 use crate::store::is_outage;
 
-/// A standby takes over after this many intervals without a commit.
+/// A standby takes over after this many intervals without a commit, or in which it has reached more of the cluster than the writer.
 const MISSED_COMMITS: u32 = 3;
 
 /// How often a standby reads the catalog in each interval.
@@ -69,6 +69,7 @@ impl Lease {
         let policy = job.settings.policy();
         // The newest sequence number, and the time at which this process takes over unless that number changes.
         let mut takeover: Option<(u64, Instant)> = None;
+        let mut reaches_more_since: Option<Instant> = None;
         loop {
             // A process that cannot reach the cluster must not take over.
             let survey = health.wait_out(
@@ -103,7 +104,14 @@ impl Lease {
             };
             let deadline = deadline + poll.writer_backoff;
             takeover = Some((catalog.sequence, deadline));
-            if catalog.sequence == 0 || Instant::now() >= deadline {
+            // A writer in a minority keeps committing the changes of its side, because there may be no standby.
+            let reaches_more = catalog.reach.is_some_and(|it| survey.reach > it);
+            reaches_more_since =
+                reaches_more.then(|| reaches_more_since.unwrap_or_else(Instant::now));
+            let is_writer_cut_off =
+                reaches_more_since.is_some_and(|it| it.elapsed() >= every * MISSED_COMMITS);
+            if catalog.sequence == 0 || Instant::now() >= deadline || is_writer_cut_off {
+                catalog.reach = Some(survey.reach);
                 if catalog.policy.is_none() {
                     admission::adopt(&mut catalog, policy.clone());
                 }

@@ -17,7 +17,8 @@ const DELETES_AT_ONCE: usize = 1000;
 
 /// Removes what is needed only to restore times before the cutoff. Returns whether any files have become garbage.
 ///
-/// A selected keyspace always keeps its newest restorable time, however old that time is. Held full backups also stay.
+/// A selected keyspace always keeps its newest restorable time, however old that time is. Held full backups also stay. Incomplete times
+/// count like any others, so that the archive does not grow while a region stays away.
 pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -> bool {
     let mut protected = Vec::new();
     for name in selected {
@@ -40,7 +41,7 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
             let chains = catalog.chains_of(name).into_iter();
             protected.extend(
                 chains
-                    .filter(|it| it.through_ms == gap.from_ms)
+                    .filter(|it| it.end_ms() == gap.from_ms)
                     .map(|it| it.id),
             );
         }
@@ -48,7 +49,7 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
     let running_ms = catalog.timeline.running_ms;
     let is_needed = |chain: &Chain| {
         protected.contains(&chain.id)
-            || chain.through_ms >= cutoff_ms
+            || chain.end_ms() >= cutoff_ms
             || chain.unfinished.is_some()
             || chain
                 .fulls
@@ -71,11 +72,6 @@ pub(super) fn is_held(full: &Full, running_ms: u64) -> bool {
 /// Removes the full backups that a later one replaces for every time from the cutoff on, and the segments before the remaining ones.
 fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
     let before = (chain.fulls.len(), chain.first_segment);
-    // Each full backup replaces the earlier extra ones, unless the stream has reached them.
-    let (newest, through_ms) = (chain.fulls.last().map(|it| it.id), chain.through_ms);
-    chain
-        .fulls
-        .retain(|it| !it.is_extra || it.complete_ms <= through_ms || Some(it.id) == newest);
     let newest_by = |time_ms: u64| {
         chain
             .fulls
@@ -86,7 +82,7 @@ fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
     // While the change stream is paused, the newer full backups are not restorable to a time yet.
     let needed = [
         newest_by(cutoff_ms),
-        newest_by(cutoff_ms.min(chain.through_ms)),
+        newest_by(cutoff_ms.min(chain.end_ms())),
     ];
     chain.fulls.retain(|it| {
         it.complete_ms > cutoff_ms || needed.contains(&Some(it.id)) || is_held(it, running_ms)

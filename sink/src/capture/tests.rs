@@ -6,6 +6,7 @@ mod commands;
 mod expiry;
 mod faulty_store;
 mod integrity;
+mod regions;
 mod settings;
 mod store_trouble;
 mod takeover;
@@ -32,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::{LogError, Snapshot};
 use super::*;
+use crate::archive::catalog::Reach;
 use crate::archive::layout::DataFile;
 use crate::archive::storage::Storage;
 use crate::archive::{Archive, Chain, Full, inspect};
@@ -41,7 +43,9 @@ const CLUSTER: ClusterId = ClusterId(7);
 const KEYSPACE: &str = "stock";
 const START_MS: u64 = 1_800_000_000_000;
 
-/// The model increments one of two counters at every multiple of this time. Each counter has its own shard.
+const REGIONS: [&str; 2] = ["near", "far"];
+
+/// The model increments one of two counters at every multiple of this time. Each counter has its own shard and its own region.
 const WRITE_EVERY_MS: u64 = 2300;
 
 /// The time that one page of changes covers.
@@ -54,8 +58,14 @@ const PAGE_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
 struct Conditions {
-    /// The stable time does not pass this time.
+    /// The stream does not pass this time in any region.
     paused_at_ms: Option<u64>,
+    /// The nodes have the writes of the far region only up to this time.
+    away_since_ms: Option<u64>,
+    /// Whether the nodes run version 0.2.0, whose stream waits for all regions.
+    is_old: bool,
+    /// The time of a further write, and the later time at which the near region logs it.
+    late: Option<(u64, u64)>,
     is_cut_off: bool,
     /// Whether the nodes that serve shards know the keyspace as restricted to another region.
     is_restricted: bool,
@@ -85,32 +95,53 @@ impl Model {
         self.conditions.lock().unwrap()
     }
 
-    fn changes(&self, after_ms: u64, until_ms: u64) -> Vec<LoggedChange> {
-        let until_ms = until_ms.min(self.conditions().idle_from_ms.unwrap_or(u64::MAX));
+    /// The changes that one region has logged in a period.
+    fn changes(&self, region: usize, after_ms: u64, until_ms: u64) -> Vec<LoggedChange> {
+        let conditions = self.conditions().clone();
+        let until_ms = until_ms.min(conditions.idle_from_ms.unwrap_or(u64::MAX));
         let number = |ms: u64| ms.saturating_sub(START_MS) / WRITE_EVERY_MS;
-        let change = |number: u64| {
-            let row = RowParts {
-                partition: format!("secret-{}", number % 2).into(),
-                sort: Bytes::new(),
-                element: None,
-            };
-            let state = State::Counter(Counter::of(Actor::Strong, (number, 0)));
-            LoggedChange::new(
-                row,
-                state,
-                Hlc::from_ms(START_MS + number * WRITE_EVERY_MS),
-                Hlc::ZERO,
-            )
-        };
-        (number(after_ms) + 1..=number(until_ms))
-            .map(change)
-            .collect()
+        let mut changes = Vec::new();
+        for total in number(after_ms) + 1..=number(until_ms) {
+            if total % 2 == region as u64 {
+                let time_ms = START_MS + total * WRITE_EVERY_MS;
+                changes.push(increment(format!("secret-{region}"), total, time_ms));
+            }
+        }
+        changes
     }
 
-    fn rows_at(&self, time_ms: u64) -> BTreeMap<Bytes, State> {
-        let changes = self.changes(0, time_ms).into_iter();
+    /// The write that is logged late, and the time of its entry.
+    fn late_change(&self) -> Option<(LoggedChange, u64)> {
+        let (time_ms, entry_ms) = self.conditions().late?;
+        Some((increment("late".to_owned(), 1, time_ms), entry_ms))
+    }
+
+    /// The rows that one region has written up to a time.
+    fn rows_at(&self, region: usize, time_ms: u64) -> BTreeMap<Bytes, State> {
+        let late = self.late_change().map(|it| it.0);
+        let late = late.filter(|it| region == 0 && it.logged.ms() <= time_ms);
+        let changes = self.changes(region, 0, time_ms).into_iter().chain(late);
         changes.map(|it| (it.row.partition, it.state)).collect()
     }
+}
+
+fn row(partition: Bytes) -> RowParts {
+    RowParts {
+        partition,
+        sort: Bytes::new(),
+        element: None,
+    }
+}
+
+fn increment(key: String, total: u64, time_ms: u64) -> LoggedChange {
+    let state = State::Counter(Counter::of(Actor::Strong, (total, 0)));
+    LoggedChange::new(row(key.into()), state, Hlc::from_ms(time_ms), Hlc::ZERO)
+}
+
+/// The time of each region in a cursor of the model.
+fn times_of(cursor: &str) -> Option<[u64; 2]> {
+    let (near, far) = cursor.split_once(' ')?;
+    Some([near.parse().ok()?, far.parse().ok()?])
 }
 
 fn keyspace(name: &str, value_type: &str) -> KeyspaceInfo {
@@ -122,14 +153,26 @@ fn keyspace(name: &str, value_type: &str) -> KeyspaceInfo {
     }
 }
 
+fn set_regions(reply: &mut ReadLogReply, times: [u64; 2]) {
+    reply.regions.resize_with(REGIONS.len(), Default::default);
+    for (index, region) in reply.regions.iter_mut().enumerate() {
+        region.region = REGIONS[index].to_owned();
+        region.through_ms = times[index];
+    }
+}
+
 impl Cluster for Model {
     async fn survey(&self) -> anyhow::Result<Survey> {
         let error_ms = self.conditions().cluster_clock_error_ms;
+        let has_quorum = !self.conditions().is_cut_off;
         Ok(Survey {
             cluster_id: "home".to_owned(),
             clock_ms: self.now_ms().saturating_add_signed(error_ms),
             keyspaces: vec![keyspace(KEYSPACE, "counter"), keyspace("people", KEYS_TYPE)],
-            has_quorum: !self.conditions().is_cut_off,
+            reach: Reach {
+                has_quorum,
+                regions: 1,
+            },
             ..Survey::default()
         })
     }
@@ -137,43 +180,55 @@ impl Cluster for Model {
     async fn read_log(&self, _: &str, cursor: &str) -> Result<ReadLogReply, LogError> {
         sleep(Duration::from_millis(100)).await;
         let conditions = self.conditions().clone();
-        let stable_ms = conditions.paused_at_ms.unwrap_or(self.now_ms() - 1000);
-        let from_ms = cursor.parse::<u64>().unwrap_or(stable_ms);
-        if from_ms < conditions.history_from_ms {
+        let near_ms = conditions.paused_at_ms.unwrap_or(self.now_ms() - 1000);
+        let far_ms = near_ms.min(conditions.away_since_ms.unwrap_or(u64::MAX));
+        let resolved = [if conditions.is_old { far_ms } else { near_ms }, far_ms];
+        let from = times_of(cursor).unwrap_or(resolved);
+        if from[0] < conditions.history_from_ms {
             return Err(LogError::CursorRejected("the history ran out"));
         }
-        let to_ms = stable_ms.clamp(from_ms, from_ms + PAGE_MS);
-        let changes = self.changes(from_ms, to_ms);
-        Ok(ReadLogReply {
+        let behind = [0, 1]
+            .into_iter()
+            .filter(|it: &usize| from[*it] < resolved[*it]);
+        let cut_ms = behind.map(|it| from[it] + PAGE_MS).min().unwrap_or(0);
+        let to = [0, 1].map(|it: usize| from[it].max(resolved[it].min(cut_ms)));
+        let mut changes = self.changes(0, from[0], to[0]);
+        changes.extend(self.changes(1, from[1], to[1]));
+        let late = self.late_change();
+        let late = late.filter(|it| from[0] < it.1 && it.1 <= to[0]);
+        changes.extend(late.map(|it| it.0));
+        let earliest_ms = changes.iter().map(|it| it.logged.ms()).min();
+        let mut reply = ReadLogReply {
             changes: (!changes.is_empty()).then(|| hansa_backup::log::page(CLUSTER, changes)),
-            cursor: to_ms.to_string(),
-            more: to_ms < stable_ms,
-            through_ms: to_ms,
-            waits_for: Vec::new(),
+            cursor: format!("{} {}", to[0], to[1]),
+            more: to[0] < resolved[0] || to[1] < resolved[1],
+            through_ms: to[0].min(to[1]),
             lost: std::mem::take(&mut self.conditions().lost),
-        })
+            ..ReadLogReply::default()
+        };
+        if !conditions.is_old {
+            reply.earliest_ms = earliest_ms.unwrap_or(0);
+            set_regions(&mut reply, to);
+        }
+        Ok(reply)
     }
 
     async fn read_shard(
         &self,
-        _: &str,
+        chain: &Chain,
         shard: u32,
-        _: u64,
         attempt: usize,
     ) -> anyhow::Result<Snapshot> {
         sleep(Duration::from_secs(3 + 4 * u64::from(shard))).await;
         let (complete_ms, mut page) = (self.now_ms(), PageBuilder::new(CLUSTER));
-        for (partition, state) in self.rows_at(complete_ms) {
-            if partition == format!("secret-{shard}") {
-                page.put(
-                    &RowParts {
-                        partition,
-                        sort: Bytes::new(),
-                        element: None,
-                    },
-                    &state,
-                );
-            }
+        let far_ms = complete_ms.min(self.conditions().away_since_ms.unwrap_or(u64::MAX));
+        anyhow::ensure!(
+            times_of(&chain.cursor).is_some_and(|it| it[1] <= far_ms),
+            "no node has the cursor"
+        );
+        let region = shard as usize;
+        for (partition, state) in self.rows_at(region, [complete_ms, far_ms][region]) {
+            page.put(&row(partition), &state);
         }
         let mut pages = vec![Ok(page.finish())];
         if (shard, attempt) == (0, 0) {
@@ -337,7 +392,8 @@ impl World {
         self.storage.objects.put(path, bytes.into()).await.unwrap();
     }
 
-    /// Checks that no file is damaged, and that restores to times all over the archive equal the model.
+    /// Checks that no file is damaged, and that restores to times all over the archive equal the model. A restore may lack only the
+    /// writes that it reports as missing.
     async fn check(&self) -> Catalog {
         let archive = self.archive().await;
         let report = inspect::verify(&archive).await.unwrap();
@@ -346,7 +402,11 @@ impl World {
             let last = *range.end();
             for time_ms in range.step_by(37_777).chain([last]) {
                 let restored = restore(&archive, time_ms).await.unwrap();
-                assert_eq!(restored, self.model.rows_at(time_ms), "{time_ms}");
+                let missing = archive.point(KEYSPACE, time_ms).unwrap().missing();
+                let far_ms = missing.first().map_or(time_ms, |it| it.since_ms);
+                let mut expected = self.model.rows_at(0, time_ms);
+                expected.extend(self.model.rows_at(1, far_ms));
+                assert_eq!(restored, expected, "{time_ms}");
             }
         }
         archive.catalog().clone()
@@ -390,8 +450,9 @@ async fn restore(archive: &Archive, time_ms: u64) -> anyhow::Result<BTreeMap<Byt
     let mut reader = archive.changes(&point, time_ms)?;
     while let Some((_, page)) = reader.next().await? {
         for change in page {
-            let row = rows.entry(change.row.partition.clone());
-            row.or_insert_with(|| RowState::from_change(&change))
+            let entry = rows.entry(change.row.partition.clone());
+            entry
+                .or_insert_with(|| RowState::from_change(&change))
                 .apply(&change);
         }
     }

@@ -20,6 +20,7 @@ use super::cluster::{Cluster, LogError, Survey};
 use super::full::FullBackup;
 use super::lease::{Lease, check_cluster};
 use super::{Job, Selection, retention};
+use crate::archive::coverage::Missing;
 use crate::archive::timeline::Clocks;
 use crate::archive::{Chain, Full, layout};
 use crate::backoff::Backoff;
@@ -35,12 +36,6 @@ const FULLS_AT_ONCE: usize = 2;
 
 /// A chain ends after its cursor was rejected in this many intervals. The nodes with a longer history may be restarting.
 const REJECTIONS_MAX: u32 = 3;
-
-/// An extra full backup is due when the stream has been paused for this long, because nothing else saves new writes then.
-const PAUSED_AFTER_MS: u64 = 120_000;
-
-/// The shortest time from the start of any full backup to the start of an extra one.
-const EXTRA_FULL_EVERY_MS: u64 = 600_000;
 
 /// The pause after a failed sweep, which lists the whole archive.
 const SWEEP_RETRY: Duration = Duration::from_secs(600);
@@ -60,6 +55,8 @@ struct Progress {
     rejections: u32,
     /// The reason why the last copy did not advance.
     trouble: Option<String>,
+    /// The regions that the log has last reported as missing.
+    missing: Vec<String>,
     full_backoff: Backoff,
     /// No full backup starts before this time.
     full_retry_at: Option<Instant>,
@@ -113,7 +110,7 @@ impl<C: Cluster> Writer<C> {
         Writer {
             selection: Selection::new(&job.settings, &survey),
             clock_ms: survey.clock_ms,
-            has_quorum: survey.has_quorum,
+            has_quorum: survey.reach.has_quorum,
             job,
             lease,
             survey_trouble: None,
@@ -280,7 +277,8 @@ impl<C: Cluster> Writer<C> {
             check_cluster(&self.lease.catalog, &survey)?;
             self.selection = Selection::new(&self.job.settings, &survey);
             self.clock_ms = survey.clock_ms;
-            self.has_quorum = survey.has_quorum;
+            self.has_quorum = survey.reach.has_quorum;
+            self.lease.catalog.reach = Some(survey.reach);
         }
         Ok(())
     }
@@ -365,7 +363,7 @@ impl<C: Cluster> Writer<C> {
                     self.job.health.log(&format!(
                         "keyspace `{}` has a gap after {}, because {reason}: starting again with a full backup",
                         keyspace.name,
-                        format_time(chain.through_ms)
+                        format_time(chain.end_ms())
                     ));
                 }
             }
@@ -388,7 +386,7 @@ impl<C: Cluster> Writer<C> {
         // If the stream is paused in a region that is cut off, a standby in another region may be able to continue.
         self.has_news |= self.has_quorum || chain.cursor != batch.cursor;
         chain.cursor = batch.cursor;
-        chain.through_ms = chain.through_ms.max(batch.through_ms);
+        chain.advance(batch.through_ms, &batch.regions, batch.earliest_ms);
         if batch.changes > 0 {
             chain.add_segment(catalog.term);
             self.job.health.delivered(batch.changes);
@@ -403,13 +401,32 @@ impl<C: Cluster> Writer<C> {
             chain.outdated_before = catalog.next_id;
             chain.lost_writes.push(lost);
         }
+        let missing = chain.missing_at(chain.end_ms());
+        self.log_missing(&keyspace.name, &missing);
     }
 
-    /// The time at which the next regular full backup of a chain is due.
+    /// Logs each region that a keyspace's newest restorable time has begun or ceased to lack.
+    fn log_missing(&mut self, keyspace: &str, missing: &[Missing]) {
+        let progress = self.progress.entry(keyspace.to_owned()).or_default();
+        let regions: Vec<String> = missing.iter().map(|it| it.region.clone()).collect();
+        let (health, logged) = (&self.job.health, &progress.missing);
+        for new in missing.iter().filter(|it| !logged.contains(&it.region)) {
+            health.log(&format!(
+                "keyspace `{keyspace}`: the newest restorable times are incomplete: {new}"
+            ));
+        }
+        for region in logged.iter().filter(|it| !regions.contains(it)) {
+            health.log(&format!(
+                "keyspace `{keyspace}`: region {region} is no longer missing"
+            ));
+        }
+        progress.missing = regions;
+    }
+
+    /// The time at which the next full backup of a chain is due.
     fn scheduled_full_ms(&self, chain: &Chain) -> u64 {
         let last = chain.fulls.iter().rfind(|it| {
-            !it.is_extra
-                && it.id >= chain.outdated_before.max(chain.requested_after)
+            it.id >= chain.outdated_before.max(chain.requested_after)
                 && it.scheduled_ms <= self.clock_ms + SCHEDULED_AHEAD_MAX_MS
         });
         last.map_or(0, |it| {
@@ -438,12 +455,7 @@ impl<C: Cluster> Writer<C> {
     /// Returns the time at which a keyspace's next full backup became due, and its chain, if the backup can start now.
     fn due_full(&self, keyspace: &str) -> Option<(u64, u64)> {
         let (chain, progress) = (self.open_chain(keyspace)?, self.progress.get(keyspace)?);
-        let mut due_ms = self.scheduled_full_ms(chain);
-        if self.clock_ms >= chain.through_ms + PAUSED_AFTER_MS
-            && let Some(last) = chain.fulls.last()
-        {
-            due_ms = due_ms.min(last.scheduled_ms + EXTRA_FULL_EVERY_MS);
-        }
+        let due_ms = self.scheduled_full_ms(chain);
         // A restore replays the changes from the chain's position on, so the position should be recent.
         let can_start = progress.is_caught_up
             && chain.unfinished.is_none()
@@ -461,9 +473,6 @@ impl<C: Cluster> Writer<C> {
             let Some((_, id)) = due.filter_map(|it| self.due_full(&it.name)).min() else {
                 return;
             };
-            let mut chains = self.lease.catalog.chains.iter();
-            let is_extra =
-                chains.any(|it| it.id == id && self.scheduled_full_ms(it) > self.clock_ms);
             let catalog = &mut self.lease.catalog;
             let full_id = catalog.take_id();
             let Some(chain) = catalog.chains.iter_mut().find(|it| it.id == id) else {
@@ -473,8 +482,9 @@ impl<C: Cluster> Writer<C> {
                 id: full_id,
                 term: catalog.term,
                 scheduled_ms: self.clock_ms,
-                is_extra,
                 started_ms: chain.through_ms,
+                // A cursor can be in the middle of the millisecond after a region's time.
+                passed_ms: chain.newest_region_ms().map_or(0, |it| it + 1),
                 first_segment: chain.next_segment,
                 ..Full::default()
             };

@@ -107,7 +107,7 @@ type Sample = (String, u64);
 struct Metric {
     name: &'static str,
     help: &'static str,
-    samples: fn(State, Counters) -> Vec<Sample>,
+    samples: fn(State, &Counters) -> Vec<Sample>,
 }
 
 fn unlabeled(value: u64) -> Vec<Sample> {
@@ -115,12 +115,19 @@ fn unlabeled(value: u64) -> Vec<Sample> {
 }
 
 /// Returns no sample for a sink that is not a continuous backup.
-fn of_backup(counters: Counters, value: fn(BackupGauges) -> u64) -> Vec<Sample> {
-    counters.backup.map(value).map_or_else(Vec::new, unlabeled)
+fn of_backup(counters: &Counters, value: fn(&BackupGauges) -> u64) -> Vec<Sample> {
+    let backup = counters.backup.as_ref();
+    backup.map(value).map_or_else(Vec::new, unlabeled)
+}
+
+fn missing_regions(counters: &Counters) -> Vec<Sample> {
+    let regions = counters.backup.iter().flat_map(|it| &it.missing);
+    let samples = regions.map(|(name, since_ms)| (format!(",region={name:?}"), since_ms / 1000));
+    samples.collect()
 }
 
 /// A metric is a counter if its name ends in `_total`, and otherwise a gauge.
-const METRICS: [Metric; 11] = [
+const METRICS: [Metric; 13] = [
     Metric {
         name: "hansa_sink_state",
         help: "1 for the sink's current state, and 0 for the other states.",
@@ -175,6 +182,16 @@ const METRICS: [Metric; 11] = [
         samples: |_, counters| of_backup(counters, |it| it.newest_ms / 1000),
     },
     Metric {
+        name: "hansa_sink_backup_newest_complete_timestamp_seconds",
+        help: "Every keyspace has the writes of all regions up to this Unix time, or 0 if a keyspace is not restorable.",
+        samples: |_, counters| of_backup(counters, |it| it.complete_ms / 1000),
+    },
+    Metric {
+        name: "hansa_sink_backup_region_missing_since_timestamp_seconds",
+        help: "For each missing region, the Unix time after which the backup may lack its writes.",
+        samples: |_, counters| missing_regions(counters),
+    },
+    Metric {
         name: "hansa_sink_backup_oldest_restorable_timestamp_seconds",
         help: "The oldest Unix time to which every restorable keyspace can be restored.",
         samples: |_, counters| of_backup(counters, |it| it.oldest_ms / 1000),
@@ -207,8 +224,8 @@ fn metrics(sinks: &[Arc<Health>]) -> String {
         };
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
         for sink in sinks {
-            let counters = sink.lock().counters;
-            for (labels, value) in samples(sink.state(), counters) {
+            let counters = sink.lock().counters.clone();
+            for (labels, value) in samples(sink.state(), &counters) {
                 let _ = writeln!(text, "{name}{{sink=\"{}\"{labels}}} {value}", sink.name);
             }
         }
@@ -230,6 +247,10 @@ mod tests {
         }
         assert_eq!(get("/readyz").status(), 200);
         sinks[0].delivered(7);
+        sinks[0].set_backup(BackupGauges {
+            missing: [("eu".to_owned(), 5000)].into(),
+            ..BackupGauges::default()
+        });
         sinks[1].enter(State::Failed);
         assert_eq!(get("/healthz").status(), 200);
         assert_eq!(get("/readyz").status(), 503);
@@ -241,6 +262,7 @@ mod tests {
             "hansa_sink_state{sink=\"b\",state=\"failed\"} 1",
             "hansa_sink_state{sink=\"b\",state=\"running\"} 0",
             "hansa_sink_delivered_changes_total{sink=\"a\"} 7",
+            "hansa_sink_backup_region_missing_since_timestamp_seconds{sink=\"a\",region=\"eu\"} 5",
         ] {
             assert!(text.lines().any(|it| it == line), "{line} in {text}");
         }

@@ -98,12 +98,19 @@ impl Caller {
         F: Future<Output = Result<T, Error>>,
     {
         let (began, mut has_warned) = (Instant::now(), false);
+        let mut longest = Duration::ZERO;
         loop {
             let index = self.preferred.load(Ordering::Relaxed);
             let error = match send(self.nodes[index].clone(), request.clone()).await {
-                Err(error) if began.elapsed() < patience_with(&error) => error,
-                outcome => return outcome,
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
             };
+            // A node that is cut off never learns of a new keyspace. Its error must not end the wait for the other nodes.
+            let patience = patience_with(&error);
+            longest = longest.max(patience);
+            if patience.is_zero() || began.elapsed() >= longest {
+                return Err(error);
+            }
             if !has_warned && began.elapsed() >= SETTLES_WITHIN {
                 eprintln!("warning: {error}; retrying");
                 has_warned = true;

@@ -132,5 +132,6 @@ pub(super) async fn copy_rows(
     upload.send(&[]).await?;
     upload.wait_until_at_most(0).await?;
     upload.record.is_complete = true;
-    upload.store.save(upload.record).await
+    upload.store.save(upload.record).await?;
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Reads the history of a keyspace row by row: each row's state in the full backup, and then its changes.
 //!
-//! The archive stores changes in the order of time, so they are first sorted by row. They are then merged with the shards of the
-//! full backup, which are already sorted.
+//! The archive stores changes in the order of their arrival, so they are first sorted by row and time. They are then merged with the
+//! shards of the full backup, which are already sorted.
 
 #[cfg(test)]
 mod tests;
@@ -13,13 +13,36 @@ use anyhow::Context as _;
 use hansa_backup::log::{LoggedChange, RowState};
 use hansa_client::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::{KeyspaceId, Row, RowParts};
+use hansa_consistency::key::{KeyspaceId, NodeId, Row, RowParts};
 use hansa_consistency::value::State;
+use hansa_consistency::version::Tag;
 
 use super::progress::Progress;
 use super::spool::{Sorted, Sorter};
-use crate::archive::{Archive, RestorePoint, RowReader};
+use crate::archive::{Archive, Full, RestorePoint, RowReader};
 use crate::clock::format_time;
+
+/// The writer in the registers that an undo has written (`consistency/src/value/restore.rs`).
+const RESTORER_NODE: NodeId = NodeId(u16::MAX);
+
+/// A strong write is normally logged within this time of its timestamp.
+const LOGGED_WITHIN_MS: u64 = 1000;
+
+/// Gives a change of a register the time of its write, if the archive may lack the write's own entry. The archive is complete up to
+/// `through_ms`.
+///
+/// A strong read can log a value again. If the first entry is in a missing region, the row would seem to have been created by that read.
+pub(super) fn date_by_write(change: &mut LoggedChange, through_ms: u64) {
+    let Some(stamp) = change.state.stamp().copied() else {
+        return;
+    };
+    // An undo writes the timestamp at which its window ends, but counts at the time of its entry.
+    let is_undo = matches!(stamp.tag, Tag::Entry(dot) if dot.origin.node == RESTORER_NODE);
+    let is_recent = stamp.hlc.ms() + LOGGED_WITHIN_MS > through_ms;
+    if change.logged.ms() > through_ms && is_recent && !is_undo {
+        change.logged = change.logged.min(stamp.hlc);
+    }
+}
 
 /// The key by which rows are ordered. It starts with the shard.
 fn key_of(point: &RestorePoint, row: &RowParts) -> anyhow::Result<Row> {
@@ -29,21 +52,21 @@ fn key_of(point: &RestorePoint, row: &RowParts) -> anyhow::Result<Row> {
     key.context("the archive contains an invalid key")
 }
 
-/// Sorts the changes from the start of the full backup through `until_ms` for which `keep` returns true.
+/// Sorts the changes after the full backup and through `until_ms` for which `keep` returns true. `keep` may correct the time of a change.
 pub(super) async fn sort_changes(
     archive: &Archive,
     point: &RestorePoint,
     until_ms: u64,
     temporary: &Path,
-    mut keep: impl FnMut(&Row, &LoggedChange) -> bool,
+    mut keep: impl FnMut(&Row, &mut LoggedChange) -> bool,
 ) -> anyhow::Result<Sorted> {
     let (mut pages, mut sorter) = (archive.changes(point, until_ms)?, Sorter::new(temporary));
     let (mut progress, mut count) = (Progress::new(&point.chain.keyspace.name), 0);
-    while let Some((_, changes)) = pages.next().await? {
-        for change in &changes {
+    while let Some((_, mut changes)) = pages.next().await? {
+        for change in &mut changes {
             let key = key_of(point, &change.row)?;
             if keep(&key, change) {
-                sorter.add(key.as_bytes(), &change.to_record())?;
+                sorter.add(key.as_bytes(), change.logged.0, &change.to_record())?;
             }
         }
         count += changes.len();
@@ -67,7 +90,15 @@ impl PastRow {
         self.state.as_ref().map(RowState::state)
     }
 
-    fn apply(&mut self, change: &LoggedChange) {
+    fn apply(&mut self, change: &LoggedChange, full: &Full) {
+        // One region's add can be saved after another region's removal of that element, with the start of the full backup in between. The
+        // removal is then not replayed. Its tombstone has no time, so the add must not treat it as collected.
+        if matches!(change.state, State::Element(_))
+            && change.logged.ms() <= full.passed_ms
+            && !change.state.beyond(self.state())
+        {
+            return;
+        }
         match &mut self.state {
             Some(state) => state.apply(change),
             None => self.state = Some(RowState::from_change(change)),
@@ -159,7 +190,7 @@ impl<'a> History<'a> {
         let Some(change) = self.peek(row, until_ms) else {
             return Ok(false);
         };
-        row.apply(change);
+        row.apply(change, &self.point.full);
         self.read_change()?;
         Ok(true)
     }

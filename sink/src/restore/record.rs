@@ -5,6 +5,7 @@ use hansa_client::Bytes;
 use hansa_client::admin::{RestoreProgressReply, RestoreProgressRequest};
 use serde::{Deserialize, Serialize};
 
+use super::basis::Basis;
 use super::calls::Caller;
 use crate::clock::format_time;
 
@@ -34,6 +35,9 @@ pub(super) struct Record {
     /// The rows up to the position.
     pub(super) counts: Counts,
     pub(super) is_complete: bool,
+    /// `None` in a record of version 0.2.0.
+    #[serde(default)]
+    pub(super) basis: Option<Basis>,
 }
 
 /// The record of one target keyspace.
@@ -58,8 +62,8 @@ impl RecordStore {
         self.exchange(Bytes::new()).await
     }
 
-    /// Saves the record, unless another command has saved progress toward the same goal since the last call.
-    pub(super) async fn save(&mut self, record: &Record) -> anyhow::Result<()> {
+    /// Saves the record, unless another command has saved progress toward the same goal since the last call. Returns the stored record.
+    pub(super) async fn save(&mut self, record: &Record) -> anyhow::Result<Record> {
         let next = Bytes::from(serde_json::to_vec(record)?);
         loop {
             let stored = self.exchange(next.clone()).await?.with_context(|| {
@@ -70,7 +74,7 @@ impl RecordStore {
             })?;
             self.check_goal(&stored, &record.goal)?;
             if stored.is_complete || !record.is_complete {
-                return Ok(());
+                return Ok(stored);
             }
         }
     }

@@ -23,6 +23,9 @@ const SORT_BYTES: usize = 32 << 20;
 /// The number of files of similar size that are merged into one.
 const FAN_IN: usize = 32;
 
+/// The size of the position at the start of each value that is being sorted.
+const POSITION_BYTES: usize = 8;
+
 /// A key, a number that orders the records of one key, and a value.
 pub(super) type Record = (Bytes, u64, Bytes);
 
@@ -117,7 +120,8 @@ impl SpoolReader {
     }
 }
 
-/// Sorts values by key in bounded memory. The values of one key stay in the order in which they were added.
+/// Sorts values by key and number in bounded memory. Values with the same key and number stay in the order in which they were added, because
+/// each stored value starts with its position.
 pub(super) struct Sorter {
     directory: PathBuf,
     bytes_max: usize,
@@ -141,11 +145,13 @@ impl Sorter {
     }
 
     /// Copies the key and the value, because a slice of a page would keep the whole page in memory.
-    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
-        self.bytes += size_of::<Record>() + key.len() + value.len();
+    pub(super) fn add(&mut self, key: &[u8], number: u64, value: &[u8]) -> anyhow::Result<()> {
         self.added += 1;
-        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        self.records.push((key, self.added, value));
+        let position: [u8; POSITION_BYTES] = self.added.to_be_bytes();
+        let value = Bytes::from([position.as_slice(), value].concat());
+        self.bytes += size_of::<Record>() + key.len() + value.len();
+        self.records
+            .push((Bytes::copy_from_slice(key), number, value));
         if self.bytes >= self.bytes_max {
             self.spill()?;
         }
@@ -167,7 +173,7 @@ impl Sorter {
             }
             let mut merged = Sorted::of(std::mem::take(level))?;
             let mut spool = Spool::create(&self.directory)?;
-            while let Some(record) = merged.pop()? {
+            while let Some(record) = merged.pop_stored()? {
                 spool.push(&record)?;
             }
             file = spool.finish()?;
@@ -199,6 +205,11 @@ impl Sorted {
     }
 
     pub(super) fn pop(&mut self) -> anyhow::Result<Option<Record>> {
+        let record = self.pop_stored()?;
+        Ok(record.map(|(key, number, value)| (key, number, value.slice(POSITION_BYTES..))))
+    }
+
+    fn pop_stored(&mut self) -> anyhow::Result<Option<Record>> {
         let Some(Reverse((record, index))) = self.heads.pop() else {
             return Ok(None);
         };
@@ -221,16 +232,17 @@ mod tests {
         let mut expected = Vec::new();
         for number in (0..3 * (FAN_IN * FAN_IN + 5) as u32).rev() {
             let (key, value) = ([(number * 7 % 101) as u8], number.to_be_bytes());
-            sorter.add(&key, &value)?;
-            expected.push((key.to_vec(), value.to_vec()));
+            let time = u64::from(number % 5);
+            sorter.add(&key, time, &value)?;
+            expected.push((key.to_vec(), time, value.to_vec()));
             assert!(sorter.records.len() < 3 && sorter.levels.iter().all(|it| it.len() < FAN_IN));
         }
         assert_eq!(sorter.levels.len(), 3);
         assert_eq!(std::fs::read_dir(directory.path())?.count(), 0);
-        expected.sort_by_key(|it| it.0[0]);
+        expected.sort_by_key(|it| (it.0[0], it.1));
         let (mut sorted, mut found) = (sorter.finish()?, Vec::new());
-        while let Some((key, _, value)) = sorted.pop()? {
-            found.push((key.to_vec(), value.to_vec()));
+        while let Some((key, time, value)) = sorted.pop()? {
+            found.push((key.to_vec(), time, value.to_vec()));
         }
         assert_eq!(found, expected);
         Ok(())

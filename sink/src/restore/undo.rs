@@ -17,7 +17,7 @@ use hansa_consistency::value::State;
 use prost::Message as _;
 
 use super::calls::{Batch, Caller, archived_row, find_nodes};
-use super::history::{History, PastRow, sort_changes};
+use super::history::{History, PastRow, date_by_write, sort_changes};
 use super::progress::{Progress, row_count};
 use super::source::{SourceOptions, check_location, keeps_residency, settings_of};
 use super::spool::Spool;
@@ -192,12 +192,12 @@ impl Window {
         to_ms: u64,
     ) -> anyhow::Result<Window> {
         let point = archive.point(name, from_ms)?;
-        if to_ms > point.chain.through_ms {
+        if to_ms > point.chain.end_ms() {
             archive.point(name, to_ms)?;
             bail!(
                 "the backup of `{name}` has a gap after {}, so it lacks some changes in the \
                  window; use a shorter window, or use `hansa-sink restore`",
-                format_time(point.chain.through_ms)
+                format_time(point.chain.end_ms())
             );
         }
         let (source, current) = (settings_of(archive, &point, nodes)?, nodes.keyspace(name));
@@ -262,8 +262,9 @@ impl Window {
         let (point, temporary) = (&self.point, options.source.temporary_directory());
         let prefix = options.key_prefix.as_deref().unwrap_or_default();
         let (window, mut shards) = (point.time_ms + 1..=self.to_ms, BTreeSet::new());
-        let newest_ms = point.chain.through_ms;
+        let newest_ms = point.chain.end_ms();
         let changes = sort_changes(archive, point, newest_ms, &temporary, |key, change| {
+            date_by_write(change, point.chain.through_ms);
             let is_selected = change.row.partition.starts_with(prefix.as_bytes());
             if is_selected && window.contains(&change.logged.ms()) {
                 shards.insert(u32::from(key.shard().index));
@@ -416,6 +417,12 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         stdout(),
         "plan: put back {put_back}, remove {removed}{rest}"
     )?;
+    for (window, _) in &work {
+        for missing in window.point.chain.missing_at(window.to_ms) {
+            let keyspace = &window.keyspace;
+            writeln!(stdout(), "  incomplete: in `{keyspace}`, {missing}")?;
+        }
+    }
     Ok((plan, work))
 }
 

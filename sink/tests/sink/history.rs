@@ -1,12 +1,14 @@
-//! Point-in-time restores from S3 equal a model of the history, although nodes and backup processes were killed.
+//! Point-in-time restores equal a model of the history, although nodes and backup processes were killed, and while a node, a zone or a
+//! region stays down.
 //!
-//! `history/workload.rs` writes every value type from three regions, and `history/model.rs` computes the states that are possible
-//! at a time. The test waits for events only, so a slow machine changes the history but not the verdict.
+//! `history/workload.rs` writes every value type from several nodes, and `history/model.rs` computes the states that are possible
+//! at a time. The tests wait for events only, so a slow machine changes the history but not the verdict.
 
 mod cluster;
 mod model;
 mod workload;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -15,7 +17,10 @@ use hansa_client::{Client, Consistency, Error, Row};
 use serde_json::Value as Json;
 use tokio::task::JoinSet;
 
-use self::cluster::{ARCHIVE, ARCHIVE_KEY, COMMAND_PAUSE, Cluster, HOME, REGIONS};
+use self::cluster::{
+    ARCHIVE_KEY, COMMAND_PAUSE, Cluster, HOME, REGIONS, THREE_REGIONS, THREE_ZONES,
+};
+use self::model::Write;
 use self::workload::Recorder;
 use crate::weed;
 use crate::world::until;
@@ -33,28 +38,27 @@ const KEYSPACES: [(&str, &str); 9] = [
     ("bundles", "type = 'bundle'"),
 ];
 
-/// The number of times to which every keyspace is restored.
-const TIMES: usize = 3;
-
 /// The data subject that is erased. The model does not know it, so every restore must omit it.
 const ERASED: &str = "erased";
 
 /// How long a node may take to show all rows that another node has acknowledged.
 const CONVERGES_WITHIN: Duration = Duration::from_secs(20);
 
-/// The keyspaces of the topology file. It declares most targets, because each new keyspace costs a topology change.
-fn topology() -> Vec<String> {
+/// The keyspaces of the topology file, for restores to this number of times. It declares most targets, because each new keyspace costs a
+/// topology change. `home` has the regions that hold the keys of data subjects.
+fn topology(times: usize, home: &[&str], replicas: u8) -> Vec<String> {
+    let table = |name: &str, settings: &str, shards: u8| {
+        format!("{{ name = '{name}', {settings}, shards = {shards}, replicas = {replicas} }}")
+    };
     let mut tables = vec![
-        "{ name = 'clocks', type = 'register', shards = 1 }".to_owned(),
-        format!("{{ name = 'people', type = 'keys', shards = 1, regions = {HOME:?} }}"),
+        table("clocks", "type = 'register'", 1),
+        table("people", &format!("type = 'keys', regions = {home:?}"), 1),
     ];
-    for (index, (name, settings)) in KEYSPACES.iter().enumerate() {
-        tables.push(format!("{{ name = '{name}', {settings}, shards = 3 }}"));
+    for (index, (name, settings)) in KEYSPACES.into_iter().enumerate() {
+        tables.push(table(name, settings, 3));
         // For each time, one restore has to create its target.
-        for time in (0..TIMES).filter(|it| *it != index) {
-            tables.push(format!(
-                "{{ name = '{name}-{time}', {settings}, shards = 1 }}"
-            ));
+        for time in (0..times).filter(|it| *it != index) {
+            tables.push(table(&format!("{name}-{time}"), settings, 1));
         }
     }
     tables
@@ -80,11 +84,38 @@ async fn await_writes(recorder: &Recorder, regions: &[&str]) {
     }
 }
 
-/// The first and the last time to which all keyspaces can be restored. Panics if the archive has a gap.
-async fn restorable(cluster: &Cluster) -> Option<(u64, u64)> {
-    let output = cluster.sink(&format!("backup list {ARCHIVE} --json")).await;
-    let list: Json = serde_json::from_str(&output).unwrap();
-    let (mut from_ms, mut to_ms) = (0, u64::MAX);
+/// Makes the writers finish their rounds, and waits until at most this number of them is left.
+async fn stop_writers(recorder: &Recorder, writers: &mut JoinSet<()>, left: usize) {
+    recorder.stop();
+    until("the writers", async || {
+        if let Some(ended) = writers.try_join_next() {
+            ended.unwrap();
+        }
+        writers.len() <= left
+    })
+    .await;
+}
+
+/// The times to which all keyspaces can be restored.
+struct Restorable {
+    from_ms: u64,
+    to_ms: u64,
+    /// The last time that has the writes of all regions, or 0.
+    complete_to_ms: u64,
+    /// The regions that the last time lacks in some keyspace.
+    missing: BTreeSet<String>,
+}
+
+/// Panics if the archive has a gap.
+async fn restorable(cluster: &Cluster) -> Option<Restorable> {
+    let line = format!("backup list {} --json", cluster.archive);
+    let list: Json = serde_json::from_str(&cluster.sink(&line).await).unwrap();
+    let mut all = Restorable {
+        from_ms: 0,
+        to_ms: u64::MAX,
+        complete_to_ms: u64::MAX,
+        missing: BTreeSet::new(),
+    };
     for (name, _) in KEYSPACES {
         let mut keyspaces = list["keyspaces"].as_array().unwrap().iter();
         let keyspace = keyspaces.find(|it| it["name"] == name)?;
@@ -94,22 +125,28 @@ async fn restorable(cluster: &Cluster) -> Option<(u64, u64)> {
             "{keyspace}"
         );
         let range = ranges.first()?;
-        from_ms = from_ms.max(range["from_ms"].as_u64().unwrap());
-        to_ms = to_ms.min(range["to_ms"].as_u64().unwrap());
+        all.from_ms = all.from_ms.max(range["from_ms"].as_u64().unwrap());
+        all.to_ms = all.to_ms.min(range["to_ms"].as_u64().unwrap());
+        let complete_to_ms = range["complete_to_ms"].as_u64().unwrap_or(0);
+        all.complete_to_ms = all.complete_to_ms.min(complete_to_ms);
+        for missing in range["missing_regions"].as_array().unwrap() {
+            let region = missing["region"].as_str().unwrap();
+            all.missing.insert(region.to_owned());
+        }
     }
-    Some((from_ms, to_ms))
+    Some(all)
 }
 
-/// Waits until the archive reaches a time, and returns its first restorable time.
-async fn await_archive(cluster: &Cluster, time_ms: u64) -> u64 {
-    let mut range = None;
+/// Waits until the restorable times meet a condition.
+async fn await_archive(cluster: &Cluster, holds: impl Fn(&Restorable) -> bool) -> Restorable {
+    let mut times = None;
     until("the archive to advance", async || {
         tokio::time::sleep(COMMAND_PAUSE).await;
-        range = restorable(cluster).await;
-        range.is_some_and(|(_, to_ms)| to_ms >= time_ms)
+        times = restorable(cluster).await;
+        times.as_ref().is_some_and(&holds)
     })
     .await;
-    range.unwrap().0
+    times.unwrap()
 }
 
 async fn scan(client: &Client, keyspace: &str) -> Result<Vec<Row>, Error> {
@@ -123,7 +160,7 @@ async fn scan(client: &Client, keyspace: &str) -> Result<Vec<Row>, Error> {
 /// Checks that the keyspace `scanned` converges to a state that `keyspace` can have had at a time.
 async fn assert_state(
     client: &Client,
-    recorder: &Recorder,
+    history: &[Write],
     scanned: &str,
     keyspace: &str,
     time_ms: u64,
@@ -134,8 +171,7 @@ async fn assert_state(
         let Ok(rows) = scan(client, scanned).await else {
             return false;
         };
-        let differences =
-            model::differences(&recorder.history.lock().unwrap(), keyspace, time_ms, &rows);
+        let differences = model::differences(history, keyspace, time_ms, &rows);
         assert!(
             differences.is_empty() || !is_last_try,
             "{scanned} differs from the model:\n{}",
@@ -146,24 +182,50 @@ async fn assert_state(
     .await;
 }
 
+/// Restores all keyspaces to each of the times, and compares them with the history. Returns the output for the last time.
+async fn assert_restores(
+    cluster: &Cluster,
+    client: &Client,
+    history: &[Write],
+    times: &[u64],
+) -> Vec<String> {
+    let (archive, mut outputs) = (&cluster.archive, Vec::new());
+    cluster.sink(&format!("backup verify {archive}")).await;
+    for (index, time_ms) in times.iter().copied().enumerate() {
+        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms))
+            .to_string();
+        let restore = async |name: &str| {
+            let target = format!("{name}-{index}");
+            let line = format!(
+                "restore {archive} {name} --at {time} --into {target} --decrypt-with {ARCHIVE_KEY}"
+            );
+            let output = cluster.sink(&line).await;
+            assert_state(client, history, &target, name, time_ms).await;
+            output
+        };
+        outputs = join_all(KEYSPACES.iter().map(|it| restore(it.0))).await;
+    }
+    outputs
+}
+
 #[tokio::test]
-async fn restores_equal_the_history_despite_kills_a_takeover_and_rebalancing() {
+async fn restores_equal_the_history_despite_kills_rebalancing_and_a_region_that_stays_down() {
     let Some(binary) = weed::binary("point-in-time restores from S3") else {
         return;
     };
-    let names = KEYSPACES.map(|it| it.0);
-    let mut cluster = Cluster::start(&binary, &topology()).await;
+    let (names, keyspaces) = (KEYSPACES.map(|it| it.0), topology(4, &HOME, 1));
+    let mut cluster = Cluster::start(THREE_REGIONS, Some(binary.as_path()), &keyspaces).await;
     let (recorder, mut writers) = (Arc::new(Recorder::default()), JoinSet::new());
     for region in REGIONS {
-        let (is_home, client) = (HOME.contains(&region), cluster.client(region).await);
+        let client = cluster.client(&format!("{region}-1")).await;
         writers.spawn(workload::write(
             region,
-            is_home,
+            HOME.contains(&region),
             client,
             Arc::clone(&recorder),
         ));
     }
-    let client = cluster.client("eu").await;
+    let client = cluster.client("eu-1").await;
     let write_erased = async |sort: &str| {
         until("a write of the subject", async || {
             let put = client.put("patients", (ERASED, sort), "secret");
@@ -175,21 +237,22 @@ async fn restores_equal_the_history_despite_kills_a_takeover_and_rebalancing() {
     // Some rows are only in the first full backup.
     write_erased("in the full backup").await;
     await_writes(&recorder, &REGIONS).await;
-    cluster.store.bucket("backups").await;
+    cluster.await_store().await;
     let first = cluster.start_backup("eu", &names);
-    let from_ms = await_archive(&cluster, 0).await;
+    let from_ms = await_archive(&cluster, |_| true).await.from_ms;
     let standby = cluster.start_backup("us", &names);
     write_erased("in the changes").await;
     until("the clock", async || recorder.clock_ms() >= from_ms).await;
 
-    // The first time is during the outage of a region, so the stream reaches it only after the backup process has died.
+    // The first time is during the outage of a region, so it becomes complete only after the backup process has died.
     cluster.kill_node("ap-1");
     await_writes(&recorder, &HOME).await;
     let during_outage = recorder.clock_ms();
     drop(first);
     cluster.start_node("ap-1");
     await_writes(&recorder, &REGIONS).await;
-    await_archive(&cluster, recorder.clock_ms()).await;
+    let after_outage = recorder.clock_ms();
+    await_archive(&cluster, |it| it.complete_to_ms >= after_outage).await;
 
     // The second time is halfway through the addition of a node.
     let before_rebalancing = recorder.clock_ms();
@@ -206,38 +269,78 @@ async fn restores_equal_the_history_despite_kills_a_takeover_and_rebalancing() {
     await_writes(&recorder, &REGIONS).await;
     let after_restarts = recorder.clock_ms();
     let erase = format!("erase people {ERASED}");
-    tokio::join!(cluster.hansa(&erase), async {
-        await_writes(&recorder, &REGIONS).await;
-        recorder.stop();
-        until("the writers", async || {
-            if let Some(ended) = writers.try_join_next() {
-                ended.unwrap();
-            }
-            writers.is_empty()
-        })
-        .await;
-    });
-    await_archive(&cluster, after_restarts).await;
+    tokio::join!(cluster.hansa(&erase), await_writes(&recorder, &REGIONS));
+    await_archive(&cluster, |it| it.complete_to_ms >= after_restarts).await;
+
+    // The fourth time is during an outage that outlasts all restores. The region's writer waits for its node.
+    cluster.kill_node("ap-1");
+    await_writes(&recorder, &HOME).await;
+    let without_region = recorder.clock_ms();
+    await_writes(&recorder, &HOME).await;
+    stop_writers(&recorder, &mut writers, 1).await;
+    let reached = await_archive(&cluster, |it| {
+        it.to_ms >= without_region && it.missing.iter().eq(["ap"])
+    })
+    .await;
     drop(last);
 
-    // If the live data differs, the fault is in the model or the database, and not in the backup.
-    for name in names {
-        assert_state(&client, &recorder, name, name, u64::MAX).await;
+    // The first three times are complete, so this changes only the states that are possible at the fourth time.
+    let mut history = recorder.writes();
+    model::allow_missing(&mut history, "ap", reached.complete_to_ms);
+    let times = [
+        during_outage,
+        during_rebalancing,
+        after_restarts,
+        without_region,
+    ];
+    for output in assert_restores(&cluster, &client, &history, &times).await {
+        assert!(output.contains("the writes of region ap after"), "{output}");
     }
-    cluster.sink(&format!("backup verify {ARCHIVE}")).await;
 
-    let times: [u64; TIMES] = [during_outage, during_rebalancing, after_restarts];
-    for (index, time_ms) in times.into_iter().enumerate() {
-        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms))
-            .to_string();
-        let restore = async |name: &str| {
-            let target = format!("{name}-{index}");
-            let line = format!(
-                "restore {ARCHIVE} {name} --at {time} --into {target} --decrypt-with {ARCHIVE_KEY}"
-            );
-            cluster.sink(&line).await;
-            assert_state(&client, &recorder, &target, name, time_ms).await;
-        };
-        join_all(names.iter().map(|name| restore(name))).await;
+    // The live data checks the model.
+    cluster.start_node("ap-1");
+    stop_writers(&recorder, &mut writers, 0).await;
+    let history = recorder.writes();
+    for name in names {
+        assert_state(&client, &history, name, name, u64::MAX).await;
+    }
+}
+
+#[tokio::test]
+async fn restores_equal_the_history_while_a_node_and_then_its_zone_stay_down() {
+    let (names, keyspaces) = (KEYSPACES.map(|it| it.0), topology(2, &["eu"], 3));
+    let mut cluster = Cluster::start(THREE_ZONES, None, &keyspaces).await;
+    let (recorder, mut writers) = (Arc::new(Recorder::default()), JoinSet::new());
+    // Both writers are in one region. Their names only keep their keys apart.
+    for (name, node) in HOME.into_iter().zip(["eu-1", "eu-2"]) {
+        let client = cluster.client(node).await;
+        writers.spawn(workload::write(name, true, client, Arc::clone(&recorder)));
+    }
+    await_writes(&recorder, &HOME).await;
+    // The first change of a topology needs all voters.
+    cluster
+        .hansa("topology apply --set keyspaces.first.type=register --set keyspaces.first.shards=1 --wait 1m")
+        .await;
+    let backup = cluster.start_backup("eu", &names);
+    let from_ms = await_archive(&cluster, |_| true).await.from_ms;
+    until("the clock", async || recorder.clock_ms() >= from_ms).await;
+
+    let mut times = Vec::new();
+    for node in ["eu-3", "eu-4"] {
+        cluster.kill_node(node);
+        await_writes(&recorder, &HOME).await;
+        let time_ms = recorder.clock_ms();
+        await_archive(&cluster, |it| it.complete_to_ms >= time_ms).await;
+        times.push(time_ms);
+    }
+    stop_writers(&recorder, &mut writers, 0).await;
+    drop(backup);
+
+    let (client, history) = (cluster.client("eu-1").await, recorder.writes());
+    for name in names {
+        assert_state(&client, &history, name, name, u64::MAX).await;
+    }
+    for output in assert_restores(&cluster, &client, &history, &times).await {
+        assert!(!output.contains("incomplete"), "{output}");
     }
 }

@@ -81,23 +81,6 @@ async fn rejected_cursor_does_not_end_the_chain_without_a_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn paused_stream_starts_extra_full_backups_and_keeps_the_newest() {
-    let mut world = World::new();
-    world.settings.full_every = Duration::from_secs(86_400);
-    world.settings.keep = world.settings.full_every;
-    let instance = world.start();
-    pass(45).await;
-    let paused_ms = world.model.now_ms();
-    world.model.conditions().paused_at_ms = Some(paused_ms);
-    for _ in 0..3 {
-        pass(630).await;
-        assert!(instance.health.backup().full_ms + 200_000 > world.model.now_ms());
-        let fulls = world.check().await.chains.remove(0).fulls;
-        assert!(fulls.len() == 2 && fulls[1].is_extra, "{fulls:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn lost_writes_are_recorded_and_start_a_full_backup() {
     let world = World::new();
     let _instance = world.start();

@@ -182,6 +182,33 @@ async fn archive_of_format_1_is_not_adopted_for_other_keyspaces() {
 }
 
 #[test]
+fn extra_full_backups_of_format_1_are_loaded_and_expire() {
+    let (mut catalog, mut chain) = (Catalog::new("home".to_owned(), None), Chain::new(1));
+    chain.define(&keyspace(KEYSPACE, "counter"));
+    chain.through_ms = 100;
+    for id in [10, 300, 500] {
+        chain.fulls.push(Full {
+            id,
+            complete_ms: id,
+            ..Full::default()
+        });
+    }
+    catalog.chains.push(chain);
+    let mut json = serde_json::to_value(&catalog).unwrap();
+    for index in 0..3_usize {
+        json["chains"][0]["fulls"][index]["is_extra"] = (index > 0).into();
+    }
+    let text = TextFormat::new("archive", 1).encode(1, &json).unwrap();
+    let mut catalog = Catalog::decode(text.as_bytes()).unwrap();
+    for (through_ms, expected) in [(100, vec![10, 500]), (700, vec![500])] {
+        catalog.chains[0].through_ms = through_ms;
+        retention::expire(&mut catalog, 600, &[KEYSPACE]);
+        let ids: Vec<u64> = catalog.chains[0].fulls.iter().map(|it| it.id).collect();
+        assert_eq!(ids, expected);
+    }
+}
+
+#[test]
 fn adopted_full_backups_expire_by_the_window_that_the_archive_shows() {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     let (mut catalog, mut chain) = (Catalog::new("home".to_owned(), None), Chain::new(1));

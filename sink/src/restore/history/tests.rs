@@ -10,7 +10,7 @@ use hansa_backup::page::PageBuilder;
 use hansa_client::admin::KeyspaceInfo;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, NodeId};
-use hansa_consistency::value::{Actor, Counter, Element};
+use hansa_consistency::value::{Actor, Counter, Element, Restorer};
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt as _};
@@ -18,6 +18,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use super::*;
 use crate::archive::storage::Storage;
 use crate::archive::{Catalog, Chain, Full, layout, segment};
+use crate::restore::basis::Basis;
 
 const CLUSTER: ClusterId = ClusterId(7);
 const KEYSPACE: &str = "data";
@@ -30,6 +31,9 @@ const ORIGIN: Origin = Origin {
 /// The start and the completion of the full backup.
 const STARTED_MS: u64 = 5000;
 const COMPLETE_MS: u64 = 6000;
+
+/// The time of the newest region at the start of the full backup.
+const PASSED_MS: u64 = 5500;
 
 /// The time of a write that follows the collection of earlier tombstones, and the newest restorable time.
 const LATE_MS: u64 = 900_000;
@@ -104,6 +108,7 @@ async fn build(saved: Vec<(&'static str, State)>, changes: Vec<LoggedChange>) ->
     let full = Full {
         plan_id: plan.id,
         started_ms: STARTED_MS,
+        passed_ms: PASSED_MS,
         complete_ms: COMPLETE_MS,
         ..Full::default()
     };
@@ -127,6 +132,7 @@ async fn build(saved: Vec<(&'static str, State)>, changes: Vec<LoggedChange>) ->
             layout::segment(&chain, chain.next_segment, 0),
             change.logged.ms(),
         );
+        chain.advance(through_ms, &BTreeMap::new(), Some(through_ms));
         let pages = vec![hansa_backup::log::page(CLUSTER, vec![change])];
         let file = segment::encode(catalog.id, &path, &Key::default(), through_ms, pages).unwrap();
         objects.put(&path, file.into()).await.unwrap();
@@ -155,8 +161,11 @@ async fn open<'a>(archive: &Archive, point: &'a RestorePoint, until_ms: u64) -> 
 
 /// All rows at a time, in the order in which a restore writes them.
 async fn rows_at(archive: &Archive, time_ms: u64) -> Vec<(Bytes, State)> {
-    let point = archive.point(KEYSPACE, time_ms).unwrap();
-    let (mut history, mut rows) = (open(archive, &point, time_ms).await, Vec::new());
+    rows_of(archive, &archive.point(KEYSPACE, time_ms).unwrap()).await
+}
+
+async fn rows_of(archive: &Archive, point: &RestorePoint) -> Vec<(Bytes, State)> {
+    let (mut history, mut rows) = (open(archive, point, point.time_ms).await, Vec::new());
     while let Some(row) = history.next_row().await.unwrap() {
         rows.push((row.name.partition.clone(), row.state().unwrap().clone()));
     }
@@ -224,6 +233,68 @@ async fn later_changes_are_applied_or_skipped_row_by_row() {
         history.skip_changes(&row).unwrap();
     }
     assert!(history.next_row().await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn changes_that_arrive_late_are_replayed_in_the_order_of_their_times() {
+    let changes = [9000, 9500, 7000].map(|ms| change("a", put(ms), ms, 0));
+    let archive = build(Vec::new(), changes.into()).await;
+    assert_eq!(rows_at(&archive, 7000).await[0].1, put(7000));
+
+    // An undo of the window after 8000 must find the row before its window.
+    let point = archive.point(KEYSPACE, 8000).unwrap();
+    let mut history = open(&archive, &point, LATE_MS).await;
+    let row = history.next_row().await.unwrap().unwrap();
+    assert_eq!(row.state(), Some(&put(7000)));
+    assert_eq!(history.peek(&row, LATE_MS).unwrap().state, put(9000));
+}
+
+#[tokio::test]
+async fn add_that_arrives_after_its_removal_does_not_revive_the_element() {
+    let add = Element::added(dot(1));
+    let removal = State::Element(add.remove_observed());
+    let changes = [(State::Element(add), PASSED_MS, 1)];
+    assert_eq!(replay(Some(removal.clone()), &changes).await, removal);
+    let other = [(State::Element(Element::added(dot(2))), PASSED_MS, 1)];
+    assert!(replay(Some(removal), &other).await.present());
+}
+
+#[test]
+fn value_that_is_logged_again_counts_at_its_write_only_in_incomplete_times() {
+    let undo = Restorer::new(7000, 8000).revert(&put(7500), Some(&put(1)), false);
+    for (state, through_ms, expected_ms) in [
+        (put(8000), 7900, 8000),
+        (put(8000), 20_000, 20_000),
+        (put(1000), 7900, 20_000),
+        (undo.unwrap(), 7900, 20_000),
+    ] {
+        let mut logged_again = change("a", state, 20_000, 0);
+        date_by_write(&mut logged_again, through_ms);
+        assert_eq!(logged_again.logged.ms(), expected_ms);
+    }
+}
+
+#[tokio::test]
+async fn resumed_restore_reads_only_the_files_with_which_it_began() {
+    let changes = [("a", 9000), ("b", 7000)].map(|(key, ms)| change(key, put(ms), ms, 0));
+    let archive = build(Vec::new(), changes.into()).await;
+    let current = archive.point(KEYSPACE, 9000).unwrap();
+    assert_eq!(rows_of(&archive, &current).await.len(), 2);
+
+    let mut earlier = current.clone();
+    earlier.chain.next_segment = 1;
+    let mut resumed = current.clone();
+    let basis = Basis::of(&archive, &earlier);
+    basis.limit(&archive, &mut resumed).unwrap();
+    assert_eq!(rows_of(&archive, &resumed).await.len(), 1);
+
+    // The full backup has expired. Another one will do only if no change was late.
+    earlier.full.id += 1;
+    let (basis, mut resumed) = (Basis::of(&archive, &earlier), current);
+    let error = basis.limit(&archive, &mut resumed).unwrap_err();
+    assert!(error.to_string().contains("cannot be resumed"), "{error}");
+    resumed.chain.late_ms = 0;
+    basis.limit(&archive, &mut resumed).unwrap();
 }
 
 #[test]

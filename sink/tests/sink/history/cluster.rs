@@ -1,4 +1,4 @@
-//! Three regions with TLS and encryption at rest, whose nodes can be killed and added, and the programs that work on them.
+//! A cluster with TLS and encryption at rest, whose nodes can be killed and added, and the programs that work on them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,20 +13,30 @@ use tempfile::{NamedTempFile, TempDir};
 use crate::weed::{KEYS, Weed};
 use crate::world::{Running, free_ports, hansa, sink, until};
 
-/// The nodes and their regions. The last node is added while the test runs.
-const NODES: [(&str, &str); 4] = [
-    ("eu-1", "eu"),
-    ("us-1", "us"),
-    ("ap-1", "ap"),
-    ("us-2", "us"),
+/// The name of a node, its region, and its zone if it has one.
+pub(super) type Member = (&'static str, &'static str, Option<&'static str>);
+
+/// The node that is added while a test runs.
+const JOINING: &str = "us-2";
+
+pub(super) const THREE_REGIONS: [Member; 4] = [
+    ("eu-1", "eu", None),
+    ("us-1", "us", None),
+    ("ap-1", "ap", None),
+    (JOINING, "us", None),
+];
+
+pub(super) const THREE_ZONES: [Member; 4] = [
+    ("eu-1", "eu", Some("a")),
+    ("eu-2", "eu", Some("b")),
+    ("eu-3", "eu", Some("c")),
+    ("eu-4", "eu", Some("c")),
 ];
 
 pub(super) const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
 /// The regions that hold the keys of data subjects.
 pub(super) const HOME: [&str; 2] = ["eu", "us"];
-
-pub(super) const ARCHIVE: &str = "s3://backups/main";
 
 /// The key with which the archive is encrypted.
 pub(super) const ARCHIVE_KEY: &str = "file:archive.key";
@@ -38,36 +48,53 @@ pub(super) const COMMAND_PAUSE: Duration = Duration::from_millis(400);
 const LOG_LINES: usize = 40;
 
 pub(super) struct Cluster {
+    members: [Member; 4],
     nodes: BTreeMap<&'static str, Running>,
-    pub(super) store: Weed,
+    store: Option<Weed>,
+    /// The location of the backup.
+    pub(super) archive: String,
     folder: TempDir,
     ports: u16,
 }
 
 impl Cluster {
-    /// Starts the store and the first three nodes. `keyspaces` has a TOML table for each keyspace.
-    pub(super) async fn start(weed: &Path, keyspaces: &[String]) -> Cluster {
+    /// Starts all nodes except the joining one. `keyspaces` has a TOML table for each keyspace. The archive is in S3 if `weed` is given,
+    /// and otherwise in a directory.
+    pub(super) async fn start(
+        members: [Member; 4],
+        weed: Option<&Path>,
+        keyspaces: &[String],
+    ) -> Cluster {
         let (folder, ports) = (TempDir::new().unwrap(), free_ports());
         let store = folder.path().join("store");
         fs::create_dir(&store).unwrap();
         let mut cluster = Cluster {
+            members,
             nodes: BTreeMap::new(),
-            store: Weed::start(weed, &store, ports + 20),
+            store: weed.map(|it| Weed::start(it, &store, ports + 20)),
+            archive: match weed {
+                Some(_) => "s3://backups/main".to_owned(),
+                None => format!("file://{}", store.display()),
+            },
             folder,
             ports,
         };
-        for (file, nodes) in [("topology.toml", &NODES[..3]), ("next.toml", &NODES[..])] {
+        let first: Vec<Member> = members.into_iter().filter(|it| it.0 != JOINING).collect();
+        for (file, nodes) in [("topology.toml", &first[..]), ("next.toml", &members[..])] {
             let mut text = format!(
                 "cluster_id = 'history'\nepoch = 1\nkeyspaces = [{}]\n",
                 keyspaces.join(",\n")
             );
-            for region in REGIONS {
+            for region in cluster.regions() {
                 text += &format!("[[regions]]\nname = '{region}'\n");
-                for (name, _) in nodes.iter().filter(|it| it.1 == region) {
+                for (name, _, zone) in nodes.iter().filter(|it| it.1 == region) {
                     let [clients, peers] = cluster.addresses(name);
                     text += &format!(
                         "[[regions.nodes]]\nname = '{name}'\nclient_address = '{clients}'\npeer_address = '{peers}'\n"
                     );
+                    if let Some(zone) = zone {
+                        text += &format!("zone = '{zone}'\n");
+                    }
                 }
             }
             fs::write(cluster.folder.path().join(file), text).unwrap();
@@ -80,15 +107,27 @@ impl Cluster {
         cluster
             .hansa("certs create certs --topology next.toml")
             .await;
-        for (name, _) in &NODES[..3] {
+        for (name, ..) in first {
             cluster.start_node(name);
         }
         cluster
     }
 
+    fn regions(&self) -> Vec<&'static str> {
+        let has_nodes = |region: &&str| self.members.iter().any(|it| it.1 == *region);
+        REGIONS.into_iter().filter(has_nodes).collect()
+    }
+
+    /// Waits until the store accepts writes.
+    pub(super) async fn await_store(&self) {
+        if let Some(store) = &self.store {
+            store.bucket("backups").await;
+        }
+    }
+
     /// The addresses of a node for clients and for peers.
     fn addresses(&self, node: &str) -> [String; 2] {
-        let index = NODES.iter().position(|it| it.0 == node).unwrap() as u16;
+        let index = self.members.iter().position(|it| it.0 == node).unwrap() as u16;
         [0, 10].map(|offset| format!("127.0.0.1:{}", self.ports + offset + index))
     }
 
@@ -114,10 +153,12 @@ impl Cluster {
 
     fn sink_command(&self) -> Command {
         let mut command = sink(self.folder.path());
-        command
-            .envs(KEYS)
-            .env("AWS_ENDPOINT", &self.store.endpoint)
-            .env("AWS_ALLOW_HTTP", "true");
+        if let Some(store) = &self.store {
+            command
+                .envs(KEYS)
+                .env("AWS_ENDPOINT", &store.endpoint)
+                .env("AWS_ALLOW_HTTP", "true");
+        }
         command
     }
 
@@ -130,7 +171,7 @@ impl Cluster {
         command.args(
             "--metrics-listen off --cache 64MiB --certs certs --keys file:nodes.key".split(' '),
         );
-        if name == NODES[3].0 {
+        if name == JOINING {
             command.args(["--topology", "next.toml", "--join"]);
         }
         command.stdout(Stdio::null()).stderr(self.log(name));
@@ -143,14 +184,16 @@ impl Cluster {
 
     /// Adds a second node to the region `us`, and waits until rebalancing has finished.
     pub(super) async fn add_node(&mut self) {
-        self.start_node(NODES[3].0);
+        self.start_node(JOINING);
         self.hansa("topology apply next.toml --wait 1m").await;
     }
 
-    /// A client that uses only the first node of a region.
-    pub(super) async fn client(&self, region: &str) -> Client {
+    /// A client that uses only one node.
+    pub(super) async fn client(&self, node: &str) -> Client {
+        let region = self.members.iter().find(|it| it.0 == node).unwrap().1;
+        let url = format!("https://{}", self.addresses(node)[0]);
         let certs = Certs::new(self.folder.path().join("certs")).user("root");
-        let builder = Client::builder().endpoint(region, self.url(region));
+        let builder = Client::builder().endpoint(region, url);
         builder
             .certs(certs)
             .deadline(Duration::from_secs(5))
@@ -161,12 +204,14 @@ impl Cluster {
 
     /// Starts a backup process in a region.
     pub(super) fn start_backup(&self, region: &str, keyspaces: &[&str]) -> Running {
-        let endpoints = REGIONS
+        let regions = self.regions().into_iter();
+        let endpoints: Vec<String> = regions
             .map(|it| format!("{it} = '{}'", self.url(it)))
-            .join(", ");
+            .collect();
+        let (endpoints, archive) = (endpoints.join(", "), &self.archive);
         let text = format!(
             "format = 1\nendpoints = {{ {endpoints} }}\nregion = '{region}'\ncerts = 'certs'\nuser = 'root'\n\
-             [[backup]]\nname = 'main'\nto = '{ARCHIVE}'\nencrypt_with = '{ARCHIVE_KEY}'\n\
+             [[backup]]\nname = 'main'\nto = '{archive}'\nencrypt_with = '{ARCHIVE_KEY}'\n\
              keyspaces = {keyspaces:?}\nevery = '1s'\nfull_every = '10s'\nkeep = '1h'\n"
         );
         let (name, mut command) = (format!("backup-{region}"), self.sink_command());
@@ -227,7 +272,7 @@ impl Drop for Cluster {
         if !std::thread::panicking() {
             return;
         }
-        let nodes = NODES.iter().map(|it| it.0);
+        let nodes = self.members.iter().map(|it| it.0);
         for name in nodes.chain(["backup-eu", "backup-us", "commands"]) {
             let log = fs::read_to_string(self.folder.path().join(format!("{name}.log")))
                 .unwrap_or_default();

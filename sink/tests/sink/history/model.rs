@@ -43,8 +43,8 @@ pub(super) enum Edit {
     AddItem(String),
 }
 
-/// A write that was not definitely rejected.
-#[derive(Debug)]
+/// A write that was sent. It has no edits if it was definitely rejected.
+#[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) region: &'static str,
     pub(super) keyspace: &'static str,
@@ -106,6 +106,13 @@ fn possible_states(writes: &[&Write], time_ms: u64) -> BTreeSet<Partition> {
         rows
     };
     states.into_iter().map(shown).collect()
+}
+
+/// Makes the writes of a region uncertain, unless they were acknowledged by this time.
+pub(super) fn allow_missing(history: &mut [Write], region: &str, since_ms: u64) {
+    for write in history.iter_mut().filter(|it| it.region == region) {
+        write.latest_ms = write.latest_ms.filter(|it| *it <= since_ms);
+    }
 }
 
 fn text(bytes: &[u8]) -> String {

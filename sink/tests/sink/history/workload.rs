@@ -38,6 +38,26 @@ impl Recorder {
         self.clock_ms.load(Ordering::Relaxed)
     }
 
+    /// Adds a write whose outcome is unknown, and returns its index.
+    fn record(&self, write: Write) -> usize {
+        let mut history = self.history.lock().unwrap();
+        history.push(write);
+        history.len() - 1
+    }
+
+    fn settle(&self, index: usize, outcome: Result<(), Applied>, clock_ms: u64) {
+        let mut history = self.history.lock().unwrap();
+        history[index].latest_ms = outcome.is_ok().then_some(clock_ms);
+        if outcome == Err(Applied::No) {
+            history[index].edits.clear();
+        }
+    }
+
+    /// A copy of the history.
+    pub(super) fn writes(&self) -> Vec<Write> {
+        self.history.lock().unwrap().clone()
+    }
+
     /// Makes the writers finish their rounds and return.
     pub(super) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
@@ -131,19 +151,18 @@ impl Writer {
         call: Call<Written>,
         edits: Vec<(RowName, Edit)>,
     ) -> Result<(), Applied> {
-        let earliest_ms = self.clock_ms;
+        // The write is recorded first, because its node may stay down.
+        let index = self.recorder.record(Write {
+            region: self.region,
+            keyspace,
+            key: key.to_owned(),
+            edits,
+            earliest_ms: self.clock_ms,
+            latest_ms: None,
+        });
         let outcome = call.await.map(drop).map_err(|it| it.applied());
         self.read_clock().await;
-        if outcome != Err(Applied::No) {
-            self.recorder.history.lock().unwrap().push(Write {
-                region: self.region,
-                keyspace,
-                key: key.to_owned(),
-                edits,
-                earliest_ms,
-                latest_ms: outcome.is_ok().then_some(self.clock_ms),
-            });
-        }
+        self.recorder.settle(index, outcome, self.clock_ms);
         tokio::time::sleep(PAUSE).await;
         outcome
     }

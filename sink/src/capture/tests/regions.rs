@@ -1,0 +1,161 @@
+//! A region that is away, and changes that arrive out of order.
+
+use super::*;
+use crate::archive::coverage::Missing;
+use crate::capture::cluster::is_beyond;
+
+/// Makes the far region go away now, and returns that time.
+fn lose_region(world: &World) -> u64 {
+    let now_ms = world.model.now_ms();
+    world.model.conditions().away_since_ms = Some(now_ms);
+    now_ms
+}
+
+/// The regions that the newest restorable time lacks.
+fn missing(catalog: &Catalog) -> Vec<Missing> {
+    let chain = catalog.chains.last().unwrap();
+    chain.missing_at(chain.end_ms())
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_continues_without_a_region_and_is_completed_when_it_returns() {
+    let world = World::new();
+    let instance = world.start();
+    pass(60).await;
+    let since_ms = lose_region(&world);
+    pass(45).await;
+    let catalog = world.check().await;
+    assert!(world.at_risk(&catalog) < 15);
+    let region = "far".to_owned();
+    assert_eq!(missing(&catalog), [Missing { region, since_ms }]);
+
+    let gauges = instance.health.backup();
+    assert_eq!(
+        (gauges.complete_ms, gauges.missing["far"]),
+        (since_ms, since_ms)
+    );
+    assert!(gauges.newest_ms > since_ms + 20_000);
+    let text = inspect::list_text(&catalog);
+    assert!(
+        text.contains("incomplete: the writes of region far after"),
+        "{text}"
+    );
+    let json = inspect::list_json(&catalog);
+    let range = &json["keyspaces"][0]["restorable"][0];
+    assert_eq!(range["to_ms"], catalog.newest_ms());
+    assert_eq!(range["complete_to_ms"], since_ms);
+    assert_eq!(range["missing_regions"][0]["region"], "far");
+    let report = inspect::verify(&world.archive().await).await.unwrap();
+    assert!(report.is_intact());
+
+    // Full backups are taken during the outage, so the region's changes arrive after several of them.
+    pass(250).await;
+    assert_eq!(world.check().await.chains[0].fulls.len(), 3);
+    world.model.conditions().away_since_ms = None;
+    pass(45).await;
+    let catalog = world.check().await;
+    assert!(missing(&catalog).is_empty() && instance.health.backup().missing.is_empty());
+    assert!(catalog.chains.len() == 1 && world.at_risk(&catalog) < 15);
+    assert!(oldest_ms(&catalog) < since_ms);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_continues_while_a_region_is_away() {
+    let world = World::new();
+    let _instance = world.start();
+    pass(60).await;
+    lose_region(&world);
+    pass(3 * KEEP_S).await;
+    world.assert_window(&world.check().await);
+    assert!(world.files().await.len() < 90);
+    world.model.conditions().away_since_ms = None;
+    pass(60).await;
+    let catalog = world.check().await;
+    world.assert_window(&catalog);
+    assert!(missing(&catalog).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_archive_becomes_restorable_while_a_region_is_away() {
+    let world = World::new();
+    pass(30).await;
+    let since_ms = lose_region(&world);
+    pass(30).await;
+    let _instance = world.start();
+    pass(60).await;
+    let catalog = world.check().await;
+    assert!(world.at_risk(&catalog) < 15 && missing(&catalog)[0].since_ms == since_ms);
+    let json = inspect::list_json(&catalog);
+    assert!(json["keyspaces"][0]["restorable"][0]["complete_to"].is_null());
+    world.model.conditions().away_since_ms = None;
+    pass(45).await;
+    assert!(missing(&world.check().await).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_backup_waits_for_a_node_that_has_the_cursor() {
+    let world = World::new();
+    let _instance = world.start();
+    pass(60).await;
+    // The backup has saved writes that no other region has received.
+    world.model.conditions().away_since_ms = Some(START_MS + 30_000);
+    pass(2 * KEEP_S).await;
+    let catalog = world.check().await;
+    assert!(catalog.chains[0].fulls.len() == 1 && world.at_risk(&catalog) < 15);
+    world.model.conditions().away_since_ms = None;
+    pass(120).await;
+    let catalog = world.check().await;
+    assert!(catalog.chains[0].fulls.len() >= 2 && missing(&catalog).is_empty());
+}
+
+#[test]
+fn position_proves_the_cursor_only_if_it_is_later_in_every_region() {
+    let mut chain = Chain::new(1);
+    chain.regions = [("near".to_owned(), 200), ("far".to_owned(), 100)].into();
+    for (times, expected) in [([201, 101], true), ([201, 100], false), ([200, 300], false)] {
+        let mut position = ReadLogReply::default();
+        set_regions(&mut position, times);
+        assert_eq!(is_beyond(&position, &chain), expected, "{times:?}");
+    }
+    // A node of version 0.2.0 reports only the stable time.
+    for (through_ms, expected) in [(200, false), (201, true)] {
+        let position = ReadLogReply {
+            through_ms,
+            ..ReadLogReply::default()
+        };
+        assert_eq!(is_beyond(&position, &chain), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_is_logged_late_counts_at_its_own_time() {
+    let world = World::new();
+    let _instance = world.start();
+    // The second full backup begins and ends between the write and its entry.
+    pass(200).await;
+    let (time_ms, entry_ms) = (START_MS + 100_000, world.model.now_ms());
+    world.model.conditions().late = Some((time_ms, entry_ms));
+    pass(30).await;
+    assert_eq!(world.check().await.chains[0].fulls.len(), 2);
+    let archive = world.archive().await;
+    for (at_ms, rows) in [(time_ms - 1, 2), (time_ms, 3), (entry_ms - 1, 3)] {
+        assert_eq!(restore(&archive, at_ms).await.unwrap().len(), rows);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_of_version_0_2_0_waits_for_a_region_until_the_upgrade() {
+    let world = World::new();
+    world.model.conditions().is_old = true;
+    let _instance = world.start();
+    pass(60).await;
+    let since_ms = lose_region(&world);
+    pass(200).await;
+    let catalog = world.check().await;
+    assert!(catalog.newest_ms() == since_ms && missing(&catalog).is_empty());
+    world.model.conditions().is_old = false;
+    pass(45).await;
+    let catalog = world.check().await;
+    assert!(catalog.chains.len() == 1 && world.at_risk(&catalog) < 15);
+    assert_eq!(missing(&catalog)[0].since_ms, since_ms);
+}
