@@ -220,9 +220,9 @@ const ALERTS: [Alert; 28] = [
     },
     Alert {
         name: "HansaBackupBehind",
-        // `max_over_time` looks back one day, which keeps the alert firing even after every `hansa-sink` process (the program that
-        // writes the continuous backup) has stopped serving metrics.
-        expression: "time() - max by (sink) (max_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[1d])) > 120",
+        // The last value of each `hansa-sink` process counts for 30 days, so the alert keeps firing after all processes have died. A cluster
+        // that never had a backup has no such value.
+        expression: "time() - max by (sink) (last_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[30d])) > 120",
         minutes: 3,
         severity: Severity::Critical,
         summary: "The newest restorable time of backup {{ $labels.sink }} is more than 2 minutes old",
@@ -273,14 +273,14 @@ mod tests {
         assert_eq!(sections, names);
     }
 
-    #[test]
-    fn prometheus_accepts_the_rules() {
+    /// Runs `promtool` in a folder with `rules.yaml`, and with these unit tests in `tests.yaml`.
+    fn assert_promtool_succeeds(arguments: [&str; 3], tests: &str) {
         let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rules.yaml");
-        std::fs::write(&path, alerts()).unwrap();
+        std::fs::write(folder.path().join("rules.yaml"), alerts()).unwrap();
+        std::fs::write(folder.path().join("tests.yaml"), tests).unwrap();
         match Command::new("promtool")
-            .args(["check", "rules"])
-            .arg(&path)
+            .args(arguments)
+            .current_dir(folder.path())
             .output()
         {
             Ok(output) => {
@@ -291,5 +291,37 @@ mod tests {
                 println!("not run: promtool is not installed (Debian: apt-get install prometheus)")
             }
         }
+    }
+
+    #[test]
+    fn prometheus_accepts_the_rules() {
+        assert_promtool_succeeds(["check", "rules", "rules.yaml"], "");
+    }
+
+    #[test]
+    fn backup_alert_keeps_firing_after_the_last_process_has_died() {
+        let tests = r#"
+rule_files: [rules.yaml]
+evaluation_interval: 10m
+tests:
+  - interval: 10m
+    input_series:
+      - series: 'hansa_sink_backup_newest_restorable_timestamp_seconds{sink="dead"}'
+        values: '0+600x6 stale'
+      - series: 'hansa_sink_backup_newest_restorable_timestamp_seconds{sink="running",instance="old"}'
+        values: '0+600x6 stale'
+      - series: 'hansa_sink_backup_newest_restorable_timestamp_seconds{sink="running",instance="new"}'
+        values: '0+600x500'
+    promql_expr_test:
+      - expr: 'count by (sink) (ALERTS{alertname="HansaBackupBehind",alertstate="firing"})'
+        eval_time: 3d
+        exp_samples: [{labels: '{sink="dead"}', value: 1}]
+  - interval: 10m
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="HansaBackupBehind"}'
+        eval_time: 1h
+        exp_samples: []
+"#;
+        assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
     }
 }
