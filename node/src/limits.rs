@@ -177,6 +177,9 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for the answer to a keep-alive ping.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How often a stream that starts with the existing rows asks for newer resolved timestamps, until they cover its arrival.
+pub(crate) const CHANGES_RESOLVED_AGAIN: Duration = Duration::from_millis(20);
+
 /// The interval of keep-alive pings on a client's connection.
 pub(crate) const CLIENT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -55,6 +55,11 @@ impl Tip {
         Some(self.resolved.staleness? + now.monotonic.saturating_sub(self.at))
     }
 
+    /// Whether the timestamps were taken after this time.
+    pub(crate) fn is_after(&self, time: Now) -> bool {
+        self.at >= time.monotonic
+    }
+
     /// Returns a copy of this tip for a continuous backup whose cursor has the timestamps `from`.
     pub(crate) fn for_backup(&self, from: &Context) -> Arc<Tip> {
         Arc::new(Tip {

@@ -4,9 +4,6 @@ The package does not use grpcio, whose C core aborts or hangs in a process that 
 blocks gevent. The protocol is specified in https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
 """
 
-# The repository's linter runs without h2. The script `ci` checks this file against the types of h2.
-# mypy: disable-error-code="import-not-found"
-
 from __future__ import annotations
 
 import asyncio

@@ -33,3 +33,26 @@ async fn waiting_calls_are_all_answered_up_to_the_limit_and_the_next_is_rejected
     let told = replies.map(|it| it.unwrap().changes.len());
     assert_eq!(told.sum::<usize>(), CHANGES_CALLS_MAX);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn existing_rows_include_a_write_that_was_just_acknowledged() {
+    let node = run(ALONE).await;
+    for number in 0..40 {
+        let key = bytes::Bytes::from(format!("key-{number}"));
+        let put = v1::PutRequest {
+            keyspace: "profiles".into(),
+            key: key.clone(),
+            ..v1::PutRequest::default()
+        };
+        node.edge.put(put, None).await.unwrap();
+        let request = v1::ChangesRequest {
+            keyspace: "profiles".into(),
+            key,
+            from: Some(v1::changes_request::From::Rows(true)),
+            ..v1::ChangesRequest::default()
+        };
+        let page = node.edge.changes(request, None).await.unwrap();
+        let kinds: Vec<_> = page.changes.iter().map(v1::Change::kind).collect();
+        assert_eq!(kinds, [v1::ChangeKind::Row], "{number}");
+    }
+}

@@ -42,7 +42,9 @@ pub(in crate::service) use self::wire::allow_for_waiting;
 use crate::driver::{Tip, plain};
 use crate::failure::Failure;
 use crate::feed::{Feed, Feeds};
-use crate::limits::{CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX};
+use crate::limits::{
+    CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, CHANGES_RESOLVED_AGAIN,
+};
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
 use crate::wire::ServedPage;
@@ -145,11 +147,42 @@ impl Edge {
             self.driver.resolve_now();
         }
         let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
+        if matches!(wanted.start, Start::Rows) && asked.source.1 == ChangeLevel::Eventual {
+            self.await_recent_writes(&feed, wanted.covered_by).await;
+        }
         let (page, tip) = match &asked.strong_read {
             Some(row) => Box::pin(self.strong_row(&feed, &mut wanted, row)).await?,
             None => self.next_page(&feed, &mut wanted).await?,
         };
         Ok(self.served(asked, page, &tip))
+    }
+
+    /// Waits until the feed has the writes that this region has acknowledged so far, or until `until`. Otherwise a listing of the existing
+    /// rows could end without a row that its reader has just written, and the row would follow as a change.
+    async fn await_recent_writes(&self, feed: &Feed, until: Instant) {
+        let (arrived, region) = (self.driver.now(), self.region());
+        let is_recent = |tip: &Tip| {
+            let resolved = &tip.resolved;
+            !resolved.is_written_by(region)
+                || (tip.is_after(arrived) && resolved.times.get(region).ms() >= arrived.wall_ms)
+        };
+        while Instant::now() < until {
+            self.driver.resolve_now();
+            let again = until.min(Instant::now() + CHANGES_RESOLVED_AGAIN);
+            loop {
+                let moved = feed.moved.notified();
+                if feed
+                    .look(None)
+                    .0
+                    .is_some_and(|tip| tip.map_or(true, |it| is_recent(&it)))
+                {
+                    return;
+                }
+                if timeout_at(again, moved).await.is_err() {
+                    break;
+                }
+            }
+        }
     }
 
     fn has_reachable_peer(&self) -> bool {
