@@ -195,7 +195,7 @@ impl Changes {
         self
     }
 
-    /// Uses level stable, which delivers a change only after every replica has stored it. This adds
+    /// Uses level stable, which delivers a change only after every region has stored it. This adds
     /// one or two seconds of delay.
     ///
     /// Changes have the same order at every node, and a failover does not repeat any. While a

@@ -20,7 +20,7 @@ const FROM_ROWS = { case: "rows", value: true } as const;
 export type Start = "now" | "rows" | Date;
 
 /**
- * `stable` delivers a change only after every replica has stored it, in the same order at every node. `strong` delivers only
+ * `stable` delivers a change only after every region has stored it, in the same order at every node. `strong` delivers only
  * versions that a strong read can return.
  */
 export type StreamLevel = "eventual" | "stable" | "strong";

@@ -169,7 +169,7 @@ impl Listeners {
         self.all.is_empty()
     }
 
-    /// Whether any listener uses a level other than `stable`, the level that reports a change only once every replica has it. The driver
+    /// Whether any listener uses a level other than `stable`, the level that reports a change only once every region has it. The driver
     /// asks the replica for faster heartbeats only in that case, because faster heartbeats do not help at level `stable`.
     pub(super) fn are_eager(&self) -> bool {
         self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)

@@ -23,7 +23,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 pub(crate) struct ServedPage {
     pub(crate) page: Page,
     pub(crate) staleness: Option<Duration>,
-    /// The nodes that hold back the stable timestamp, which is the time up to which every replica of the keyspace has all writes.
+    /// The nodes that hold back the stable timestamp, which is the time up to which every region of the keyspace has all writes.
     pub(crate) waits_for: Vec<NodeId>,
 }
 

@@ -6,7 +6,7 @@
 //! that a crash could undo. Calls for the same keyspace share a *feed*, which reads each log entry once and caches the latest pages
 //! (`feed.rs`).
 //!
-//! The *stable time* is the time up to which every replica has all writes. A stream at level `stable` returns only the changes up to that
+//! The *stable time* is the time up to which every region has all writes. A stream at level `stable` returns only the changes up to that
 //! time.
 //!
 //! # Reading order
