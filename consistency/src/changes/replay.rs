@@ -9,22 +9,19 @@
 //! later writes. Collection is not logged. Each [`LoggedChange`] therefore says up to when tombstones were collected before the write, and
 //! [`RowState`] drops such a tombstone.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{ChangeReader, Kind, RowChange};
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{RegionId, RowParts};
-use crate::limits::DELETED_MS;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
 use crate::request::Found;
 use crate::value::State;
-
-/// The time after a row is deleted or expires during which its tombstone certainly still exists, in milliseconds. The value is half of the
-/// age that a tombstone must reach before it is garbage-collected, which leaves an ample margin for clock skew.
-const CONCURRENT_WITHIN_MS: u64 = DELETED_MS / 2;
 
 /// The change of one row in a log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,14 +73,17 @@ impl Encode for LoggedChange {
     }
 }
 
-/// Computes [`LoggedChange::forgotten`] for an entry. Tombstones up to `retired` may have been collected, and `stored` reads the row's
-/// current record.
+/// Computes [`LoggedChange::forgotten`] for an entry. Tombstones are kept for at least `retention`, and those up to `retired` may have
+/// been collected. `stored` reads the row's current record.
 fn collected_before(
     logged: Hlc,
     retired: Hlc,
+    retention: Duration,
     stored: impl FnOnce() -> Result<Option<Record>, Damaged>,
 ) -> Result<Hlc, Damaged> {
-    let earlier = Hlc::from_ms(logged.ms().saturating_sub(CONCURRENT_WITHIN_MS));
+    // A tombstone certainly still exists during the first half of its retention, which leaves an ample margin for clock skew.
+    let concurrent_ms = u64::try_from(retention.as_millis() / 2).unwrap_or(u64::MAX);
+    let earlier = Hlc::from_ms(logged.ms().saturating_sub(concurrent_ms));
     let forgotten = retired.min(earlier);
     if forgotten == Hlc::ZERO {
         return Ok(Hlc::ZERO);
@@ -112,7 +112,8 @@ impl ChangeReader<'_> {
             key: change.row.as_bytes().clone(),
             what: "a log entry contains an invalid row key".to_owned(),
         })?;
-        let forgotten = collected_before(hlc, self.resolved.retired, || self.record(&change.row))?;
+        let (retired, retention) = (self.resolved.retired, self.resolved.tombstone_retention);
+        let forgotten = collected_before(hlc, retired, retention, || self.record(&change.row))?;
         let forgotten = if rules.broken(Mutant::ReplayKeepsTombstone) {
             Hlc::ZERO
         } else {
@@ -186,7 +187,10 @@ impl RowState {
             matches!(&change.state, State::Element(it) if it.strong_add_before(self.replayed))
                 && !change.state.beyond(Some(&self.state))
         };
-        ends && change.forgotten > Hlc::ZERO && ended <= change.forgotten && !is_repeated_add()
+        // Collection can log a tombstone again just before it removes the tombstone. That entry is not a new delete. If it counted as
+        // one, the tombstone would seem too recent to have been collected, and would hide the next write.
+        let is_collected = change.forgotten > Hlc::ZERO && ended <= change.forgotten;
+        ends && is_collected && change.state != self.state && !is_repeated_add()
     }
 
     /// The row's state.
@@ -207,6 +211,7 @@ crate::codec::round_trip::round_trip_tests!(LoggedChange);
 mod tests {
     use super::*;
     use crate::key::NodeId;
+    use crate::limits::DELETED_MS;
     use crate::session::Context;
     use crate::value::Element;
     use crate::version::{Ballot, Dot, Origin, Stamp, Tag};
@@ -267,6 +272,15 @@ mod tests {
     }
 
     #[test]
+    fn replay_shows_a_write_after_a_tombstone_that_its_collection_logged_again() {
+        let (tombstone, put) = (register(3, 1000, None), register(0, 610_000, Some("again")));
+        let mut row = RowState::from_change(&change(tombstone.clone(), 1000, 0));
+        row.apply(&change(tombstone, 602_000, 302_000));
+        row.apply(&change(put.clone(), 610_000, 310_000));
+        assert_eq!(row.into_state(), put);
+    }
+
+    #[test]
     fn replay_keeps_a_write_that_the_full_backup_read_after_a_collection() {
         let put = register(0, 900_000, Some("again"));
         let mut row = RowState::from_full_backup(put.clone(), 500);
@@ -289,7 +303,8 @@ mod tests {
                 retired: false,
             })
         };
-        let concurrent_ms = LOGGED_MS - CONCURRENT_WITHIN_MS;
+        let retention = Duration::from_millis(DELETED_MS);
+        let concurrent_ms = LOGGED_MS - DELETED_MS / 2;
         for (case, retired_ms, stored, expected_ms) in [
             ("nothing was collected", 0, record(LOGGED_MS, Some("")), 0),
             (
@@ -320,7 +335,7 @@ mod tests {
             ),
         ] {
             let (logged, retired) = (Hlc::from_ms(LOGGED_MS), Hlc::from_ms(retired_ms));
-            let forgotten = collected_before(logged, retired, || Ok(stored)).unwrap();
+            let forgotten = collected_before(logged, retired, retention, || Ok(stored)).unwrap();
             assert_eq!(forgotten.ms(), expected_ms, "{case}");
         }
     }

@@ -78,6 +78,8 @@ pub struct Resolved {
     pub(crate) forgotten: Hlc,
     /// The tombstones of rows that were deleted up to this time may have been collected.
     pub(crate) retired: Hlc,
+    /// The minimum time for which a tombstone is kept.
+    pub(crate) tombstone_retention: Duration,
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
     pub(crate) topology: Arc<Topology>,
@@ -221,6 +223,7 @@ impl Replica {
                 .oldest_kept(self.retention.deleted)
                 .min(retired.unwrap_or_default()),
             retired: retired.unwrap_or_default(),
+            tombstone_retention: self.retention.deleted,
             horizon: self.history_horizon(keyspace),
             topology: self.topology.clone(),
             rules: self.rules,
