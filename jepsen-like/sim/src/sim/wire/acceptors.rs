@@ -60,7 +60,9 @@ impl<K: Ord + Clone + Debug> Acceptors<K> {
             self.accepted.raise(key, ballot, check.sent);
         }
         if let Some(ballot) = votes.reports {
-            self.check_report(check, key, ballot, &|at| binds(Rule::Report, at));
+            self.check_not_below_accepted(check, key, ballot, Rule::Report, "reports", &|at| {
+                binds(Rule::Report, at)
+            });
             if !votes.is_report_merged {
                 self.accepted.raise(key, ballot, check.sent);
             }
@@ -91,25 +93,24 @@ impl<K: Ord + Clone + Debug> Acceptors<K> {
             let problem = format!("{key:?} accepts {ballot:?} despite its {promise:?}");
             check.report(Rule::Acceptance, &problem, Some(at));
         }
-        let is_higher = |it: Ballot, at: &Sent| it > ballot && at.precedes(&now);
-        if let Some((accepted, at)) = self.accepted.contradicted(key, is_higher, binds) {
-            let problem = format!("{key:?} accepts {ballot:?} after it accepted {accepted:?}");
-            check.report(Rule::Acceptance, &problem, Some(at));
-        }
+        self.check_not_below_accepted(check, key, ballot, Rule::Acceptance, "accepts", binds);
     }
 
-    fn check_report(
+    /// Checks that a ballot is not below an earlier acceptance. `verb` says what the message does with the ballot.
+    fn check_not_below_accepted(
         &mut self,
         check: &mut Check<'_>,
         key: &K,
         ballot: Ballot,
+        rule: Rule,
+        verb: &str,
         binds: &dyn Fn(&Sent) -> bool,
     ) {
         let now = check.sent;
         let is_higher = |it: Ballot, at: &Sent| it > ballot && at.precedes(&now);
         if let Some((accepted, at)) = self.accepted.contradicted(key, is_higher, binds) {
-            let problem = format!("{key:?} reports {ballot:?} after it accepted {accepted:?}");
-            check.report(Rule::Report, &problem, Some(at));
+            let problem = format!("{key:?} {verb} {ballot:?} after it accepted {accepted:?}");
+            check.report(rule, &problem, Some(at));
         }
     }
 
