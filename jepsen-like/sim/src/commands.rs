@@ -60,6 +60,8 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Differences), 15),
     (None, Some(Focus::Lifetimes), 24),
     (None, Some(Focus::Reference), 2),
+    (None, Some(Focus::Outages), 30),
+    (None, Some(Focus::Backups), 30),
 ];
 
 /// Every shape gets at least one run per this number of seeds.

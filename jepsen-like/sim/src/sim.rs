@@ -27,6 +27,7 @@
 //! - `sim/clients.rs` and [`several`]: single-key and multi-key client operations.
 //! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
 //! - `sim/caps.rs`: small caps on queues and tables.
+//! - `sim/outages.rs` and `sim/backup_shapes.rs`: the runs for the stable timestamp and for backups.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
 //!
 //! Checks in addition to the history checkers:
@@ -36,10 +37,11 @@
 //! - `sim/early_messages.rs`: messages that leave before a sync depend on nothing that a crash can lose.
 //! - `sim/predictions.rs`: a step reads only the records that were predicted for it.
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
-//! - [`readers`]: the guarantees of change streams.
+//! - [`readers`]: the guarantees of change streams and continuous backups.
 //! - [`liveness`]: operations succeed after healing.
 //! - [`repair`]: damaged rows are repaired, and replicas that differ in many places end with the merge of their rows.
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
+//! - `sim/loss/renewals.rs`: a node that returns from an eviction reports a loss exactly if it had one.
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/reference.rs`: values, expiry, clears and listings match a model of the documented rules.
@@ -52,6 +54,7 @@
 //! - [`late_writes`]: writes of an evicted region.
 //! - [`forgotten`]: versions that restart after tombstone collection.
 
+mod backup_shapes;
 mod caps;
 pub(crate) mod clients;
 pub mod disk;
@@ -68,6 +71,7 @@ pub mod loss;
 pub mod mutants;
 pub mod network;
 pub mod node;
+mod outages;
 mod predictions;
 pub mod profile;
 pub mod random_faults;
@@ -218,6 +222,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         world.allow_interruptions(seed);
     }
     world.follow(planned);
+    outages::schedule(&mut world, &setup.outage);
     // With planned faults, the checkers judge availability, and would count a cancelled operation as an outage.
     if planned.is_empty() {
         world.allow_cancellations(seed);
@@ -301,7 +306,8 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     // The `receipts` checker assumes that all regions vote on every key. Runs with rebalancing check invariant Q1 instead.
     let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
-    violations.extend(unreported.iter().take(3).map(|u| named("losses", u)));
+    let misreported = unreported.iter().chain(&world.renewals.violations);
+    violations.extend(misreported.take(3).map(|u| named("losses", u)));
     violations.extend(
         world
             .store_violation

@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use hansa_consistency::replica::Retention;
+use hansa_jepsen_check::nemesis::Action;
 use hansa_jepsen_check::random::Random;
 
+use super::backup_shapes;
 use super::caps;
+use super::outages;
 use super::profile::{Profile, Shape};
 use super::reference;
 use super::session_shapes;
@@ -37,6 +40,10 @@ pub enum Focus {
     Differences,
     /// Every type, expiry, clears and paged listings are compared with a model of the documented rules.
     Reference,
+    /// Replicas stay down or cut off for more than 20 seconds, while `stable` change streams must continue or wait.
+    Outages,
+    /// Continuous backups meet tombstone collection and lost strong writes, and idle regions are evicted.
+    Backups,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -48,6 +55,8 @@ pub(super) struct Setup {
     pub(super) interrupts: bool,
     /// Whether the run ends with the check of `repair/differences.rs`, instead of damage to one node.
     pub(super) differs: bool,
+    /// Faults that begin early in the run, and last until everything heals.
+    pub(super) outage: Vec<Action>,
 }
 
 impl From<Profile> for Setup {
@@ -57,6 +66,7 @@ impl From<Profile> for Setup {
             sizes: Sizes::default(),
             interrupts: false,
             differs: false,
+            outage: Vec::new(),
         }
     }
 }
@@ -154,6 +164,12 @@ impl Focus {
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
             Focus::Caps => small_caps(profile(&CAPS_SHAPES), random),
             Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
+            Focus::Outages => outages::setup(profile(&[Shape::Busy]), seed, random),
+            Focus::Backups => match seed % 3 {
+                0 => backup_shapes::idle_regions(profile(&[Shape::Evicting])).into(),
+                1 => backup_shapes::collections(profile(&[Shape::Forgetting]), random).into(),
+                _ => backup_shapes::lost_entries(profile(&[Shape::Busy])).into(),
+            },
         }
     }
 }
@@ -194,6 +210,7 @@ fn background(mut profile: Profile, random: &mut Random) -> Setup {
         sizes: Sizes::with_small_batches(shards, random),
         interrupts: true,
         differs: false,
+        outage: Vec::new(),
     }
 }
 
@@ -214,6 +231,7 @@ fn many_shards(mut profile: Profile, random: &mut Random) -> Setup {
         sizes,
         interrupts: true,
         differs: false,
+        outage: Vec::new(),
     }
 }
 

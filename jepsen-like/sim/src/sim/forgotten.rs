@@ -13,7 +13,7 @@ use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record as Stored;
 use hansa_consistency::unstable::Effect;
-use hansa_consistency::value::State;
+use hansa_consistency::version::Stamp;
 use hansa_jepsen_check::history::{History, Record, Status};
 
 use super::clients::is_written_by;
@@ -27,6 +27,19 @@ const STRONG_DIGITS: usize = 8;
 
 /// Returns the registers whose tombstones a step collects, with their strong versions. `disk` must not include the step's writes yet.
 pub(crate) fn collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
+    strong_versions(&stamps_collected_by(effects, disk))
+}
+
+/// Reduces the stamps of tombstones to their strong versions.
+pub(super) fn strong_versions(tombstones: &[(Row, Stamp)]) -> Vec<(Row, u32)> {
+    let versions = tombstones
+        .iter()
+        .map(|it| (it.0.clone(), it.1.strong_version));
+    versions.collect()
+}
+
+/// Like [`collected_by`], with the whole stamp of each tombstone.
+pub(super) fn stamps_collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, Stamp)> {
     if !effects
         .iter()
         .any(|it| matches!(it, Effect::Note(Note::DeletionForgotten)))
@@ -40,7 +53,7 @@ pub(crate) fn collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u
     let register = |write: &Write| {
         let stored = Stored::from_record(&disk.get(Family::Data, &write.key).ok()??).ok()?;
         let row = Row::from_bytes(write.key.clone())?;
-        matches!(stored.state, State::Register(_)).then(|| (row, stored.state.strong_version()))
+        stored.state.stamp().map(|stamp| (row, *stamp))
     };
     let deletions = writes.filter(|it| it.family == Family::Data && it.value.is_none());
     deletions.filter_map(register).collect()

@@ -11,7 +11,9 @@
 //! crash, with a token that covers the entry.
 //!
 //! A loss is excused, but must not be silent. `loss/reports.rs` checks that sessions and change streams are notified.
+//! `loss/renewals.rs` checks that a node reports a loss after an eviction only if it had one.
 
+pub(super) mod renewals;
 pub(super) mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -235,6 +235,8 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
                 session: 300,
             };
         },
+        // Only the sole replica of a region records a gap.
+        Mutant::RenewalHidesLoss => |profile| (profile.replicas, profile.seals) = (1, false),
         _ => setting_for_streams(mutant),
     }
 }
@@ -293,6 +295,11 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::SizeLimitDropsRecentHistory
         | Mutant::CollectedDeleteNotCurrent
         | Mutant::CollectedPutIsCurrent => Some(Focus::Streams),
+        Mutant::StableByOne
+        | Mutant::StableWaitsForAll
+        | Mutant::ProgressIgnoresWriters
+        | Mutant::ProgressNotByKeyspace => Some(Focus::Outages),
+        Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
@@ -328,6 +335,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         }
         Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
         Mutant::HistoryNotMoved => Some(Shape::Moving),
+        Mutant::RenewalHidesLoss => Some(Shape::Evicting),
         Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => Some(Shape::Homes),
         Mutant::ForgottenWhenAgreed
         | Mutant::RetiredTooEarly

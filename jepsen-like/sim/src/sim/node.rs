@@ -19,6 +19,7 @@ use hansa_consistency::replica::{
 use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::Event;
 use hansa_consistency::value::State;
+use hansa_consistency::version::Stamp;
 use hansa_jepsen_check::nemesis::{Clock, Disk as DiskFault};
 
 pub(crate) use self::driver::Batch;
@@ -95,6 +96,8 @@ pub struct Node {
     pub disk: Disk,
     /// The registers whose tombstones its last step collected, with their strong versions.
     pub forgotten: Vec<(Row, u32)>,
+    /// The same registers, with the stamps of their tombstones.
+    pub(super) collected: Vec<(Row, Stamp)>,
     /// The log entries that its last step has written.
     pub logged: Vec<Write>,
     /// Whether it has started with a new store after an eviction.
@@ -177,6 +180,7 @@ impl Node {
             replica: None,
             disk: Disk::default(),
             forgotten: Vec::new(),
+            collected: Vec::new(),
             logged: Vec::new(),
             renewed: false,
             aside: VecDeque::new(),

@@ -15,11 +15,16 @@
 //! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
 //! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind.
-//! - R7: at level `stable`, every replica has a version by the time it is delivered.
+//! - R7: at level `stable`, a majority of the shard's replicas in every region has a version by the time it is delivered.
+//!   Every replica has it by the time a backup reads it at that level.
 //! - R11: rebalancing does not shorten the change history.
 //! - R12: a change is marked current exactly if it describes the row at the time of the read. This includes rows whose
 //!   tombstones were collected.
 //! - R13: a feed returns the same changes as reads of the store at each of its tips.
+//! - R14: if a majority of each shard's replicas in every region of a keyspace has worked for 20 seconds, the stable
+//!   timestamp at those replicas is less than 20 seconds old.
+//! - R15: the replay of a backup equals the database, also when tombstones are collected.
+//! - R16: in a backup, a strong write counts no later than its acknowledgment, and no change counts before it was sent.
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -28,10 +33,22 @@
 //! | `shares.rs` | Building a page from several nodes |
 //! | `history.rs` | R6 and R11 |
 //! | `strong.rs` | The strong readers, and R8 to R10 |
+//! | `facts.rs` | The settings and events of a run that limit R7, R15 and R16 |
+//! | `stable.rs` | R7 |
+//! | `progress.rs` | R14 |
+//! | `backups.rs` | The readers of continuous backups |
+//! | `replay.rs` | R15 |
+//! | `dating.rs` | R16 |
 
+mod backups;
+mod dating;
+mod facts;
 mod feeds;
 mod history;
+mod progress;
+mod replay;
 mod shares;
+mod stable;
 mod store;
 mod strong;
 
@@ -40,18 +57,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use hansa_consistency::changes::{ChangesError, Cursor, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-use hansa_consistency::port::{Family, Reader as _};
-use hansa_consistency::record::Record;
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::{ChangeLevel, Resolved, Status};
 use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;
 
+use self::backups::Backup;
+use self::dating::Writes;
+pub(super) use self::facts::Facts;
 use self::feeds::{FeedKey, Feeds};
 use self::history::HistoryBound;
+pub(super) use self::progress::StableProgress;
 use self::shares::Shares;
 use self::strong::StrongReader;
+use super::network::Network;
 use super::node::Node;
 
 /// The maximum time between two reads of a reader, in microseconds.
@@ -106,11 +125,15 @@ pub struct Readers {
     random: Random,
     all: Vec<Reader>,
     strong: Vec<StrongReader>,
+    backups: Vec<Backup>,
     /// Copies of readers, by keyspace and slot, that resume at the end of the run.
     saved: BTreeMap<(KeyspaceId, usize), Reader>,
     feeds: Feeds,
     acknowledged: BTreeSet<Version>,
     pub(super) history: HistoryBound,
+    pub(super) facts: Facts,
+    pub(super) progress: StableProgress,
+    pub(super) writes: Writes,
     /// The nodes that were ever evicted. Their late writes may get other versions.
     pub(super) evicted: BTreeSet<NodeId>,
     /// Whether any node has lost data.
@@ -141,7 +164,7 @@ fn page_bytes(random: &mut Random) -> usize {
 
 impl Readers {
     /// Creates four readers per keyspace: one replays all changes, one starts with the rows at a random time, one uses level `stable`,
-    /// and one uses level `strong`.
+    /// and one uses level `strong`. Each keyspace also gets a backup at level `eventual` and one at level `stable`.
     #[must_use]
     pub fn new(seed: u64, keyspaces: u16) -> Readers {
         let mut random = Random::new(!seed);
@@ -166,16 +189,24 @@ impl Readers {
             pages: Vec::new(),
         };
         let all = (0..3 * keyspaces).map(reader).collect();
+        let backups = (0..keyspaces).flat_map(|it| {
+            [ChangeLevel::Eventual, ChangeLevel::Stable]
+                .map(|level| Backup::new(seed, KeyspaceId(it), level))
+        });
         Readers {
             random,
             all,
             strong: (0..keyspaces)
                 .map(|it| StrongReader::new(seed, KeyspaceId(it)))
                 .collect(),
+            backups: backups.collect(),
             saved: BTreeMap::new(),
             feeds: Feeds::new(seed),
             acknowledged: BTreeSet::new(),
             history: HistoryBound::default(),
+            facts: Facts::default(),
+            progress: StableProgress::default(),
+            writes: Writes::default(),
             evicted: BTreeSet::new(),
             has_lost_data: false,
             rounds: 0,
@@ -192,6 +223,20 @@ impl Readers {
     fn probe_history(&mut self, world: &Surroundings<'_>, id: NodeId, keyspace: KeyspaceId) {
         if let Some((node, resolved)) = world.some_shards(id, keyspace, ChangeLevel::Eventual) {
             let wrong = self.history.probe(node, &resolved, world.now_us);
+            self.violations.extend(wrong);
+        }
+    }
+
+    /// Checks R14. `statuses` has the status of every running node.
+    pub(super) fn check_progress(
+        &mut self,
+        world: &Surroundings<'_>,
+        network: &Network,
+        statuses: &[Status],
+    ) {
+        // A node that has lost data stops the streams until it has recovered, and a wrong clock distorts the age of a timestamp.
+        if !self.facts.has_lost_data && self.history.clock_error_ms().is_some() {
+            let wrong = self.progress.check(world, network, statuses);
             self.violations.extend(wrong);
         }
     }
@@ -243,6 +288,10 @@ impl Readers {
         let strong = self.strong.iter_mut();
         for reader in strong.filter(|it| keyspaces.contains(&it.keyspace)) {
             reader.read(world, &mut self.feeds, is_inexact);
+        }
+        let backups = self.backups.iter_mut();
+        for backup in backups.filter(|it| keyspaces.contains(&it.keyspace)) {
+            backup.read(world, &self.facts);
         }
         let used = self.all.iter().map(Reader::feed);
         let used: BTreeSet<FeedKey> = used
@@ -341,7 +390,7 @@ impl Readers {
         };
         reader.rejections = 0;
         let (more, at_ms) = (page.more, world.now_us / 1000);
-        let wrong = reader.take(page, world, repeats_until);
+        let wrong = reader.take(page, world, &self.facts, repeats_until);
         let at = reader.at.0;
         let placed = |it| format!("{it}, to reader {index} by node {at} at {at_ms} ms");
         self.violations.extend(wrong.into_iter().map(placed));
@@ -408,6 +457,10 @@ impl Readers {
                 self.violations.push(text);
             }
         }
+        for backup in std::mem::take(&mut self.backups) {
+            let wrong = self.finish_backup(world, backup);
+            self.violations.extend(wrong);
+        }
         let is_inexact = world.renames || self.repeats_until(world) > Hlc::ZERO;
         for reader in self.strong {
             let wrong = reader.finish(world, &mut self.feeds, is_inexact);
@@ -415,6 +468,26 @@ impl Readers {
         }
         self.violations.append(&mut self.feeds.violations);
         self.violations
+    }
+
+    /// Lets a backup read to the end, and checks R15 and R16. Returns all of its violations.
+    fn finish_backup(&self, world: &Surroundings<'_>, mut backup: Backup) -> Vec<String> {
+        // The late writes of an evicted region enter a backup at the time of their merge, and with other versions.
+        let source = backup.catch_up(world, &self.facts);
+        let source = source.filter(|_| self.evicted.is_empty());
+        let (rows, mut wrong) = (backup.rows, backup.violations);
+        if let Some((node, resolved)) = &source
+            && !self.facts.may_have_lost_writes()
+        {
+            wrong.extend(replay::difference(&rows, node, resolved, &self.facts));
+        }
+        if let Some(error_ms) = self.history.clock_error_ms() {
+            wrong.extend(self.writes.dated_early(&rows, error_ms));
+            if source.is_some() && self.facts.keeps_dates() {
+                wrong.extend(self.writes.dated_late(&rows, error_ms));
+            }
+        }
+        wrong
     }
 }
 
@@ -453,7 +526,13 @@ impl Reader {
     }
 
     /// Applies a page to the reader's state, and returns the violations.
-    fn take(&mut self, page: Page, world: &Surroundings<'_>, repeats_until: Hlc) -> Vec<String> {
+    fn take(
+        &mut self,
+        page: Page,
+        world: &Surroundings<'_>,
+        facts: &Facts,
+        repeats_until: Hlc,
+    ) -> Vec<String> {
         if page.again {
             self.current.clear();
             self.told_lately.clear();
@@ -468,11 +547,13 @@ impl Reader {
                     if !self.told_lately.insert(version) && clock_of(&stamp) > repeats_until {
                         wrong.push(format!("R3: {change:?} was told twice"));
                     }
-                    if let Some(node) = world
-                        .lacks(&row, &stamp)
-                        .filter(|_| self.level == ChangeLevel::Stable)
+                    if self.level == ChangeLevel::Stable
+                        && let Some(region) = stable::region_without(world, facts, &row, &stamp)
                     {
-                        wrong.push(format!("R7: node {} lacks {change:?}", node.0));
+                        wrong.push(format!(
+                            "R7: no majority in region {} has {change:?}",
+                            region.0
+                        ));
                     }
                     let before = match (change.current, change.kind) {
                         (false, _) => None,
@@ -544,26 +625,6 @@ impl Surroundings<'_> {
         let node = self.nodes.get(&id).filter(|it| it.disk.is_clean())?;
         let (replica, now) = (node.replica.as_ref()?, node.now(self.now_us));
         Some((node, replica.resolved_times(now, keyspace, level).ok()?))
-    }
-
-    /// Finds a replica that has not lost data but has neither this version nor a newer one.
-    fn lacks(&self, row: &Row, version: &Bytes) -> Option<NodeId> {
-        let lacks = |node: &&Node| {
-            let stored = node
-                .disk
-                .get(Family::Data, row.as_bytes())
-                .map(|it| it.and_then(|it| Record::from_record(&it).ok()));
-            stored.is_ok_and(|it| it.is_none_or(|it| it.state.etag() < *version))
-                && !node.lost_data
-                && self
-                    .tip(node.id, row.shard().keyspace, ChangeLevel::Eventual)
-                    .is_some_and(|it| self.is_sound(&it))
-        };
-        let mut nodes = self
-            .nodes
-            .values()
-            .filter(|_| !self.forgets && !self.renames);
-        nodes.find(lacks).map(|it| it.id)
     }
 
     /// Whether a node hears from all writers, and has no damaged record.

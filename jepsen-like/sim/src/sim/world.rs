@@ -43,6 +43,7 @@ use super::forgotten::Forgotten;
 use super::invariants::Invariants;
 use super::late_writes::Late;
 use super::loss::Losses;
+use super::loss::renewals::Renewals;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node};
 use super::profile::Profile;
@@ -133,6 +134,7 @@ pub struct World {
     pub losses: Losses,
     /// The writes that only outdated stores had.
     pub late: Late,
+    pub(super) renewals: Renewals,
     /// The tombstones that were collected.
     pub forgotten: Forgotten,
     /// The largest lead of a majority of the wall clocks over the true time so far, in milliseconds.
@@ -244,6 +246,7 @@ impl World {
             readers: None,
             losses: Losses::default(),
             late: Late::default(),
+            renewals: Renewals::default(),
             forgotten: Forgotten::default(),
             clocks_ahead_ms: i64::MIN,
             notes: BTreeMap::new(),
@@ -626,6 +629,7 @@ impl World {
     }
 
     fn answered(&mut self, number: u64, result: Result<Reply, Refusal>) {
+        self.note_reply(number, &result);
         self.late_answered(number, &result);
         self.final_write_answered(number, &result);
         if let Some(record) = self.finals.remove(&number) {

@@ -19,7 +19,7 @@ use hansa_consistency::unstable::{
 
 use super::{BackgroundWork, Node};
 use crate::sim::early_messages::{StepFacts, promise_in, synced_sequence};
-use crate::sim::forgotten::collected_by;
+use crate::sim::forgotten::{stamps_collected_by, strong_versions};
 
 /// The sequence file is synced at least this often even without votes, in microseconds.
 const SEQUENCE_EVERY_US: u64 = 100_000;
@@ -123,7 +123,8 @@ impl Node {
                 self.work = Some(BackgroundWork::ShardDeletion);
             }
         }
-        self.forgotten = collected_by(effects, &self.disk);
+        self.collected = stamps_collected_by(effects, &self.disk);
+        self.forgotten = strong_versions(&self.collected);
         self.predictions.observe(effects);
     }
 

@@ -8,14 +8,14 @@ use std::time::Duration;
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::limits::{HISTORY_BYTES, HISTORY_LEAST_MS};
+use hansa_consistency::limits::{CLOCKS_APART_MAX_MS, HISTORY_BYTES, HISTORY_LEAST_MS};
 use hansa_consistency::replica::Resolved;
 
 use crate::sim::node::{EPOCH_MS, Node};
 use crate::sim::profile::WHOLE_HISTORY;
 
 /// Allows for rounding, and for the random part of a start number, in milliseconds.
-const MARGIN_MS: u64 = 50;
+pub(super) const MARGIN_MS: u64 = 50;
 
 /// The reasons for which a node's history may lack entries.
 #[derive(Debug, Default)]
@@ -38,7 +38,8 @@ pub(in crate::sim) struct HistoryBound {
     behind_ms: u64,
 }
 
-fn true_ms(now_us: u64) -> u64 {
+/// The true time at a moment of the run, in milliseconds since 1970.
+pub(super) fn true_ms(now_us: u64) -> u64 {
     EPOCH_MS + now_us / 1000
 }
 
@@ -82,6 +83,12 @@ impl HistoryBound {
     /// Notes a reading of a hybrid clock.
     pub(in crate::sim) fn note_clock(&mut self, hlc: Hlc, now_us: u64) {
         self.ahead_ms = self.ahead_ms.max(hlc.ms().saturating_sub(true_ms(now_us)));
+    }
+
+    /// How far any clock has been from the true time, in milliseconds. `None` if clocks have been further off than a cluster tolerates.
+    pub(super) fn clock_error_ms(&self) -> Option<u64> {
+        let error_ms = self.ahead_ms.max(self.behind_ms);
+        (error_ms < CLOCKS_APART_MAX_MS).then_some(error_ms)
     }
 
     /// The time up to which a node's limits allow it to discard entries.

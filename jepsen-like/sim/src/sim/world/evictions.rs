@@ -57,9 +57,10 @@ impl World {
 
     /// Stops a node, sets its outdated store aside, and restarts it with a new store.
     pub(super) fn renew(&mut self, id: NodeId, eviction: Eviction) {
-        if self.nodes.get(&id).is_none_or(|it| it.replica.is_none()) {
+        let Some(node) = self.nodes.get(&id).filter(|it| it.replica.is_some()) else {
             return;
-        }
+        };
+        self.renewals.begin(node, &eviction, &self.profile);
         self.note_drawn(format!("n{} begins anew after {eviction:?}", id.0));
         self.do_drawn(Action::Stop(id.0.into()));
         match self.nodes.get_mut(&id).map(|it| it.renew(&eviction)) {

@@ -257,6 +257,7 @@ impl World {
         let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
         self.moves.given_up.extend(given_up);
         self.follow_numbers(&known);
+        self.renewals.configured(&known);
         self.invariants.placed(&self.topology);
         if let Some(under_way) = &known.moves.under_way {
             self.invariants.placed(&under_way.from);
@@ -338,6 +339,7 @@ impl World {
 
     /// Records that a node set aside a store with these entries. An entry is late if no other region has it in a current store.
     pub(super) fn put_aside(&mut self, id: NodeId, entries: Vec<LostEntry>) {
+        self.renewals.set_aside(id, &entries, &self.profile);
         let region = |node| self.nodes.get(&node).map(|it| it.region);
         let keeps = |node, _| region(node) != region(id);
         self.late

@@ -14,7 +14,7 @@ use hansa_jepsen_check::workload::keyspaces;
 use super::{Scheduled, World};
 use crate::sim::clients::{Asked, Open};
 use crate::sim::node::Node;
-use crate::sim::readers::{Readers, Surroundings};
+use crate::sim::readers::{Facts, Readers, StableProgress, Surroundings};
 
 /// How long it takes until heartbeats have resolved the last write everywhere, microseconds.
 const RESOLVED_WITHIN_US: u64 = 4_000_000;
@@ -24,6 +24,8 @@ impl World {
         if self.profile.readers {
             let mut readers = Readers::new(seed, keyspaces::ALL.len() as u16);
             readers.history.has_new_nodes = self.profile.move_us > 0;
+            readers.facts = Facts::new(&self.profile, &self.topology);
+            readers.progress = StableProgress::new(&self.profile, &self.sizes, &self.topology);
             self.readers = Some(readers);
             self.schedule(0, Scheduled::Read);
         }
@@ -37,12 +39,18 @@ impl World {
         if self.profile.move_us > 0 && nodes.any(|it| self.may_have_failed_as_source(it)) {
             readers.history.source_failed();
         }
-        for status in self.statuses() {
+        readers.facts.has_lost_data |=
+            self.drawn.lost_data || self.nodes.values().any(|it| it.lost_data);
+        let statuses = self.statuses();
+        for status in &statuses {
             readers.history.note_clock(status.hlc, self.now_us);
             let evicted = status.peers.iter().filter(|it| it.evicted);
             readers.evicted.extend(evicted.map(|it| it.node));
         }
-        let pause = self.surround(|world| readers.read(world));
+        let pause = self.surround(|world| {
+            readers.check_progress(world, &self.network, &statuses);
+            readers.read(world)
+        });
         self.readers = Some(readers);
         self.schedule(pause, Scheduled::Read);
     }
@@ -97,6 +105,23 @@ impl World {
         match is_first_copy && format >= Some(u64::from(FORMAT_3)) {
             true => history.shard_moved(newest),
             false => history.rows_copied(id, page.shard.keyspace, newest),
+        }
+    }
+
+    /// Notes a request that reaches a running node.
+    pub(super) fn note_request(&mut self, id: NodeId, event: &Event) {
+        if let Event::Request { id: op, request } = event
+            && let Some(readers) = &mut self.readers
+            && self.nodes.get(&id).is_some_and(|it| it.replica.is_some())
+        {
+            readers.writes.sent(op.0, &request.command, self.now_us);
+        }
+    }
+
+    /// Notes a node's reply, even if its client no longer waits for it.
+    pub(super) fn note_reply(&mut self, number: u64, result: &Result<Reply, Refusal>) {
+        if let Some(readers) = &mut self.readers {
+            readers.writes.answered(number, result, self.now_us);
         }
     }
 

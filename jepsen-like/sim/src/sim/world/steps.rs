@@ -19,14 +19,24 @@ impl World {
     /// Passes an event to a running replica, and schedules the resulting events.
     pub(crate) fn deliver(&mut self, id: NodeId, event: Event) {
         self.note_copy(id, &event);
+        self.note_request(id, &event);
         let now = self.now_us;
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
             return;
         };
         self.steps += 1;
+        if self.profile.evicts {
+            self.renewals.received(id, &event);
+        }
         let at_once = node.handle(now, event);
         let (life, wake) = (node.life, node.wake_us);
         self.losses.observe(node, now);
+        if self.profile.evicts {
+            self.renewals.observe(node, now);
+        }
+        if let Some(readers) = &mut self.readers {
+            readers.facts.note_collections(node, now);
+        }
         let work = node.work;
         if now >= node.check_due_us && self.store_violation.is_none() {
             node.check_due_us = now + STORE_CHECK_US;

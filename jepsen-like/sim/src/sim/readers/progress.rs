@@ -1,0 +1,153 @@
+//! Checks that the stable timestamp advances while every region has a working majority (R14).
+//!
+//! The check uses the simulator's own faults, and ignores the nodes that store none of a keyspace. Each replica must have been in one of
+//! two states for the whole period:
+//!
+//! - A *working* replica runs, votes, and has open wires to all other working replicas.
+//! - A *silent* replica is down or paused, or none of its messages reach another replica.
+//!
+//! A replica between these states may stop the streams. Its neighbors do not seal its logs while they can hear it, and the stable
+//! timestamp waits again for a replica that has just restarted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::quorum::is_majority;
+use hansa_consistency::replica::{ChangeLevel, Retention, Standing, Status};
+use hansa_consistency::topology::Topology;
+use hansa_jepsen_check::nemesis::{Disk, Wire};
+
+use super::Surroundings;
+use super::facts::has_fixed_topology;
+use super::history::true_ms;
+use crate::sim::network::{CUT, Network};
+use crate::sim::node::Node;
+use crate::sim::profile::Profile;
+use crate::sim::sizes::Sizes;
+
+/// The period for which the majorities must have worked, and the limit for the age of the stable timestamp, in microseconds.
+const WITHIN_US: u64 = 20_000_000;
+
+/// The highest rate of message loss at which replicas count as connected, in permille.
+const LOSS_MAX: u64 = 100;
+
+/// The keyspaces whose stable timestamps are checked.
+#[derive(Debug, Default)]
+pub(in crate::sim) struct StableProgress(BTreeMap<KeyspaceId, Replicas>);
+
+/// The replicas of one keyspace.
+#[derive(Debug, Default)]
+struct Replicas {
+    /// The replica sets of all shards in all regions.
+    sets: BTreeSet<Vec<NodeId>>,
+    /// `None` unless every set has a working majority, and all other replicas are silent.
+    state: Option<Availability>,
+    /// When `state` last changed, in microseconds of the run.
+    since_us: u64,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+struct Availability {
+    working: BTreeSet<NodeId>,
+    /// The `life` of each replica, which reveals a restart between two checks.
+    lives: Vec<u64>,
+}
+
+impl StableProgress {
+    /// Checks all keyspaces if the time limit applies to this run. It needs stored format 4, and production sizes for batches and
+    /// heartbeats. It does not cover rebalancing and evictions.
+    pub(in crate::sim) fn new(
+        profile: &Profile,
+        sizes: &Sizes,
+        topology: &Topology,
+    ) -> StableProgress {
+        let applies = has_fixed_topology(profile)
+            && profile.upgraded_us == 0
+            && profile.weather.loss <= LOSS_MAX
+            && profile.retention.heartbeat_logs >= Retention::default().heartbeat_logs
+            && sizes.is_default();
+        let mut keyspaces: BTreeMap<KeyspaceId, Replicas> = BTreeMap::new();
+        for shard in topology.shards().filter(|_| applies) {
+            let replicas = keyspaces.entry(shard.keyspace).or_default();
+            replicas.sets.extend(topology.replicas(shard).into_values());
+        }
+        StableProgress(keyspaces)
+    }
+
+    /// Records the state of the replicas, and returns the violations.
+    pub(super) fn check(
+        &mut self,
+        world: &Surroundings<'_>,
+        network: &Network,
+        statuses: &[Status],
+    ) -> Vec<String> {
+        let mut violations = Vec::new();
+        for (keyspace, replicas) in &mut self.0 {
+            let state = replicas.availability(world, network, statuses);
+            if state != replicas.state {
+                (replicas.state, replicas.since_us) = (state, world.now_us);
+            }
+            if let Some(violation) = replicas.stall(world, *keyspace) {
+                violations.push(violation);
+                replicas.since_us = world.now_us;
+            }
+        }
+        violations
+    }
+}
+
+impl Replicas {
+    fn availability(
+        &self,
+        world: &Surroundings<'_>,
+        network: &Network,
+        statuses: &[Status],
+    ) -> Option<Availability> {
+        let ids: BTreeSet<NodeId> = self.sets.iter().flatten().copied().collect();
+        let nodes: Vec<&Node> = ids.iter().filter_map(|it| world.nodes.get(it)).collect();
+        let is_heard = |node: &Node| {
+            let is_cut = |to: NodeId| [CUT, Wire::Blackhole].contains(&network.wire(node.id, to));
+            node.replica.is_some()
+                && !node.paused
+                && ids.iter().any(|to| *to != node.id && !is_cut(*to))
+        };
+        let heard: Vec<&Node> = nodes.iter().copied().filter(|it| is_heard(it)).collect();
+        let working: BTreeSet<NodeId> = heard.iter().map(|it| it.id).collect();
+        let works = |node: &&Node| {
+            let votes = |it: &Status| it.node == node.id && it.standing == Standing::Voting;
+            let is_open = |to: &NodeId| *to == node.id || network.wire(node.id, *to) == Wire::Open;
+            node.processor == 100
+                && node.disk_fault == Disk::Healthy
+                && statuses.iter().any(votes)
+                && working.iter().all(is_open)
+        };
+        let has_majority = |set: &Vec<NodeId>| is_majority(set, |it| working.contains(&it));
+        let is_available = heard.iter().all(works) && self.sets.iter().all(has_majority);
+        let lives = nodes.iter().map(|it| it.life).collect();
+        is_available.then_some(Availability { working, lives })
+    }
+
+    /// Describes a working replica whose stable timestamp is too old.
+    fn stall(&self, world: &Surroundings<'_>, keyspace: KeyspaceId) -> Option<String> {
+        let is_due = world.now_us >= self.since_us + WITHIN_US;
+        let working = &self.state.as_ref().filter(|_| is_due)?.working;
+        working.iter().find_map(|id| {
+            let node = world.nodes.get(id)?;
+            let (replica, now) = (node.replica.as_ref()?, node.now(world.now_us));
+            let resolved = replica.resolved_times(now, keyspace, ChangeLevel::Stable);
+            let time = resolved.as_ref().map_or(Hlc::ZERO, |it| it.times.newest());
+            let age_ms = true_ms(world.now_us).saturating_sub(time.ms());
+            (age_ms >= WITHIN_US / 1000).then(|| {
+                format!(
+                    "R14: at {} ms, the stable timestamp of keyspace {} at node {} is {age_ms} ms old, although {working:?} have worked since {} ms; it waits for {:?}",
+                    world.now_us / 1000,
+                    keyspace.0,
+                    id.0,
+                    self.since_us / 1000,
+                    resolved.as_ref().map(|it| &it.waits_for)
+                )
+            })
+        })
+    }
+}

@@ -1,0 +1,86 @@
+//! Finds the replicas that lack a version which was delivered at level `stable` (R7).
+//!
+//! The check reads the disks of all replicas, even of those that are down or far behind. After a change of the topology or a data loss, a
+//! replica may rightly be incomplete. A replica then counts as lacking a version only if it serves the keyspace and is up to date.
+//!
+//! A row's version can decrease when its tombstone is collected, or when late writes are merged after an eviction. Such rows are skipped.
+
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{NodeId, RegionId, Row};
+use hansa_consistency::port::{Family, Reader as _};
+use hansa_consistency::quorum::is_majority;
+use hansa_consistency::record::Record;
+use hansa_consistency::replica::ChangeLevel;
+
+use super::Surroundings;
+use super::facts::Facts;
+use crate::sim::node::Node;
+
+/// Finds a region in which no majority of the shard's replicas has this version of a register, or a newer one.
+pub(super) fn region_without(
+    world: &Surroundings<'_>,
+    facts: &Facts,
+    row: &Row,
+    version: &Bytes,
+) -> Option<RegionId> {
+    let lacking = lacking(world, facts, row, version);
+    let has = |id: NodeId| lacking.iter().all(|it| it.id != id);
+    if let Some(topology) = facts.intact_topology() {
+        let mut regions = topology.replicas(row.shard()).into_iter();
+        return regions.find(|it| !is_majority(&it.1, has)).map(|it| it.0);
+    }
+    // The nodes may disagree on the replica sets, so require only that some node of the region has the version.
+    let is_in = |region: RegionId| {
+        world
+            .nodes
+            .values()
+            .any(|it| it.region == region && has(it.id))
+    };
+    let mut replicas = lacking.iter().filter(|it| is_up_to_date(world, it, row));
+    replicas.find(|it| !is_in(it.region)).map(|it| it.region)
+}
+
+/// Finds a replica that has neither this version of a register nor a newer one.
+pub(super) fn replica_without(
+    world: &Surroundings<'_>,
+    facts: &Facts,
+    row: &Row,
+    version: &Bytes,
+) -> Option<NodeId> {
+    let is_replica = |node: &&Node| match facts.intact_topology() {
+        Some(topology) => topology
+            .replicas(row.shard())
+            .values()
+            .any(|it| it.contains(&node.id)),
+        None => is_up_to_date(world, node, row),
+    };
+    let mut nodes = lacking(world, facts, row, version).into_iter();
+    nodes.find(is_replica).map(|it| it.id)
+}
+
+/// The nodes that have not lost data and certainly lack a version. They need not be replicas of the row.
+fn lacking<'a>(
+    world: &Surroundings<'a>,
+    facts: &Facts,
+    row: &Row,
+    version: &Bytes,
+) -> Vec<&'a Node> {
+    if world.renames || facts.was_collected(row) {
+        return Vec::new();
+    }
+    let lacks = |node: &&Node| {
+        let Ok(stored) = node.disk.get(Family::Data, row.as_bytes()) else {
+            return false;
+        };
+        let record = stored.and_then(|it| Record::from_record(&it).ok());
+        !node.lost_data && record.is_none_or(|it| it.state.etag() < *version)
+    };
+    world.nodes.values().filter(lacks).collect()
+}
+
+/// Whether a node serves the whole keyspace of a row, and hears from all of its writers.
+fn is_up_to_date(world: &Surroundings<'_>, node: &Node, row: &Row) -> bool {
+    let tip = world.tip(node.id, row.shard().keyspace, ChangeLevel::Eventual);
+    tip.is_some_and(|it| world.is_sound(&it))
+}
