@@ -810,19 +810,19 @@ rules! {
     /// The records that a request will read are not prefetched.
     RequestNotPredicted: Simulator;
     /// A replica reports only one time for all keyspaces, so an absent node holds back the keyspaces that it does not write.
-    ProgressNotByKeyspace: Script("a_stable_stream_does_not_wait_for_a_node_without_its_keyspace");
+    ProgressNotByKeyspace: Simulator, Script("a_stable_stream_does_not_wait_for_a_node_without_its_keyspace");
     /// A replica reports progress in a keyspace without waiting for the writes of other nodes.
-    ProgressIgnoresWriters: Script("a_stable_stream_waits_until_every_region_has_a_write");
+    ProgressIgnoresWriters: Simulator, Script("a_stable_stream_waits_until_every_region_has_a_write");
     /// The stable timestamp waits for a replica that is far behind the majority of its region.
-    StableWaitsForAll: Script("a_stable_stream_continues_with_a_majority_of_each_region");
+    StableWaitsForAll: Simulator, Script("a_stable_stream_continues_with_a_majority_of_each_region");
     /// The stable timestamp continues with the fastest replica of a region, without a majority.
-    StableByOne: Script("a_stable_stream_waits_for_a_majority_of_each_region");
+    StableByOne: Simulator, Script("a_stable_stream_waits_for_a_majority_of_each_region");
     /// A strong write that another node logs for its failed proposer counts from the time of that entry.
-    RecoveredWriteDatedLater: Script("a_recovered_strong_write_keeps_its_time");
+    RecoveredWriteDatedLater: Simulator, Script("a_recovered_strong_write_keeps_its_time");
     /// A backup's replay keeps a tombstone that the cluster has collected, so the tombstone hides later writes.
-    ReplayKeepsTombstone: Script("a_replay_shows_a_write_after_a_collected_tombstone");
+    ReplayKeepsTombstone: Simulator, Script("a_replay_shows_a_write_after_a_collected_tombstone");
     /// A node that returns from an eviction reports no gap, although only its old store has some of its writes.
-    RenewalHidesLoss: Script("an_eviction_reports_a_loss_only_if_writes_are_missing");
+    RenewalHidesLoss: Simulator, Script("an_eviction_reports_a_loss_only_if_writes_are_missing");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
