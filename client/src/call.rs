@@ -20,7 +20,7 @@ use crate::etag::Etag;
 use crate::execute::{CallPlan, CallProgress, execute};
 use crate::key::Field;
 use crate::reply::Written;
-use crate::request_ids::Unfinished;
+use crate::request_ids::{Lane, Unfinished};
 use crate::retry::RetrySafety;
 use crate::session::{Session, SessionState};
 use crate::wire::{self, CallSummary, Decode};
@@ -453,7 +453,13 @@ impl<R> Call<R> {
                 }
                 plan.token = state.token.clone();
                 plan.issued = state.issued;
-                let outcome = execute(session.client(), &plan, progress).await;
+                let mut outcome = execute(session.client(), &plan, progress).await;
+                if progress.was_clock_ahead.load(Ordering::Relaxed) {
+                    session.client().lanes().discard_idle();
+                    (state.lane, state.issued) = (Lane::random(), 0);
+                    (plan.request, plan.issued) = (Some(state.lane.take()), 0);
+                    outcome = Box::pin(execute(session.client(), &plan, progress)).await;
+                }
                 remember(session.client(), &mut state, &outcome);
                 outcome
             }
@@ -462,8 +468,14 @@ impl<R> Call<R> {
                 if let Some(loan) = &mut loan {
                     plan.request = Some(loan.lane.take());
                 }
-                let outcome = execute(client, &plan, progress).await;
+                let mut outcome = execute(client, &plan, progress).await;
                 if let Some(loan) = &mut loan {
+                    if progress.was_clock_ahead.load(Ordering::Relaxed) {
+                        client.lanes().discard_idle();
+                        loan.lane = Lane::random();
+                        plan.request = Some(loan.lane.take());
+                        outcome = Box::pin(execute(client, &plan, progress)).await;
+                    }
                     loan.is_outcome_known = !outcome
                         .as_ref()
                         .is_err_and(|it| it.applied() == Applied::Maybe);

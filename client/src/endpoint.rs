@@ -59,6 +59,11 @@ impl SharedEndpointState {
         self.clock_reported_at.store(now, Ordering::Relaxed);
     }
 
+    /// Replaces a clock value that came from a node whose clock was ahead.
+    pub(crate) fn set_hlc_back(&self, hlc: u64) {
+        self.newest_hlc.store(hlc, Ordering::Relaxed);
+    }
+
     /// Whether no server has reported its clock for [`CLOCK_OLD_S`] seconds.
     fn clock_is_old(&self) -> bool {
         let clock_reported_at = self.clock_reported_at.load(Ordering::Relaxed);

@@ -34,6 +34,8 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(5
 /// The server's deadline precedes the caller's by one round trip plus this margin, so that the caller gets the server's
 /// error instead of a bare timeout.
 const ANSWER_MARGIN: Duration = Duration::from_millis(10);
+/// A node rejects a request ID whose clock value is this far ahead of its own: 500 ms, as a clock value.
+const CLOCK_AHEAD_MAX: u64 = 500 << 16;
 
 /// The parts of a request that are the same in every attempt.
 #[derive(Debug)]
@@ -64,6 +66,8 @@ pub(crate) struct CallProgress {
     pub(crate) attempts: AtomicU32,
     /// Whether a write has been sent and may have been applied.
     pub(crate) unknown: AtomicBool,
+    /// Whether a node has rejected the request ID because its clock value was in the future. The client's value is then set back.
+    pub(crate) was_clock_ahead: AtomicBool,
     /// Whether any request was sent.
     sent: AtomicBool,
     /// Whether the call is waiting for an earlier call of its session.
@@ -676,6 +680,15 @@ impl<'a> CallExecution<'a> {
                     self.sent(index, &stream);
                     return Err((AttemptFailure::RejectedPermanently, error));
                 }
+                let is_ahead = |issued| clock > 0 && issued > clock.saturating_add(CLOCK_AHEAD_MAX);
+                if error.reason() == "INVALID"
+                    && !unknown_before
+                    && self.plan.request.is_some()
+                    && self.issued.is_some_and(is_ahead)
+                {
+                    self.client.shared().set_hlc_back(clock);
+                    self.progress.was_clock_ahead.store(true, Ordering::Relaxed);
+                }
                 self.progress
                     .unknown
                     .store(unknown_before, Ordering::Relaxed);
@@ -718,11 +731,7 @@ impl<'a> CallExecution<'a> {
     /// Returns the request ID for this attempt of a write.
     fn request_id(&mut self, stream: &Stream) -> Option<v1::RequestId> {
         let plan = self.plan;
-        let newest = self
-            .client
-            .shared()
-            .newest_hlc()
-            .max(stream.hello.server_hlc);
+        let newest = self.client.shared().newest_hlc();
         // An attempt that was definitely not applied does not fix the clock value. A node that has restarted since then
         // would conclude from the older value that it may have lost its record of the request.
         if !self.progress.unknown.load(Ordering::Relaxed) {

@@ -107,6 +107,8 @@ pub(crate) struct TestOptions {
     pub(crate) topology: Option<TopologyReply>,
     /// Answers each request for changes with an empty page. The cursors count the pages.
     pub(crate) serves_changes: bool,
+    /// Reports a clock that is this many milliseconds ahead in handshakes.
+    pub(crate) handshake_ahead_ms: u64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -144,6 +144,12 @@ impl Lanes {
         }
     }
 
+    /// Discards the idle lanes. The clock values in a lane's request IDs must not fall, so the client needs new lanes when it sets its
+    /// clock value back.
+    pub(crate) fn discard_idle(&self) {
+        self.idle().clear();
+    }
+
     fn idle(&self) -> MutexGuard<'_, Vec<Lane>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -57,7 +57,7 @@ impl Service {
             node: self.node.clone(),
             region: self.region.clone(),
             epoch: options.topology.as_ref().map_or(1, |it| it.epoch),
-            server_hlc,
+            server_hlc: server_hlc + (options.handshake_ahead_ms << 16),
             version: "fake".to_owned(),
             in_flight_max: 1024,
             waiting_max: if options.is_old_version { 0 } else { 4096 },
@@ -214,6 +214,20 @@ impl Service {
             return empty_page(request, header(0));
         }
         let nodes = &self.shared.nodes;
+        let server_hlc = HLC + lock(&self.shared.data).version;
+        if let Some(id) = &options.request_id
+            && lock(&self.shared.options).handshake_ahead_ms > 0
+            && id.issued_hlc > server_hlc
+        {
+            return Reply::Error(v1::Error {
+                code: 3,
+                reason: "INVALID".to_owned(),
+                applied: v1::Applied::No.into(),
+                message: "the request ID is from the future".to_owned(),
+                server_hlc,
+                ..v1::Error::default()
+            });
+        }
         let checked = match &options.request_id {
             Some(id) => check_request_id(id, nodes, &self.node, level),
             None => Ok(()),

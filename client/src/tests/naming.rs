@@ -298,3 +298,24 @@ async fn a_failed_strong_condition_is_the_outcome_of_every_attempt() {
     assert_eq!(error.applied(), Applied::No);
     assert_eq!(error.request_id(), Some(before.id));
 }
+
+#[tokio::test]
+async fn a_clock_value_from_a_node_that_was_ahead_is_replaced_with_a_new_request_id() {
+    for in_session in [false, true] {
+        let cluster = Cluster::start(&["eu-central"]).unwrap();
+        cluster.options().handshake_ahead_ms = 600_000;
+        let client = builder(&cluster).build().await.unwrap();
+        let session = client.session();
+        session.get("stock", "k").await.unwrap();
+        for total in [5, 10] {
+            let write = match in_session {
+                true => session.increment("stock", "k", 5),
+                false => increment(&client),
+            };
+            assert_eq!(write.await.unwrap().total, Some(total));
+        }
+        let ids: Vec<_> = cluster.seen().iter().filter_map(id_of).collect();
+        assert_eq!(ids.len(), 3, "only the first write is rejected: {ids:?}");
+        assert!(ids[0].session != ids[1].session && ids[1].session == ids[2].session);
+    }
+}
