@@ -151,6 +151,7 @@ impl Replica {
     #[doc(hidden)]
     pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
         match &task.0 {
+            TaskKind::Collect if self.awaits_collection_replies(now.monotonic) => {}
             TaskKind::Collect => {
                 self.prefetch_collection(reads);
                 self.prefetch_tombstone_search(now, reads);

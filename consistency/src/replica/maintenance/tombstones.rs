@@ -129,6 +129,13 @@ impl Replica {
         round.flat_map(|it| &it.ask.rows).map(|it| &it.row)
     }
 
+    /// Whether the collection timer has nothing to do now or at its next tick, because a round is waiting for replies.
+    pub(crate) fn awaits_collection_replies(&self, now: Duration) -> bool {
+        let next_tick = now + Duration::from_millis(COLLECT_LOOK_MS);
+        let round = self.maintenance.collection.round.as_ref();
+        round.is_some_and(|it| next_tick < it.again_at.min(it.until))
+    }
+
     /// Sets the collection timer.
     pub(crate) fn schedule_collection(&mut self, at: Duration) {
         let before = std::mem::replace(&mut self.maintenance.collection.due, at);
