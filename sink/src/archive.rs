@@ -6,6 +6,8 @@
 //! catalog/request-ID-TASK                       a request to the writer
 //! keyspaces/NAME/CHAIN/full/ID-TERM/            a full backup of one keyspace, as `hansa backup create` writes it
 //! keyspaces/NAME/CHAIN/changes/INDEX-TERM       a segment of changes
+//! settings/topology/INDEX-TERM                  a version of the topology
+//! settings/access/INDEX-TERM                    a version of the access rules
 //! reserve                                       space for commits on a full disk; only in a directory
 //! ```
 //!
@@ -32,17 +34,25 @@
 //! 3. `archive/storage.rs`: the directory or bucket.
 //! 4. `archive/segment.rs`: the format of a segment.
 //! 5. This file: reading the rows and changes for a restore.
-//! 6. `archive/inspect.rs`: the commands `backup list` and `backup verify`.
+//!    `archive/fallback.rs` checks their files first.
+//! 6. `archive/settings.rs` and `archive/keys.rs`: the topology, the access rules and the keys of data subjects, which a new cluster also
+//!    needs. `archive/lacks.rs` reports which of them are missing.
+//! 7. `archive/inspect.rs` and `archive/verify.rs`: the commands `backup list` and `backup verify`.
 
 pub(crate) mod catalog;
 pub(crate) mod coverage;
+mod fallback;
 pub(crate) mod inspect;
+pub(crate) mod keys;
+pub(crate) mod lacks;
 pub(crate) mod layout;
 pub(crate) mod policy;
 pub(crate) mod request;
 pub(crate) mod segment;
+pub(crate) mod settings;
 pub(crate) mod storage;
 pub(crate) mod timeline;
+pub(crate) mod verify;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -101,7 +111,7 @@ impl Archive {
         Ok(Archive { key, ..self })
     }
 
-    fn key(&self) -> anyhow::Result<Arc<Key>> {
+    pub(crate) fn key(&self) -> anyhow::Result<Arc<Key>> {
         self.key
             .clone()
             .context("internal error: the archive was not unlocked")
@@ -200,19 +210,6 @@ impl Archive {
             last_ms: until_ms.saturating_add(point.chain.late_ms),
             is_done: false,
         })
-    }
-
-    /// Checks every file that [`Archive::rows`] and [`Archive::changes`] would read. Needs no key.
-    pub(crate) async fn check(&self, point: &RestorePoint, until_ms: u64) -> anyhow::Result<()> {
-        let manifest = self.manifest(point).await?;
-        for note in &manifest.files {
-            let path = layout::full_file(&point.chain, &point.full, &note.file);
-            let shard = ShardReader::new(&self.storage, path.clone(), note, manifest.plan.id);
-            shard.check().await.with_context(|| path.to_string())?;
-        }
-        let mut segments = self.segments(point, until_ms)?;
-        while segments.next().await?.is_some() {}
-        Ok(())
     }
 }
 

@@ -11,19 +11,21 @@
 //!   not depend on clocks or on the takeover delay.
 //! * The cursor and the segments up to it are committed together. A process that is killed leaves only unreferenced files.
 //! * A file is deleted only after a committed catalog has stopped referring to it.
-//! * A process writes the archive only if its settings equal the policy in the catalog.
+//! * A process writes the archive only if its settings equal the policy in the catalog, and only from the cluster whose data it holds.
 //!
 //! # Reading order
 //!
 //! 1. This file: the settings, and the switch between standby and writer.
 //! 2. `capture/cluster.rs`: the calls to the cluster. `capture/choice.rs` chooses the node that supplies the changes.
 //! 3. `capture/destination.rs`: writes to the store, also on a full disk.
-//! 4. `capture/lease.rs`: commits and takeover. `capture/admission.rs` checks the settings first.
+//! 4. `capture/lease.rs`: commits and takeover. `capture/admission.rs` checks the settings first, and `capture/identity.rs` the
+//!    cluster.
 //! 5. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
 //! 6. `capture/changes.rs`: copying changes into a segment.
 //! 7. `capture/full.rs`: taking a full backup, with `capture/pieces.rs` and `capture/upload.rs`.
-//! 8. `capture/retention.rs`: deleting what the retention window does not need.
-//! 9. `capture/control.rs`: the commands that change a backup. `capture/writer/requests.rs` answers them.
+//! 8. `capture/settings.rs` and `capture/keys.rs`: saving the topology, the access rules and the keys of data subjects.
+//! 9. `capture/retention.rs`: deleting what the retention window does not need.
+//! 10. `capture/control.rs`: the commands that change a backup. `capture/writer/requests.rs` answers them.
 
 mod admission;
 mod changes;
@@ -32,9 +34,12 @@ mod cluster;
 pub(crate) mod control;
 mod destination;
 mod full;
+mod identity;
+mod keys;
 mod lease;
 mod pieces;
 mod retention;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -50,6 +55,7 @@ use hansa_backup::selection::{KEYS_ARE_EXCLUDED, KEYS_TYPE, is_readable_from, is
 use hansa_client::admin::KeyspaceInfo;
 
 use crate::archive::policy::Policy;
+use crate::archive::storage::Storage;
 use crate::archive::{ArchiveLocation, Catalog};
 use crate::clock::now_ms;
 use crate::connect::ConnectionOptions;
@@ -72,6 +78,8 @@ pub(crate) struct Backup {
     /// The retention window.
     pub(crate) keep: Duration,
     pub(crate) provider: Option<Provider>,
+    /// The address of the key store.
+    pub(crate) keys_to: Option<String>,
 }
 
 impl Backup {
@@ -88,6 +96,7 @@ impl Backup {
             without: sorted(&self.without),
             full_every_ms: self.full_every.as_millis() as u64,
             keep_ms: self.keep.as_millis() as u64,
+            keys_to: self.keys_to.clone(),
         }
     }
 }
@@ -97,6 +106,7 @@ struct Job<C> {
     settings: Backup,
     cluster: C,
     destination: Destination,
+    key_storage: Option<Storage>,
     health: Arc<Health>,
     /// Returns the Unix time on this machine's clock, in milliseconds.
     process_clock: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -114,10 +124,15 @@ pub(crate) async fn run(
         settings.location.create()?,
         settings.location.open_multipart()?,
     );
+    let key_storage = match &settings.keys_to {
+        Some(address) => Some(address.parse::<ArchiveLocation>()?.create()?),
+        None => None,
+    };
     let job = Job {
         settings: settings.clone(),
         cluster: LiveCluster::new(connection.clone()),
         destination: Destination::new(storage, multipart, Arc::clone(health)),
+        key_storage,
         health: Arc::clone(health),
         process_clock: Box::new(now_ms),
         storing_segments: AtomicUsize::new(0),
@@ -140,13 +155,15 @@ struct Selection {
     readable: Vec<KeyspaceInfo>,
     /// The names of the selected keyspaces that cannot be backed up, each with the reason.
     blocked: Vec<(String, String)>,
+    /// The keyspaces of type `keys` that residency allows this process to read.
+    keys: Vec<KeyspaceInfo>,
 }
 
 impl Selection {
     fn new(settings: &Backup, survey: &Survey) -> Selection {
-        let mut selection = Selection::default();
+        let (mut selection, keyspaces) = (Selection::default(), &survey.topology.keyspaces);
         for name in &settings.keyspaces {
-            let reason = match survey.keyspaces.iter().find(|it| it.name == *name) {
+            let reason = match keyspaces.iter().find(|it| it.name == *name) {
                 None => "the cluster has no such keyspace",
                 Some(info) if info.r#type == KEYS_TYPE => KEYS_ARE_EXCLUDED,
                 Some(_) => continue,
@@ -154,7 +171,12 @@ impl Selection {
             let reason = format!("{reason}: remove it from `keyspaces`");
             selection.blocked.push((name.clone(), reason));
         }
-        let all = survey.keyspaces.iter();
+        for info in keyspaces {
+            if info.r#type == KEYS_TYPE && is_readable_from(info, &survey.near) {
+                selection.keys.push(info.clone());
+            }
+        }
+        let all = keyspaces.iter();
         for info in all.filter(|it| is_selected(it, &settings.keyspaces, &settings.without)) {
             if is_readable_from(info, &survey.near) {
                 selection.readable.push(info.clone());
@@ -182,7 +204,10 @@ impl<C> Job<C> {
     /// Updates the metrics from a committed catalog. Each time is that of the keyspace for which it is worst.
     fn publish(&self, catalog: &Catalog, selection: &Selection, is_writer: bool) {
         let names = selection.names();
-        let newest = |name: &&str| catalog.ranges(name).last().map_or(0, |it| *it.end());
+        let newest = |name: &&str| {
+            let ranges = catalog.ranges_with_keys(name);
+            ranges.last().map_or(0, |it| *it.end())
+        };
         let oldest = |name: &&str| catalog.ranges(name).first().map_or(0, |it| *it.start());
         let full = |name: &&str| {
             let fulls = catalog.chains_of(name).into_iter().flat_map(|it| &it.fulls);

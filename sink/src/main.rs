@@ -27,7 +27,7 @@
 //! 9. `import.rs`: the `import` command, which is independent of the sinks.
 //! 10. `archive.rs` and `capture.rs`: the files of a continuous backup, and the sink that writes them. `nodes.rs` finds the
 //!     nodes for it, and `store.rs` opens directories and buckets.
-//! 11. `restore.rs`: the `restore` and `undo` commands, which read a continuous backup.
+//! 11. `restore.rs`: the `restore`, `restore-cluster` and `undo` commands, which read a continuous backup.
 
 mod archive;
 mod backoff;
@@ -85,6 +85,8 @@ enum Command {
     Backup(BackupCommand),
     /// Restore a keyspace to a time, into a new keyspace or a new cluster (safe to repeat)
     Restore(Box<restore::Options>),
+    /// Restore all keyspaces, their settings and the access rules into a new cluster (safe to repeat)
+    RestoreCluster(Box<restore::ClusterOptions>),
     /// Put back the rows that changed within a time window
     Undo(Box<restore::UndoOptions>),
     /// Import the rows of a Parquet file into a keyspace (safe to repeat)
@@ -95,6 +97,8 @@ enum Command {
 enum BackupCommand {
     #[command(flatten)]
     Inspect(archive::inspect::Command),
+    /// Print the saved topology as the topology file of a new cluster
+    Topology(restore::TopologyOptions),
     /// Take a full backup now, and wait until it has finished
     #[command(
         after_help = "The process that writes the backup takes the full backup. If no process is writing it, the command fails after 45 seconds."
@@ -113,7 +117,7 @@ enum BackupCommand {
     Prune(control::Options),
     /// Change the settings that a backup has stored to those in a configuration file
     #[command(
-        after_help = "The stored settings are keyspaces, without, full_every and keep. Instances with other settings stop writing the backup, so restart them with the new file. The next instance deletes the files that the new settings do not need."
+        after_help = "The stored settings are keyspaces, without, full_every, keep and keys_to. Instances with other settings stop writing the backup, so restart them with the new file. The next instance deletes the files that the new settings do not need."
     )]
     Configure {
         /// Path to the TOML file that defines the backup
@@ -129,6 +133,9 @@ async fn main() -> ExitCode {
         Command::Run { file } => run(&file).await,
         Command::Backup(command) => backup(command).await,
         Command::Restore(options) => restore::run(*options).await.map(|()| ExitCode::SUCCESS),
+        Command::RestoreCluster(options) => restore::restore_cluster(*options)
+            .await
+            .map(|()| ExitCode::SUCCESS),
         Command::Undo(options) => restore::undo(*options).await.map(|()| ExitCode::SUCCESS),
         Command::Import(options) => import::run(*options).await.map(|()| ExitCode::SUCCESS),
     };
@@ -144,6 +151,7 @@ async fn main() -> ExitCode {
 async fn backup(command: BackupCommand) -> anyhow::Result<ExitCode> {
     let text = match command {
         BackupCommand::Inspect(command) => return archive::inspect::run(command).await,
+        BackupCommand::Topology(options) => restore::topology_file(&options).await?,
         BackupCommand::Full { options, keyspace } => control::full(&options, keyspace).await?,
         BackupCommand::Prune(options) => control::prune(&options).await?,
         BackupCommand::Configure { file, name } => {

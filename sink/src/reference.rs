@@ -40,7 +40,7 @@ const BACKUP_INTRODUCTION: &str = "\
 ### Backup settings
 
 Each `[[backup]]` section defines a [continuous backup](../operate/backup.md#continuous-backup). The backup stores `keyspaces`,
-`without`, `full_every` and `keep`, and [a command changes them](../operate/backup.md#change-the-settings).
+`without`, `full_every`, `keep` and `keys_to`, and [a command changes them](../operate/backup.md#change-the-settings).
 
 ";
 
@@ -49,14 +49,15 @@ const ENVIRONMENT: &str = "\
 
 For an `s3://` location, the program reads `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`, `AWS_ENDPOINT` and
 `AWS_ALLOW_HTTP` from the environment. If no keys are set, it uses the machine's role. It needs permission to list, read, write
-and delete objects under the prefix. The store must support conditional writes with `If-None-Match`.
+and delete objects under the prefix, and `s3:AbortMultipartUpload`. The store must support conditional writes with `If-None-Match`.
 
 Every upload carries a SHA-256 checksum. For a store that rejects the checksum, set `AWS_CHECKSUM_ALGORITHM=none`.
 
 The timeout of an upload grows with its size, and a download fails only after 30 seconds without data. Transfers therefore finish on a
 link of 2 Mbit/s. To give every request a fixed timeout instead, set `AWS_TIMEOUT` to a duration such as `5m`.
 
-The path of a `file://` location is percent-decoded, so write `%20` for a space and `%25` for `%`.
+The path of a `file://` location is percent-decoded, so write `%20` for a space and `%25` for `%`. A Delta table that
+version 0.1.0 created [keeps its path as written](../build/delta-tables.md#directories-with--in-the-path).
 
 ### Certificate authorities
 

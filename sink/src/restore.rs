@@ -1,13 +1,13 @@
-//! `hansa-sink restore` and `hansa-sink undo`: bring back the rows of an earlier time from a continuous backup. See
+//! `hansa-sink restore`, `restore-cluster` and `undo`: bring back the rows of an earlier time from a continuous backup. See
 //! `docs/operate/backup.md` for usage.
 //!
-//! Both commands compute each row's past state from the archive, and send only that state to the cluster. The nodes turn it into a
+//! The commands compute each row's past state from the archive, and send only that state to the cluster. The nodes turn it into a
 //! change that can be merged any number of times (`consistency/src/value/restore.rs`).
 //!
 //! # Invariants
 //!
 //! * Memory does not depend on the size of the keyspace. Changes are sorted in temporary files, and rows are sent in batches. Only
-//!   `--keys-from` holds more: one shard of the keys of data subjects.
+//!   the copy of the keys of data subjects holds more: one of their shards.
 //! * A restore checks all files that it needs before it writes the first row.
 //! * A restore records its time and its files in the target keyspace before it writes the first row, so a keyspace never mixes two states.
 //! * Sending a row again is harmless, so a command can be killed at any moment.
@@ -15,52 +15,55 @@
 //!
 //! # Reading order
 //!
-//! 1. `time.rs` and `source.rs`: the arguments, and the keyspaces that they select.
+//! 1. `time.rs` and `source.rs`: the arguments, and the keyspaces that they select. `latest.rs` guards against an empty state.
 //! 2. `history.rs`: the past states of rows. `spool.rs` sorts their changes.
-//! 3. This file: the steps of a restore. `target.rs` creates the keyspace, `keys.rs` copies the keys of subjects, `record.rs` stores
-//!    the progress, `basis.rs` fixes the files, and `copy.rs` writes the rows.
-//! 4. `undo.rs`: the undo command.
-//! 5. `calls.rs` and `progress.rs`: retries and progress reports.
+//! 3. This file and `job.rs`: the steps of a restore. `target.rs` creates the keyspace, `keys.rs` copies the keys of subjects, `record.rs`
+//!    stores the progress, `basis.rs` fixes the files, and `copy.rs` writes the rows.
+//! 4. `cluster.rs`: the restore of a whole cluster. `topology.rs` prints the topology file for it.
+//! 5. `undo.rs`: the undo command.
+//! 6. `calls.rs` and `progress.rs`: retries and progress reports.
 
 mod basis;
 mod calls;
+mod cluster;
 mod copy;
 mod history;
+mod job;
 mod keys;
+mod latest;
 mod progress;
 mod record;
 mod source;
 mod spool;
 mod target;
 mod time;
+mod topology;
 mod undo;
-
-use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
 use hansa_backup::selection::{NAME_BYTES_MAX, is_name};
 use hansa_client::admin::KeyspaceInfo;
 
-use self::basis::Basis;
 use self::calls::{Caller, find_nodes};
+pub(crate) use self::cluster::{ClusterOptions, restore_cluster};
+use self::job::Job;
 use self::keys::KeyOptions;
-use self::progress::row_count;
-use self::record::{Counts, Goal, Record, RecordStore};
-use self::source::{SourceOptions, check_location, settings_of};
+use self::record::RecordStore;
+use self::source::{SourceOptions, check_location, settings_at};
 use self::time::{TimeArgument, describe, now_ms};
+pub(crate) use self::topology::{TopologyOptions, topology_file};
 pub(crate) use self::undo::{UndoOptions, undo};
-use crate::archive::{Archive, RestorePoint};
-use crate::clock::format_time;
+use crate::archive::Archive;
 use crate::nodes::Nodes;
 
 /// Options of the restore command.
 #[derive(clap::Args)]
 #[command(after_help = "\
-The target keyspace is created with the settings of the original. If it exists, it must be empty. If the command is interrupted, \
-run it again: it resumes, and keeps the time that it understood first.
+The target keyspace is created with the settings that the original had at that time. If it exists, it must be empty. If the command is \
+interrupted, run it again: it resumes, and keeps the time that it understood first.
 
-A TIME is a local time such as 14:04 or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \"10m ago\", now, or latest \
-for the newest restorable time.
+A TIME is a local time such as 14:04, \"yesterday 14:04\" or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \
+\"10m ago\", now, or latest for the newest restorable time.
 
 Examples:
   hansa-sink restore s3://backups/hansa orders --at 14:04 --into orders-1404 --endpoints db-1:7101
@@ -70,7 +73,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "TIME")]
     at: TimeArgument,
     /// Name of the target keyspace [default: the name in the backup, for a new cluster]
-    #[arg(long, value_name = "KEYSPACE", value_parser = keyspace_name)]
+    #[arg(long, value_name = "KEYSPACE", value_parser = valid_name)]
     into: Option<String>,
     /// Allow the rows of a restricted keyspace to be restored outside their original regions
     #[arg(long)]
@@ -81,8 +84,8 @@ pub(crate) struct Options {
     source: SourceOptions,
 }
 
-/// The name becomes part of a topology edit, so it is checked here.
-fn keyspace_name(text: &str) -> Result<String, String> {
+/// The name becomes part of a topology, so it is checked here.
+fn valid_name(text: &str) -> Result<String, String> {
     match is_name(text) {
         true => Ok(text.to_owned()),
         false => Err(format!(
@@ -113,16 +116,6 @@ impl Options {
     }
 }
 
-/// The restore of one keyspace or part.
-struct Job {
-    point: RestorePoint,
-    source: KeyspaceInfo,
-    target: String,
-    record: Record,
-    /// Whether an earlier command has written the record.
-    is_resumed: bool,
-}
-
 /// Reads the records of earlier commands, and decides on the time.
 async fn find_jobs(
     options: &Options,
@@ -137,57 +130,35 @@ async fn find_jobs(
         if let Some(existing) = nodes.keyspace(&target) {
             check_location(existing, nodes)?;
             let mut store = RecordStore::new(Caller::new(nodes, &target)?, &target);
-            found = store.read().await?.map(|record| (store, record));
+            found = store.read().await?;
         }
         earlier.push(found);
     }
-    let mut records = earlier.iter().flatten().map(|(_, record)| record);
     // After a restore has finished, `latest` or `10m ago` means a newer time, which the keyspace does not hold.
     let is_finished = earlier
         .iter()
-        .all(|it| it.as_ref().is_some_and(|(_, record)| record.is_complete));
+        .all(|it| it.as_ref().is_some_and(|record| record.is_complete));
+    let mut records = earlier.iter().flatten();
     let time_ms = match records.find(|it| !is_finished && it.requested == at.text) {
         Some(record) => record.goal.time_ms,
         None => {
-            let time = at.resolve(now_ms())?;
-            options.source.reach(archive, &names, time).await?
+            let (time, backup) = (at.resolve(now_ms())?, &options.source.backup);
+            let needs_keys = options.keys.uses_saved_keys(archive.catalog(), nodes);
+            let time_ms = backup.reach(archive, &names, time, needs_keys).await?;
+            if time.is_none() {
+                for name in &names {
+                    latest::check_gap(archive.catalog(), name, time_ms)?;
+                }
+            }
+            time_ms
         }
     };
     eprintln!("restoring `{}` to {}", names[0], describe(time_ms));
     let mut jobs = Vec::new();
     for (name, earlier) in names.iter().zip(earlier) {
-        let goal = Goal {
-            cluster_id: archive.catalog().cluster_id.clone(),
-            keyspace: name.clone(),
-            time_ms,
-        };
-        let is_resumed = earlier.is_some();
-        let mut record = match earlier {
-            Some((store, record)) => store.check_goal(&record, &goal).map(|()| record)?,
-            None => Record {
-                goal,
-                requested: at.text.clone(),
-                position: Vec::new(),
-                counts: Counts::default(),
-                is_complete: false,
-                basis: None,
-            },
-        };
-        let mut point = archive.point(name, time_ms)?;
-        let basis = record.basis.get_or_insert(Basis::of(archive, &point));
-        if !record.is_complete {
-            basis.limit(archive, &mut point)?;
-            for missing in &basis.missing {
-                eprintln!("warning: the backup of `{name}` is incomplete at that time: {missing}");
-            }
-        }
-        jobs.push(Job {
-            source: settings_of(archive, &point, nodes)?,
-            point,
-            target: options.target_of(name),
-            record,
-            is_resumed,
-        });
+        let (point, target) = (archive.point(name, time_ms)?, options.target_of(name));
+        let source = settings_at(archive, &point, nodes).await?;
+        jobs.push(Job::new(archive, point, source, target, &at.text, earlier)?);
     }
     Ok(jobs)
 }
@@ -208,13 +179,19 @@ fn wanted_keyspaces(
     for chain in catalog.chains.iter().rev() {
         known.push(chain.info()?);
     }
-    for part in known.into_iter().filter(|it| it.part_of == *parent) {
+    for mut part in known.into_iter().filter(|it| it.part_of == *parent) {
         if !sources.iter().any(|it| it.name == part.name) {
             eprintln!(
                 "warning: part `{}` is not restored; restore it separately, with --into {}",
                 part.name,
                 options.target_of(&part.name)
             );
+            // A part must equal its parent in these settings, and the parent has those of the restored time.
+            if let Some(parent) = jobs.first() {
+                part.mixing.clone_from(&parent.source.mixing);
+                part.topology_level
+                    .clone_from(&parent.source.topology_level);
+            }
             sources.push(part);
         }
     }
@@ -230,10 +207,10 @@ fn wanted_keyspaces(
 
 /// Checks everything that can be checked without writing a row, and creates the target keyspaces.
 async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)> {
-    let connection = &options.source.connection;
-    let mut archive = options.source.open().await?;
+    let connection = &options.source.backup.connection;
+    let mut archive = options.source.backup.open().await?;
     let mut nodes = find_nodes(connection).await?;
-    let jobs = find_jobs(options, &mut archive, &nodes).await?;
+    let mut jobs = find_jobs(options, &mut archive, &nodes).await?;
     let wanted = wanted_keyspaces(options, &archive, &nodes, &jobs)?;
     // The name of a part is longer than the name in --into.
     for KeyspaceInfo { name, .. } in &wanted {
@@ -243,7 +220,7 @@ async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)
              name with --into"
         );
     }
-    target::creation(&wanted, &nodes)?;
+    target::additions(&wanted, &nodes)?;
     for job in &jobs {
         if !options.other_regions {
             check_location(&job.source, &nodes)?;
@@ -252,20 +229,14 @@ async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)
             check_target(options, job, &nodes)?;
         }
     }
-    let unfinished = jobs.iter().filter(|job| !job.record.is_complete);
-    let keys: BTreeSet<&String> = unfinished.map(|job| &job.source.encrypted_by).collect();
-    for keyspace in keys.into_iter().filter(|it| !it.is_empty()) {
-        let backup_of = &archive.catalog().cluster_id;
-        let provided = options
-            .keys
-            .provide(keyspace, backup_of, connection, &nodes);
-        provided.await?;
+    options.keys.check(archive.catalog(), &jobs, &nodes)?;
+    for job in &mut jobs {
+        job.check_files(&archive).await?;
     }
-    for job in jobs.iter().filter(|job| !job.is_resumed) {
-        eprintln!("{}: checking the backup's files", job.source.name);
-        archive.check(&job.point, job.point.time_ms).await?;
-    }
-    target::create(&wanted, connection, &mut nodes).await?;
+    let provided = options.keys.provide(&archive, &jobs, connection, &nodes);
+    provided.await?;
+    let edits = |nodes: &Nodes| target::additions(&wanted, nodes);
+    target::apply(edits, connection, &mut nodes).await?;
     for job in &jobs {
         check_target(options, job, &nodes)?;
     }
@@ -283,67 +254,11 @@ fn check_target(options: &Options, job: &Job, nodes: &Nodes) -> anyhow::Result<(
     target::check_existing(&job.source, existing, options.other_regions)
 }
 
-async fn finish(
-    options: &Options,
-    archive: &Archive,
-    nodes: &Nodes,
-    job: &mut Job,
-) -> anyhow::Result<()> {
-    let (target, record) = (&job.target, &mut job.record);
-    if record.is_complete {
-        eprintln!("{target}: an earlier command has already completed this restore");
-        return Ok(());
-    }
-    let mut store = RecordStore::new(Caller::new(nodes, target)?, target);
-    let (stored, mut archive) = (store.save(record).await?, archive.clone());
-    // Another command may have begun the same restore in the meantime, with other files.
-    if stored.basis != record.basis
-        && let Some(basis) = stored.basis
-    {
-        archive = options.source.open().await?;
-        job.point = archive.point(&record.goal.keyspace, record.goal.time_ms)?;
-        basis.limit(&archive, &mut job.point)?;
-        record.basis = Some(basis);
-    }
-    match job.is_resumed {
-        true => eprintln!("{target}: resuming after {} rows", record.counts.restored),
-        false => eprintln!("{target}: writing rows"),
-    }
-    let temporary = options.source.temporary_directory();
-    copy::copy_rows(&archive, &job.point, &temporary, target, &mut store, record).await
-}
-
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let prepared = prepare(&options).await;
     let (archive, nodes, jobs) = prepared.context("this command restored no rows")?;
-    for mut job in jobs {
-        let finished = finish(&options, &archive, &nodes, &mut job).await;
-        finished.with_context(|| {
-            format!(
-                "the restore into `{}` is incomplete; run the same command again to resume it",
-                job.target
-            )
-        })?;
-        let Counts {
-            restored,
-            erased,
-            expired,
-        } = job.record.counts;
-        println!(
-            "restored {} of `{}` as of {} into `{}`",
-            row_count(restored),
-            job.source.name,
-            format_time(job.point.time_ms),
-            job.target
-        );
-        for (rows, why) in [(erased, "subject erased"), (expired, "expired since")] {
-            if rows > 0 {
-                println!("  left out: {} ({why})", row_count(rows));
-            }
-        }
-        for missing in job.record.basis.iter().flat_map(|it| &it.missing) {
-            println!("  incomplete: {missing}");
-        }
+    for job in jobs {
+        job.run(&options.source.backup, &archive, &nodes).await?;
     }
     Ok(())
 }
@@ -356,10 +271,10 @@ mod tests {
     fn target_name_follows_the_rule_of_the_cluster() {
         let (longest, too_long) = ("x".repeat(NAME_BYTES_MAX), "x".repeat(NAME_BYTES_MAX + 1));
         for name in ["orders-14.04_b", "1404", longest.as_str()] {
-            assert_eq!(keyspace_name(name).as_deref(), Ok(name));
+            assert_eq!(valid_name(name).as_deref(), Ok(name));
         }
         for name in ["", "_x", "-x", ".x", "Orders", "a=b", too_long.as_str()] {
-            assert!(keyspace_name(name).is_err(), "{name}");
+            assert!(valid_name(name).is_err(), "{name}");
         }
     }
 }

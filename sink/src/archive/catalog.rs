@@ -1,7 +1,7 @@
 //! The catalog, which is the index of an archive. Every commit writes it completely. All times are Unix times in
 //! milliseconds on the cluster's clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, bail, ensure};
@@ -15,8 +15,10 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::coverage::RegionTimes;
+use super::keys::SavedKeys;
 use super::policy::Policy;
 use super::request::Answer;
+use super::settings::Version;
 use super::timeline::Timeline;
 use crate::clock::format_time;
 
@@ -28,6 +30,14 @@ const FORMAT: u32 = 2;
 pub(super) const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 const TEXT: TextFormat = TextFormat::new("archive", FORMAT);
+
+/// The *incarnation* of each of some nodes: a random number that changes when the node loses its data.
+pub(crate) type Incarnations = BTreeMap<String, u32>;
+
+/// Whether some node has the same incarnation in both maps.
+pub(crate) fn share_a_node(one: &Incarnations, other: &Incarnations) -> bool {
+    one.iter().any(|(node, it)| other.get(node) == Some(it))
+}
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct Catalog {
@@ -56,6 +66,17 @@ pub(crate) struct Catalog {
     /// `None` in a catalog of format 1, and before the first commit.
     #[serde(default)]
     pub(crate) reach: Option<Reach>,
+    /// The nodes that are known to belong to the archive's cluster. See `capture/identity.rs`.
+    #[serde(default)]
+    pub(crate) nodes: Incarnations,
+    /// The versions of the topology and of the access rules, oldest first.
+    #[serde(default)]
+    pub(crate) topologies: Vec<Version>,
+    #[serde(default)]
+    pub(crate) rules: Vec<Version>,
+    /// The keyspaces of type `keys` that the key store holds.
+    #[serde(default)]
+    pub(crate) keys: BTreeMap<String, SavedKeys>,
 }
 
 /// How much of the cluster the writer reaches. A standby with a greater reach takes over.
@@ -105,6 +126,10 @@ pub(crate) struct Chain {
     /// A command has requested a full backup with a higher ID than this.
     #[serde(default)]
     pub(crate) requested_after: u64,
+    /// The key store has the keys of data subjects for the rows up to this time. `None` if the keyspace is not erasable, or if the backup
+    /// has no key store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keys_ms: Option<u64>,
 }
 
 /// A term wrote the segments from this index up to the first segment of the next term.
@@ -181,6 +206,10 @@ impl Catalog {
             timeline: Timeline::default(),
             answers: Vec::new(),
             reach: None,
+            nodes: Incarnations::new(),
+            topologies: Vec::new(),
+            rules: Vec::new(),
+            keys: BTreeMap::new(),
         }
     }
 
@@ -247,6 +276,14 @@ impl Catalog {
         self.chains_of(keyspace)
             .into_iter()
             .filter_map(Chain::range)
+            .collect()
+    }
+
+    /// Like [`Catalog::ranges`], but ends each range where the saved keys of data subjects end.
+    pub(crate) fn ranges_with_keys(&self, keyspace: &str) -> Vec<RangeInclusive<u64>> {
+        self.chains_of(keyspace)
+            .into_iter()
+            .filter_map(Chain::range_with_keys)
             .collect()
     }
 
@@ -348,6 +385,19 @@ impl Chain {
     pub(crate) fn range(&self) -> Option<RangeInclusive<u64>> {
         let oldest = self.fulls.iter().map(|it| it.complete_ms).min()?;
         (oldest <= self.end_ms()).then_some(oldest..=self.end_ms())
+    }
+
+    /// Like [`Chain::range`], but ends where the saved keys of data subjects end. Later times can be restored only into a cluster that has
+    /// the keys.
+    pub(crate) fn range_with_keys(&self) -> Option<RangeInclusive<u64>> {
+        let (from_ms, to_ms) = self.range()?.into_inner();
+        let to_ms = to_ms.min(self.keys_ms.unwrap_or(u64::MAX));
+        (from_ms <= to_ms).then_some(from_ms..=to_ms)
+    }
+
+    /// Whether the keyspace's values are encrypted with the keys of data subjects.
+    pub(crate) fn is_erasable(&self) -> bool {
+        !self.keyspace.encrypted_by.is_empty()
     }
 
     /// Appends a segment that this term has written.

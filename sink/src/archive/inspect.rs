@@ -4,28 +4,30 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use anyhow::ensure;
-use hansa_backup::format::{MANIFEST, PLAN, Plan, TextFormat};
-use object_store::path::Path;
 use serde_json::{Value, json};
 
 use super::catalog::{Gap, LostWrites, format_range};
 use super::coverage::Missing;
-use super::layout::{self, DataFile};
-use super::segment::Segment;
-use super::{Archive, ArchiveLocation, Catalog, Chain, Full, ShardReader};
+use super::lacks::Lack;
+use super::verify::{verify, verify_keys};
+use super::{Archive, ArchiveLocation, Catalog, Chain, Full, layout};
 use crate::clock::format_time;
-use crate::store::is_outage;
 
 /// The exit code for an archive with damage or a gap. `hansa backup verify` uses the same code.
 const NOT_INTACT: u8 = 2;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Show the times to which each keyspace can be restored
+    /// Show the times to which each keyspace can be restored, and what the backup lacks
     List(Options),
     /// Read every file of the backup, and report damaged files and gaps (exit code 2)
-    Verify(Options),
+    Verify {
+        #[command(flatten)]
+        options: Options,
+        /// Location of the saved keys of data subjects [default: `keys_to` of the backup]
+        #[arg(long, value_name = "LOCATION")]
+        saved_keys: Option<ArchiveLocation>,
+    },
 }
 
 #[derive(clap::Args)]
@@ -38,18 +40,32 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (Command::List(options) | Command::Verify(options)) = &command;
+    let (Command::List(options) | Command::Verify { options, .. }) = &command;
     let archive = Archive::open(&options.location).await?;
     let (mut json, mut text) = (list_json(archive.catalog()), list_text(archive.catalog()));
     let mut code = ExitCode::SUCCESS;
-    if matches!(command, Command::Verify(_)) {
-        let report = verify(&archive).await?;
+    if let Command::Verify { saved_keys, .. } = &command {
+        let store = match archive.catalog().keys.is_empty() {
+            true => None,
+            false => Some(archive.key_store(saved_keys.as_ref())?),
+        };
+        let mut report = verify(&archive).await?;
+        if let Some(store) = &store {
+            verify_keys(&archive, store, &mut report).await?;
+        }
         if !report.is_intact() {
             code = NOT_INTACT.into();
         }
         let damaged = report.damaged.iter();
         let damaged = damaged.map(|(path, what)| json!({"file": path.to_string(), "what": what}));
         json["damaged"] = damaged.collect();
+        let mut lost_times = Vec::new();
+        for (keyspace, range) in &report.lost {
+            let mut period = period_json(*range.start(), Some(*range.end()));
+            period["keyspace"] = keyspace.as_str().into();
+            lost_times.push(period);
+        }
+        json["lost_times"] = lost_times.into();
         json["files"] = report.files.into();
         json["whole"] = report.is_intact().into();
         text += &report.text();
@@ -67,8 +83,8 @@ fn period_json(from_ms: u64, to_ms: Option<u64>) -> Value {
 
 /// The restorable times of a chain, or `None` if it has none.
 fn range_json(chain: &Chain) -> Option<Value> {
-    let (from_ms, to_ms) = chain.range()?.into_inner();
-    let complete_to_ms = (from_ms <= chain.through_ms).then_some(chain.through_ms);
+    let (from_ms, to_ms) = chain.range_with_keys()?.into_inner();
+    let complete_to_ms = (from_ms <= chain.through_ms).then_some(chain.through_ms.min(to_ms));
     let missing = |it: Missing| json!({"region": it.region, "since_ms": it.since_ms, "since": format_time(it.since_ms)});
     let mut json = period_json(from_ms, Some(to_ms));
     json["complete_to_ms"] = json!(complete_to_ms);
@@ -105,7 +121,14 @@ pub(crate) fn list_json(catalog: &Catalog) -> Value {
             "lost_writes": lost_writes,
         }));
     }
-    json!({"cluster_id": catalog.cluster_id, "encrypted": catalog.key.is_some(), "settings": catalog.policy, "keyspaces": keyspaces})
+    let lack = |it: Lack| json!({"what": it.what, "message": it.message});
+    json!({
+        "cluster_id": catalog.cluster_id,
+        "encrypted": catalog.key.is_some(),
+        "settings": catalog.policy,
+        "keyspaces": keyspaces,
+        "lacks": catalog.lacks().into_iter().map(lack).collect::<Value>(),
+    })
 }
 
 fn full_json(chain: &Chain, full: &Full) -> Value {
@@ -131,7 +154,7 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
     for name in catalog.keyspaces() {
         let (chains, mut lines) = (catalog.chains_of(name), Vec::new());
         for chain in &chains {
-            if let Some(range) = chain.range() {
+            if let Some(range) = chain.range_with_keys() {
                 lines.push(format!("restorable {}", format_range(&range)));
                 let missing = chain.missing_at(*range.end());
                 lines.extend(missing.iter().map(|it| format!("incomplete: {it}")));
@@ -163,105 +186,8 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
         }
         let _ = writeln!(text, "{name}\n  {}", lines.join("\n  "));
     }
+    for lack in catalog.lacks() {
+        let _ = writeln!(text, "warning: {}", lack.message);
+    }
     text
-}
-
-/// The result of reading a whole archive.
-#[derive(Default, Debug)]
-pub(crate) struct Report {
-    files: u64,
-    gaps: usize,
-    /// Each damaged or missing file, and what is wrong with it.
-    pub(crate) damaged: Vec<(Path, String)>,
-}
-
-impl Report {
-    pub(crate) fn is_intact(&self) -> bool {
-        self.damaged.is_empty() && self.gaps == 0
-    }
-
-    /// Records the outcome of reading one file. An outage says nothing about the file, so it ends the verification.
-    fn add<T>(&mut self, path: Path, outcome: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
-        self.files += 1;
-        match outcome {
-            Ok(value) => Ok(Some(value)),
-            Err(error) if is_outage(&error) => Err(error.context(path.to_string())),
-            Err(error) => {
-                self.damaged.push((path, format!("{error:#}")));
-                Ok(None)
-            }
-        }
-    }
-
-    fn text(&self) -> String {
-        let mut text = String::new();
-        for (path, what) in &self.damaged {
-            let _ = writeln!(text, "{path}: {what}");
-        }
-        let (files, damaged, gaps) = (self.files, self.damaged.len(), self.gaps);
-        let _ = match self.is_intact() {
-            true => writeln!(text, "intact: {files} files"),
-            false => writeln!(
-                text,
-                "not intact: {damaged} of {files} files are damaged or missing, gaps: {gaps}"
-            ),
-        };
-        text
-    }
-}
-
-pub(crate) async fn verify(archive: &Archive) -> anyhow::Result<Report> {
-    let (catalog, mut report) = (archive.catalog(), Report::default());
-    report.gaps = catalog
-        .keyspaces()
-        .into_iter()
-        .map(|it| catalog.gaps(it).len())
-        .sum();
-    for chain in &catalog.chains {
-        for full in &chain.fulls {
-            verify_full(archive, chain, full, &mut report).await?;
-        }
-        for index in chain.first_segment..chain.next_segment {
-            let path = layout::segment(chain, index, chain.term_of(index));
-            let segment = Segment::read(&archive.storage, catalog.id, &path).await;
-            report.add(path, segment)?;
-        }
-    }
-    // A running backup may have deleted expired files in the meantime.
-    if !report.damaged.is_empty()
-        && let Some(newest) = archive.storage.newest_catalog().await?
-    {
-        let is_needed =
-            |path: &Path| DataFile::parse(path.as_ref()).is_none_or(|it| it.is_referenced(&newest));
-        report.damaged.retain(|(path, _)| is_needed(path));
-    }
-    Ok(report)
-}
-
-async fn verify_full(
-    archive: &Archive,
-    chain: &Chain,
-    full: &Full,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    let path = layout::full_file(chain, full, PLAN);
-    let plan = archive.storage.read_text(&path).await.and_then(|bytes| {
-        let plan = TextFormat::backup().decode::<Plan>(PLAN, &bytes);
-        let plan = plan.map_err(anyhow::Error::msg)?;
-        ensure!(
-            plan.id == full.plan_id,
-            "the file belongs to another backup"
-        );
-        Ok(())
-    });
-    report.add(path, plan)?;
-    let path = layout::full_file(chain, full, MANIFEST);
-    let manifest = archive.read_manifest(&path, full).await;
-    let notes = report.add(path, manifest)?.map(|it| it.files);
-    for note in notes.unwrap_or_default() {
-        let path = layout::full_file(chain, full, &note.file);
-        let shard = ShardReader::new(&archive.storage, path.clone(), &note, full.plan_id);
-        report.add(path, shard.check().await)?;
-    }
-    Ok(())
 }

@@ -3,9 +3,11 @@
 use object_store::path::Path;
 
 use super::catalog::{Catalog, Chain, Full};
+use super::settings::{Kind, Version};
 
 pub(crate) const CATALOG: &str = "catalog";
 pub(crate) const KEYSPACES: &str = "keyspaces";
+pub(crate) const SETTINGS: &str = "settings";
 pub(crate) const RESERVE: &str = "reserve";
 const FULL: &str = "full";
 const CHANGES: &str = "changes";
@@ -19,15 +21,13 @@ pub(crate) fn catalog_sequence(path: &str) -> Option<u64> {
     path.strip_prefix(CATALOG)?.strip_prefix('/')?.parse().ok()
 }
 
-fn in_chain(chain: &Chain, kind: &str, name: &str) -> Path {
+pub(super) fn chain_directory(chain: &Chain) -> Path {
     let id = chain.id.to_string();
-    Path::from_iter([
-        KEYSPACES,
-        chain.keyspace.name.as_str(),
-        id.as_str(),
-        kind,
-        name,
-    ])
+    Path::from_iter([KEYSPACES, chain.keyspace.name.as_str(), id.as_str()])
+}
+
+fn in_chain(chain: &Chain, kind: &str, name: &str) -> Path {
+    chain_directory(chain).join(kind).join(name)
 }
 
 pub(crate) fn segment(chain: &Chain, index: u64, term: u64) -> Path {
@@ -40,6 +40,56 @@ pub(crate) fn full_directory(chain: &Chain, full: &Full) -> Path {
 
 pub(crate) fn full_file(chain: &Chain, full: &Full, file: &str) -> Path {
     full_directory(chain, full).join(file)
+}
+
+pub(crate) fn settings(kind: Kind, version: &Version) -> Path {
+    let name = format!("{:06}-{}", version.index, version.term);
+    Path::from_iter([SETTINGS, kind.directory(), name.as_str()])
+}
+
+/// The term that wrote a segment, a file of a full backup or a version of the settings.
+pub(crate) fn term_of(path: &str) -> Option<u64> {
+    let of_data = DataFile::parse(path).map(|it| it.term);
+    of_data.or_else(|| SettingsFile::parse(path).map(|it| it.term))
+}
+
+/// Whether the path names a file of the archive to which neither this committed catalog nor any later catalog refers.
+pub(crate) fn is_garbage(path: &str, catalog: &Catalog) -> bool {
+    DataFile::parse(path).is_some_and(|it| it.is_garbage(catalog))
+        || SettingsFile::parse(path).is_some_and(|it| it.is_garbage(catalog))
+}
+
+/// A version of the settings, as its path identifies it.
+struct SettingsFile {
+    kind: Kind,
+    index: u64,
+    term: u64,
+}
+
+impl SettingsFile {
+    fn parse(path: &str) -> Option<SettingsFile> {
+        let parts: Vec<&str> = path.split('/').collect();
+        let [SETTINGS, directory, name] = parts[..] else {
+            return None;
+        };
+        let (index, term) = name.split_once('-')?;
+        Some(SettingsFile {
+            kind: Kind::ALL
+                .into_iter()
+                .find(|it| it.directory() == directory)?,
+            index: index.parse().ok()?,
+            term: term.parse().ok()?,
+        })
+    }
+
+    /// See [`DataFile::is_garbage`].
+    fn is_garbage(&self, catalog: &Catalog) -> bool {
+        let versions = catalog.versions(self.kind);
+        let is_created_since = versions.last().is_none_or(|it| self.index > it.index);
+        let is_newer = self.term > catalog.term || (self.term == catalog.term && is_created_since);
+        let is_this = |it: &Version| (it.index, it.term) == (self.index, self.term);
+        !is_newer && !versions.iter().any(is_this)
+    }
 }
 
 /// A segment, or a file of a full backup, as its path identifies it.

@@ -15,6 +15,9 @@ pub(crate) struct Policy {
     pub(crate) without: Vec<String>,
     pub(crate) full_every_ms: u64,
     pub(crate) keep_ms: u64,
+    /// The address of the key store. An instance without it would stop removing erased keys.
+    #[serde(default)]
+    pub(crate) keys_to: Option<String>,
 }
 
 impl Policy {
@@ -24,7 +27,7 @@ impl Policy {
     }
 
     /// The name of each setting in the configuration file, and its value.
-    fn settings(&self) -> [(&'static str, String); 4] {
+    fn settings(&self) -> [(&'static str, String); 5] {
         let list = |names: &[String], if_empty: &str| match names {
             [] => if_empty.to_owned(),
             _ => format!("{names:?}"),
@@ -34,6 +37,10 @@ impl Policy {
             ("without", list(&self.without, "none")),
             ("full_every", format_period(self.full_every_ms)),
             ("keep", format_period(self.keep_ms)),
+            (
+                "keys_to",
+                self.keys_to.as_deref().unwrap_or("none").to_owned(),
+            ),
         ]
     }
 

@@ -80,6 +80,26 @@ impl ArchiveLocation {
         self.open()
     }
 
+    /// Whether one of the two locations lies within the other, judging by their addresses.
+    pub(crate) fn overlaps(&self, other: &ArchiveLocation) -> bool {
+        self.contains(other) || other.contains(self)
+    }
+
+    fn contains(&self, other: &ArchiveLocation) -> bool {
+        use ArchiveLocation::{Bucket, Folder};
+        match (self, other) {
+            (Folder(outer), Folder(inner)) => inner.starts_with(outer),
+            (
+                Bucket { name, prefix },
+                Bucket {
+                    name: other_name,
+                    prefix: inner,
+                },
+            ) => name == other_name && inner.prefix_matches(prefix),
+            _ => false,
+        }
+    }
+
     /// Opens the interface for uploads in parts, if the archive is in a bucket.
     pub(crate) fn open_multipart(&self) -> anyhow::Result<Option<Arc<dyn MultipartStore>>> {
         match self {

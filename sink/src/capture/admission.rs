@@ -44,7 +44,7 @@ pub(super) fn check(
         return Ok(());
     }
     let newest_ms = catalog.newest_ms();
-    for info in &survey.keyspaces {
+    for info in &survey.topology.keyspaces {
         let chains = catalog.chains_of(&info.name);
         let is_active = chains
             .iter()
@@ -88,6 +88,13 @@ pub(super) fn adopt(catalog: &mut Catalog, policy: Policy) {
 pub(super) fn set_policy(catalog: &mut Catalog, policy: Policy) {
     if catalog.policy.is_none() && !catalog.chains.is_empty() {
         catalog.timeline = Timeline::starting_at(catalog.newest_ms());
+    }
+    // The new key store is empty.
+    if catalog.policy.as_ref().and_then(|it| it.keys_to.as_ref()) != policy.keys_to.as_ref() {
+        catalog.keys.clear();
+        for chain in &mut catalog.chains {
+            chain.keys_ms = (chain.is_erasable() && policy.keys_to.is_some()).then_some(0);
+        }
     }
     catalog.policy = Some(policy);
     for full in catalog.chains.iter_mut().flat_map(|it| &mut it.fulls) {

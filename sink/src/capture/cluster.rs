@@ -1,20 +1,24 @@
 //! The calls that a backup makes to the cluster, with failover between nodes. Tests replace the cluster with a model.
 
-use std::collections::BTreeMap;
+mod keys;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use hansa_client::admin::{KeyspaceInfo, ReadLogReply, ShardPage, ShardPages};
+use hansa_client::admin::{
+    AccessReply, KeyspaceInfo, ReadLogReply, ShardPage, ShardPages, Standing, TopologyReply,
+};
 use hansa_client::{Error, ErrorKind};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
 use super::choice::Choice;
 use crate::archive::Chain;
-use crate::archive::catalog::Reach;
+use crate::archive::catalog::{Incarnations, Reach};
 use crate::connect::ConnectionOptions;
 use crate::nodes::{Node, Nodes};
 
@@ -33,9 +37,13 @@ pub(super) struct Survey {
     pub(super) cluster_id: String,
     /// The earliest clock of any responding node. One clock that jumps ahead therefore cannot make backups expire.
     pub(super) clock_ms: u64,
-    pub(super) keyspaces: Vec<KeyspaceInfo>,
+    pub(super) topology: TopologyReply,
     /// The incarnation of each responding node.
-    pub(super) incarnations: BTreeMap<String, u32>,
+    pub(super) incarnations: Incarnations,
+    /// The responding nodes that vote.
+    pub(super) voters: BTreeSet<String>,
+    /// For each responding node, the peers that it reaches and sees vote.
+    pub(super) voting_peers: BTreeMap<String, Vec<String>>,
     pub(super) reach: Reach,
     /// See [`Nodes::near`].
     pub(super) near: Vec<String>,
@@ -54,7 +62,18 @@ pub(super) struct Snapshot {
     pub(super) complete_ms: u64,
     /// The keyspace's definition at the node, after the snapshot was taken.
     pub(super) keyspace: Option<KeyspaceInfo>,
+    /// The node's name and its incarnation, after the snapshot was taken.
+    pub(super) node: String,
+    pub(super) incarnation: u32,
     pub(super) pages: BoxStream<'static, anyhow::Result<ShardPage>>,
+}
+
+/// One shard of the keys of data subjects.
+pub(super) struct KeyRows {
+    /// Each row once, including tombstones.
+    pub(super) pages: Vec<ShardPage>,
+    /// The nodes whose rows were joined.
+    pub(super) replicas: Incarnations,
 }
 
 pub(super) trait Cluster: Send + Sync + 'static {
@@ -74,6 +93,18 @@ pub(super) trait Cluster: Send + Sync + 'static {
         shard: u32,
         attempt: usize,
     ) -> impl Future<Output = anyhow::Result<Snapshot>> + Send;
+
+    /// Returns `None` if the backup's user may not read the access rules.
+    fn read_rules(&self) -> impl Future<Output = anyhow::Result<Option<AccessReply>>> + Send;
+
+    /// Reads a shard of a keyspace of type `keys`, only from these nodes. The result reflects every key that was created or erased before
+    /// the call.
+    fn read_keys(
+        &self,
+        keyspace: &KeyspaceInfo,
+        shard: u32,
+        known: &Incarnations,
+    ) -> impl Future<Output = anyhow::Result<KeyRows>> + Send;
 }
 
 pub(super) struct LiveCluster {
@@ -148,14 +179,25 @@ impl Cluster for LiveCluster {
         let statuses = || nodes.responding.iter().map(|it| &it.status);
         let clock_ms = statuses().map(|it| Hlc(it.server_hlc).ms()).min();
         let regions = nodes.responding.iter().map(Node::reached_regions).max();
+        let (mut voters, mut voting_peers) = (BTreeSet::new(), BTreeMap::new());
+        for status in statuses() {
+            if status.standing() == Standing::Voting {
+                voters.insert(status.node.clone());
+            }
+            let peers = status.peers.iter().filter(|it| it.reachable && it.votes);
+            let peers: Vec<String> = peers.map(|it| it.node.clone()).collect();
+            voting_peers.insert(status.node.clone(), peers);
+        }
         let survey = Survey {
             cluster_id: nodes.cluster_id.clone(),
             clock_ms: clock_ms
                 .context("only nodes that were removed from the cluster are responding")?,
-            keyspaces: nodes.topology.keyspaces.clone(),
+            topology: nodes.topology.clone(),
             incarnations: statuses()
                 .map(|it| (it.node.clone(), it.incarnation))
                 .collect(),
+            voters,
+            voting_peers,
             reach: Reach {
                 has_quorum: statuses().any(|it| it.strong_available),
                 regions: regions.unwrap_or(0),
@@ -225,6 +267,29 @@ impl Cluster for LiveCluster {
             false => error,
         })
     }
+
+    async fn read_rules(&self) -> anyhow::Result<Option<AccessReply>> {
+        let nodes = self.nodes().context("no node is responding")?;
+        let mut failure = anyhow!("no node is responding");
+        for node in &nodes.responding {
+            match node.admin.access(false).await {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(error) if error.reason() == "ACCESS_DENIED" => return Ok(None),
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn read_keys(
+        &self,
+        keyspace: &KeyspaceInfo,
+        shard: u32,
+        known: &Incarnations,
+    ) -> anyhow::Result<KeyRows> {
+        let nodes = self.nodes().context("no node is responding")?;
+        keys::read(&nodes, keyspace, shard, known).await
+    }
 }
 
 /// Whether a node has every change that the chain's cursor has passed.
@@ -265,11 +330,13 @@ async fn snapshot(node: &Node, chain: &Chain, shard: u32) -> Result<Option<Snaps
     let admin = node.admin.waiting_at_least(SHARD_TIMEOUT);
     let pages = admin.read_shard(keyspace, shard).await?;
     // The node took its snapshot before it responded. It accepts no entry that is further ahead of its clock than this bound.
-    let clock = Hlc(node.admin.status().await?.server_hlc);
+    let status = node.admin.status().await?;
     let mut keyspaces = node.admin.topology().await?.keyspaces.into_iter();
     Ok(Some(Snapshot {
         keyspace: keyspaces.find(|it| it.name == keyspace),
-        complete_ms: clock.ms() + CLOCK_AHEAD_MAX_MS,
+        complete_ms: Hlc(status.server_hlc).ms() + CLOCK_AHEAD_MAX_MS,
+        node: status.node,
+        incarnation: status.incarnation,
         pages: stream::try_unfold(pages, next_page).boxed(),
     }))
 }

@@ -93,6 +93,12 @@ pub(super) async fn store_policy(
         admission::set_policy(&mut catalog, policy.clone());
         // The attempt fails if the writer has committed in the meantime.
         if Lease::seize(destination, catalog).await?.is_some() {
+            let old_keys = previous.as_ref().and_then(|it| it.keys_to.clone());
+            if let Some(old_keys) = old_keys.filter(|it| Some(it) != policy.keys_to.as_ref()) {
+                eprintln!(
+                    "warning: erasures no longer reach the keys of data subjects in {old_keys}: delete that location"
+                );
+            }
             let previous = previous.map_or_else(|| "none".to_owned(), |it| it.to_string());
             return Ok(format!(
                 "previous settings: {previous}\nstored settings: {policy}\n\

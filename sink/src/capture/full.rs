@@ -23,6 +23,7 @@ use super::Job;
 use super::cluster::Cluster;
 use super::pieces::{Piece, Pieces};
 use super::upload::Upload;
+use crate::archive::catalog::Incarnations;
 use crate::archive::{Chain, Full, layout};
 use crate::backoff::Backoff;
 use crate::store::{is_disk_full, is_outage};
@@ -45,6 +46,8 @@ pub(super) struct FullBackup<C> {
     pub(super) key: Arc<Key>,
     /// The key as the provider wrapped it.
     pub(super) wrapped_key: Option<String>,
+    /// The nodes that were known to belong to the archive's cluster at the start of the backup.
+    pub(super) nodes: Incarnations,
 }
 
 impl<C: Cluster> FullBackup<C> {
@@ -52,10 +55,8 @@ impl<C: Cluster> FullBackup<C> {
     pub(super) async fn take(self) -> anyhow::Result<Full> {
         let (survey, keyspace) = (self.job.cluster.survey().await?, &self.chain.keyspace);
         let near = survey.near;
-        self.check_keyspace(
-            survey.keyspaces.iter().find(|it| it.name == keyspace.name),
-            &near,
-        )?;
+        let keyspaces = &survey.topology.keyspaces;
+        self.check_keyspace(keyspaces.iter().find(|it| it.name == keyspace.name), &near)?;
         let mut plan = Plan::new(
             survey.cluster_id,
             survey.incarnations,
@@ -169,6 +170,12 @@ impl<C: Cluster> FullBackup<C> {
             .read_shard(&self.chain, shard.index, attempt)
             .await?;
         self.check_keyspace(snapshot.keyspace.as_ref(), near)?;
+        let known = self.nodes.get(&snapshot.node);
+        ensure!(
+            known.is_none_or(|it| *it == snapshot.incarnation),
+            "node {} has lost its data",
+            snapshot.node
+        );
         let key = Arc::clone(&self.key);
         let mut pieces = Pieces::new(snapshot.pages, key, shard.file(), plan_id)?;
         loop {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hansa_backup::encryption::{Key, wrapped};
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Survey};
 use super::destination::{Destination, is_temporary};
+use super::identity::{Identity, UNRECOGNIZED, record_nodes};
 use super::{Job, Selection, admission};
 use crate::archive::request::Request;
 use crate::archive::storage::{Listing, Storage};
@@ -38,17 +39,6 @@ pub(super) struct Lease {
     pub(super) requests: Vec<Request>,
     /// This term has deleted the catalogs before this sequence number.
     oldest_sequence: u64,
-}
-
-/// Rejects a cluster that the archive does not belong to.
-pub(super) fn check_cluster(catalog: &Catalog, survey: &Survey) -> anyhow::Result<()> {
-    ensure!(
-        catalog.cluster_id == survey.cluster_id,
-        "the location contains a backup of cluster `{}`, but the endpoints lead to cluster `{}`: set `to` to a new location",
-        catalog.cluster_id,
-        survey.cluster_id
-    );
-    Ok(())
 }
 
 impl Lease {
@@ -84,9 +74,15 @@ impl Lease {
                 Some(catalog) => catalog,
                 None => new_catalog(job, &survey).await?,
             };
-            check_cluster(&catalog, &survey)?;
+            let identity = Identity::of(&catalog);
+            let is_recognized = identity.recognizes(&job.cluster, &survey).await?;
             admission::check(&catalog, &policy, &survey, health.name())?;
             job.publish(&catalog, &Selection::new(&job.settings, &survey), false);
+            if !is_recognized {
+                health.warn(UNRECOGNIZED);
+                sleep(every).await;
+                continue;
+            }
             // A standby with the wrong key must fail now, not when it is needed.
             let unwrapped = match key.take() {
                 Some((archive, known)) if archive == catalog.id => known,
@@ -112,6 +108,7 @@ impl Lease {
                 reaches_more_since.is_some_and(|it| it.elapsed() >= every * MISSED_COMMITS);
             if catalog.sequence == 0 || Instant::now() >= deadline || is_writer_cut_off {
                 catalog.reach = Some(survey.reach);
+                record_nodes(&mut catalog.nodes, &survey);
                 if catalog.policy.is_none() {
                     admission::adopt(&mut catalog, policy.clone());
                 }

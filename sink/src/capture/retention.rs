@@ -8,9 +8,9 @@ use std::path::Path as FilePath;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 
-use crate::archive::layout::{self, DataFile};
+use crate::archive::settings::Kind;
 use crate::archive::storage::Storage;
-use crate::archive::{Catalog, Chain, Full};
+use crate::archive::{Catalog, Chain, Full, layout};
 
 /// The number of files that are deleted together, which is the limit of one S3 request.
 const DELETES_AT_ONCE: usize = 1000;
@@ -30,6 +30,8 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
                 .rfind(|it| it.range().is_some())
                 .map(|it| it.id),
         );
+        let with_keys = chains.iter().rfind(|it| it.range_with_keys().is_some());
+        protected.extend(with_keys.map(|it| it.id));
     }
     // The chain before a gap is the record of that gap, so it stays while the gap overlaps the window.
     for name in catalog.keyspaces() {
@@ -62,6 +64,24 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
     for chain in &mut catalog.chains {
         has_garbage |= trim(chain, cutoff_ms, running_ms);
     }
+    has_garbage |= trim_settings(catalog);
+    has_garbage
+}
+
+/// Removes the versions of the settings that were replaced before the oldest full backup.
+fn trim_settings(catalog: &mut Catalog) -> bool {
+    let fulls = catalog.chains.iter().flat_map(|it| &it.fulls);
+    let Some(oldest_ms) = fulls.map(|it| it.complete_ms).min() else {
+        return false;
+    };
+    let mut has_garbage = false;
+    for kind in Kind::ALL {
+        let versions = catalog.versions_mut(kind);
+        let first = versions.iter().rposition(|it| it.since_ms <= oldest_ms);
+        let first = first.unwrap_or(0);
+        versions.drain(..first);
+        has_garbage |= first > 0;
+    }
     has_garbage
 }
 
@@ -79,10 +99,11 @@ fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
             .rfind(|it| it.complete_ms <= time_ms)
             .map(|it| it.id)
     };
-    // While the change stream is paused, the newer full backups are not restorable to a time yet.
+    // While the change stream is paused or the keys of data subjects are not saved, the newer full backups are not restorable yet.
     let needed = [
         newest_by(cutoff_ms),
         newest_by(cutoff_ms.min(chain.end_ms())),
+        chain.keys_ms.and_then(|it| newest_by(cutoff_ms.min(it))),
     ];
     chain.fulls.retain(|it| {
         it.complete_ms > cutoff_ms || needed.contains(&Some(it.id)) || is_held(it, running_ms)
@@ -103,14 +124,16 @@ fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
 
 /// Deletes expired files, and the files that interrupted writers have left. The catalog must have been committed.
 pub(super) async fn sweep(storage: &Storage, catalog: &Catalog) -> anyhow::Result<()> {
-    let mut files = storage.objects.list(Some(&Path::from(layout::KEYSPACES)));
     let mut garbage = Vec::new();
-    while let Some(file) = files.try_next().await? {
-        if DataFile::parse(file.location.as_ref()).is_some_and(|it| it.is_garbage(catalog)) {
-            garbage.push(Ok(file.location));
-        }
-        if garbage.len() == DELETES_AT_ONCE {
-            delete(storage, std::mem::take(&mut garbage)).await?;
+    for directory in [layout::KEYSPACES, layout::SETTINGS] {
+        let mut files = storage.objects.list(Some(&Path::from(directory)));
+        while let Some(file) = files.try_next().await? {
+            if layout::is_garbage(file.location.as_ref(), catalog) {
+                garbage.push(Ok(file.location));
+            }
+            if garbage.len() == DELETES_AT_ONCE {
+                delete(storage, std::mem::take(&mut garbage)).await?;
+            }
         }
     }
     delete(storage, garbage).await?;
@@ -118,6 +141,7 @@ pub(super) async fn sweep(storage: &Storage, catalog: &Catalog) -> anyhow::Resul
         let term = catalog.term;
         let remove = move || {
             remove_partial_files(&folder, layout::CATALOG, term)?;
+            remove_partial_files(&folder, layout::SETTINGS, term)?;
             remove_partial_files(&folder, layout::KEYSPACES, term)
         };
         tokio::task::spawn_blocking(remove).await??;
@@ -152,8 +176,7 @@ fn remove_partial_files(root: &FilePath, directory: &str, term: u64) -> io::Resu
             }
             continue;
         };
-        let written_in =
-            layout::catalog_sequence(target).or_else(|| Some(DataFile::parse(target)?.term));
+        let written_in = layout::catalog_sequence(target).or_else(|| layout::term_of(target));
         // The partial catalog of a killed writer has the number with which this term began.
         if layout::catalog_sequence(target) == Some(term) || written_in.is_some_and(|it| it < term)
         {

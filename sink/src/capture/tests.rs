@@ -2,6 +2,7 @@
 //! helpers, and each submodule tests one subject.
 
 mod changes_and_gaps;
+mod cluster_loss;
 mod commands;
 mod expiry;
 mod faulty_store;
@@ -9,20 +10,23 @@ mod integrity;
 mod regions;
 mod settings;
 mod store_trouble;
+mod subject_keys;
 mod takeover;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hansa_backup::log::{LoggedChange, RowState};
 use hansa_backup::page::PageBuilder;
-use hansa_client::admin::{LostWrites, ReadLogReply, ShardPage};
+use hansa_client::admin::{AccessReply, LostWrites, ReadLogReply, ShardPage, TopologyReply};
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::key::{ClusterId, RowParts};
+use hansa_consistency::key::{ClusterId, NodeId, RowParts};
 use hansa_consistency::value::{Actor, Counter, State};
+use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
@@ -31,16 +35,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cluster::{LogError, Snapshot};
+use super::cluster::{KeyRows, LogError, Snapshot};
 use super::*;
-use crate::archive::catalog::Reach;
+use crate::archive::catalog::{Incarnations, Reach};
 use crate::archive::layout::DataFile;
-use crate::archive::storage::Storage;
-use crate::archive::{Archive, Chain, Full, inspect};
+use crate::archive::verify::verify;
+use crate::archive::{Archive, Chain, Full, RestorePoint, inspect};
 use faulty_store::FaultyStore;
 
 const CLUSTER: ClusterId = ClusterId(7);
 const KEYSPACE: &str = "stock";
+const NODE: &str = "node";
 const START_MS: u64 = 1_800_000_000_000;
 
 const REGIONS: [&str; 2] = ["near", "far"];
@@ -78,6 +83,16 @@ struct Conditions {
     /// The number of pages of 1 MiB that are added to shard 1. They contain no valid rows.
     large_pages: u8,
     large_shard_reads: usize,
+    /// The number of changes to the topology and to the access rules.
+    changes: u64,
+    denies_rules: bool,
+    /// The incarnation of the node that responds to surveys, and of the node that stores the keys of data subjects.
+    incarnation: u32,
+    home_incarnation: u32,
+    is_erasable: bool,
+    /// Whether each subject has a key or a tombstone. The length of its name selects the shard.
+    subjects: BTreeMap<&'static str, bool>,
+    key_reads: usize,
 }
 
 #[derive(Clone)]
@@ -93,6 +108,34 @@ impl Model {
 
     fn conditions(&self) -> MutexGuard<'_, Conditions> {
         self.conditions.lock().unwrap()
+    }
+
+    fn nodes(&self) -> Incarnations {
+        Incarnations::from([(NODE.to_owned(), self.conditions().incarnation)])
+    }
+
+    /// Starts the cluster again on empty disks, and returns the time.
+    fn wipe(&self) -> u64 {
+        let (now_ms, mut conditions) = (self.now_ms(), self.conditions());
+        conditions.incarnation += 1;
+        conditions.history_from_ms = now_ms;
+        conditions.subjects.clear();
+        now_ms
+    }
+
+    fn topology(&self) -> TopologyReply {
+        let conditions = self.conditions();
+        let mut stock = keyspace(KEYSPACE, "counter");
+        stock.ttl_ms = conditions.changes * 1000;
+        if conditions.is_erasable {
+            stock.encrypted_by = "people".to_owned();
+        }
+        TopologyReply {
+            cluster_id: "home".to_owned(),
+            epoch: conditions.changes,
+            keyspaces: vec![stock, keyspace("people", KEYS_TYPE)],
+            ..TopologyReply::default()
+        }
     }
 
     /// The changes that one region has logged in a period.
@@ -153,6 +196,27 @@ fn keyspace(name: &str, value_type: &str) -> KeyspaceInfo {
     }
 }
 
+/// A provider whose key consists of this byte.
+fn key_provider(directory: &std::path::Path, byte: u8) -> Provider {
+    let path = directory.join(byte.to_string());
+    fs::write(&path, [byte; 32]).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    Provider::File(path)
+}
+
+fn subject_key(subject: &str, is_live: bool) -> State {
+    let origin = Origin {
+        node: NodeId(1),
+        incarnation: 1,
+    };
+    let stamp = Stamp {
+        strong_version: 1,
+        hlc: Hlc::from_ms(START_MS),
+        tag: Tag::Entry(Dot { origin, seq: 1 }),
+    };
+    State::register(stamp, is_live.then(|| format!("key of {subject}").into()))
+}
+
 fn set_regions(reply: &mut ReadLogReply, times: [u64; 2]) {
     reply.regions.resize_with(REGIONS.len(), Default::default);
     for (index, region) in reply.regions.iter_mut().enumerate() {
@@ -168,7 +232,9 @@ impl Cluster for Model {
         Ok(Survey {
             cluster_id: "home".to_owned(),
             clock_ms: self.now_ms().saturating_add_signed(error_ms),
-            keyspaces: vec![keyspace(KEYSPACE, "counter"), keyspace("people", KEYS_TYPE)],
+            topology: self.topology(),
+            incarnations: self.nodes(),
+            voters: [NODE.to_owned()].into(),
             reach: Reach {
                 has_quorum,
                 regions: 1,
@@ -253,13 +319,44 @@ impl Cluster for Model {
             page
         };
         let restricted = self.conditions().is_restricted;
+        let incarnation = self.conditions().incarnation;
         Ok(Snapshot {
             keyspace: Some(KeyspaceInfo {
                 restricted,
                 ..keyspace(KEYSPACE, "counter")
             }),
             complete_ms,
+            node: NODE.to_owned(),
+            incarnation,
             pages: stream::iter(pages).map(take).boxed(),
+        })
+    }
+
+    async fn read_rules(&self) -> anyhow::Result<Option<AccessReply>> {
+        let conditions = self.conditions().clone();
+        Ok((!conditions.denies_rules).then(|| AccessReply {
+            version: conditions.changes,
+            rules: format!("secret-rules-{}", conditions.changes),
+        }))
+    }
+
+    async fn read_keys(
+        &self,
+        _: &KeyspaceInfo,
+        shard: u32,
+        known: &Incarnations,
+    ) -> anyhow::Result<KeyRows> {
+        anyhow::ensure!(*known == self.nodes(), "no known node is responding");
+        self.conditions().key_reads += 1;
+        let (conditions, mut page) = (self.conditions().clone(), PageBuilder::new(CLUSTER));
+        for (subject, is_live) in conditions.subjects {
+            if subject.len() % 2 == shard as usize {
+                page.put(&row(subject.into()), &subject_key(subject, is_live));
+            }
+        }
+        Ok(KeyRows {
+            pages: vec![page.finish()],
+            replicas: Incarnations::from([("home".to_owned(), conditions.home_incarnation)]),
         })
     }
 }
@@ -293,6 +390,8 @@ struct World {
     /// The store behind `storage`.
     faults: Arc<FaultyStore>,
     storage: Storage,
+    /// The key store, if the settings have one.
+    keys: Arc<FaultyStore>,
     settings: Backup,
 }
 
@@ -318,6 +417,7 @@ impl World {
                 folder: None,
             },
             faults,
+            keys: Arc::default(),
             settings: World::settings(),
         }
     }
@@ -331,6 +431,14 @@ impl World {
             full_every: Duration::from_secs(150),
             keep: Duration::from_secs(KEEP_S),
             provider: None,
+            keys_to: None,
+        }
+    }
+
+    fn key_storage(&self) -> Storage {
+        Storage {
+            objects: self.keys.clone(),
+            folder: None,
         }
     }
 
@@ -358,6 +466,7 @@ impl World {
             settings: self.settings.clone(),
             cluster: self.model.clone(),
             destination: Destination::new(storage, Some(multipart), Arc::clone(&health)),
+            key_storage: self.settings.keys_to.is_some().then(|| self.key_storage()),
             health: Arc::clone(&health),
             process_clock: Box::new(move || {
                 let error_ms = model.conditions().process_clock_error_ms;
@@ -396,7 +505,7 @@ impl World {
     /// writes that it reports as missing.
     async fn check(&self) -> Catalog {
         let archive = self.archive().await;
-        let report = inspect::verify(&archive).await.unwrap();
+        let report = verify(&archive).await.unwrap();
         assert!(report.damaged.is_empty(), "{report:?}");
         for range in archive.catalog().ranges(KEYSPACE) {
             let last = *range.end();
@@ -436,9 +545,15 @@ impl World {
 }
 
 async fn restore(archive: &Archive, time_ms: u64) -> anyhow::Result<BTreeMap<Bytes, State>> {
-    let point = archive.point(KEYSPACE, time_ms)?;
+    restore_from(archive, &archive.point(KEYSPACE, time_ms)?).await
+}
+
+async fn restore_from(
+    archive: &Archive,
+    point: &RestorePoint,
+) -> anyhow::Result<BTreeMap<Bytes, State>> {
     let mut rows = BTreeMap::new();
-    let mut reader = archive.rows(&point, 0..point.chain.keyspace.shards).await?;
+    let mut reader = archive.rows(point, 0..point.chain.keyspace.shards).await?;
     while let Some((_, page)) = reader.next().await? {
         for (row, state) in page {
             rows.insert(
@@ -447,7 +562,7 @@ async fn restore(archive: &Archive, time_ms: u64) -> anyhow::Result<BTreeMap<Byt
             );
         }
     }
-    let mut reader = archive.changes(&point, time_ms)?;
+    let mut reader = archive.changes(point, point.time_ms)?;
     while let Some((_, page)) = reader.next().await? {
         for change in page {
             let entry = rows.entry(change.row.partition.clone());

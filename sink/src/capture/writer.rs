@@ -1,26 +1,35 @@
 //! The loop of the process that writes the archive.
 //!
 //! In each interval, the writer starts one task per keyspace that copies its new changes, and commits the results. Full
-//! backups, surveys and sweeps are further tasks. Only the loop changes the catalog, so a slow task never delays a commit.
+//! backups, surveys, sweeps and the saving of settings and keys are further tasks. Only the loop changes the catalog, so a slow task never
+//! delays a commit.
 
+mod keys;
 mod requests;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use hansa_client::admin::KeyspaceInfo;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
+use self::keys::KeyState;
+use self::settings::SettingsState;
 use super::changes::{self, Batch, Position};
 use super::cluster::{Cluster, LogError, Survey};
 use super::full::FullBackup;
-use super::lease::{Lease, check_cluster};
+use super::identity::{Identity, UNRECOGNIZED, record_nodes};
+use super::keys::PassReport;
+use super::lease::Lease;
 use super::{Job, Selection, retention};
 use crate::archive::coverage::Missing;
+use crate::archive::settings::{Kind, Version};
 use crate::archive::timeline::Clocks;
 use crate::archive::{Chain, Full, layout};
 use crate::backoff::Backoff;
@@ -64,7 +73,14 @@ struct Progress {
 
 /// The result of a task.
 enum Event {
-    Surveyed(anyhow::Result<Survey>),
+    Surveyed {
+        began: Instant,
+        outcome: anyhow::Result<Box<Survey>>,
+    },
+    /// The endpoints lead to a cluster that the archive does not belong to.
+    OtherCluster(anyhow::Error),
+    SettingsCopied(anyhow::Result<Vec<(Kind, Version)>>),
+    KeysSaved(PassReport),
     Copied {
         keyspace: Box<KeyspaceInfo>,
         /// `None` if the task looked for the start of a new chain.
@@ -103,6 +119,10 @@ pub(super) struct Writer<C> {
     /// The requests to prune that wait for the next sweep, and those that wait for the end of the current sweep.
     prunes_due: Vec<u64>,
     prunes_running: Vec<u64>,
+    settings: SettingsState,
+    keys: KeyState,
+    /// The time at which the settings and the keys are saved again, even if they have not changed.
+    refresh_at: Instant,
 }
 
 impl<C: Cluster> Writer<C> {
@@ -125,6 +145,9 @@ impl<C: Cluster> Writer<C> {
             counted_until: Instant::now(),
             prunes_due: Vec::new(),
             prunes_running: Vec::new(),
+            settings: SettingsState::default(),
+            keys: KeyState::default(),
+            refresh_at: Instant::now(),
         }
     }
 
@@ -133,11 +156,18 @@ impl<C: Cluster> Writer<C> {
         let every = self.job.settings.every;
         loop {
             let began = Instant::now();
+            if self.refresh_at <= began {
+                self.refresh_at = began + self.job.settings.full_every;
+                self.settings.is_refresh_due = true;
+                self.keys.is_refresh_due = true;
+            }
             self.start_survey();
             for keyspace in self.selection.readable.clone() {
                 self.start_copy(keyspace);
             }
             while self.is_copying() && self.handle_next(began + every / 2).await? {}
+            self.start_key_pass();
+            while self.keys.is_running && self.handle_next(began + every / 2).await? {}
             self.cancel_obsolete_fulls();
             self.start_due_fulls();
             // A segment can take many intervals on a slow link. On a full disk, it waits for a commit to free space.
@@ -146,6 +176,7 @@ impl<C: Cluster> Writer<C> {
                 return Ok(());
             }
             self.report_health();
+            self.log_lacks();
             while self.handle_next(began + every).await? {}
         }
     }
@@ -166,7 +197,10 @@ impl<C: Cluster> Writer<C> {
             event => event?,
         };
         match event {
-            Event::Surveyed(outcome) => self.on_surveyed(outcome)?,
+            Event::Surveyed { began, outcome } => self.on_surveyed(began, outcome),
+            Event::OtherCluster(error) => return Err(error),
+            Event::SettingsCopied(outcome) => self.on_settings_copied(outcome?),
+            Event::KeysSaved(report) => self.on_keys_saved(report),
             Event::Copied {
                 keyspace,
                 chain,
@@ -236,6 +270,7 @@ impl<C: Cluster> Writer<C> {
 
     fn report_health(&self) {
         let mut troubles: Vec<String> = self.survey_trouble.iter().cloned().collect();
+        troubles.extend(self.keys.trouble.clone());
         for (name, reason) in &self.selection.blocked {
             troubles.push(format!(
                 "keyspace `{name}` is not backed up because {reason}"
@@ -260,27 +295,42 @@ impl<C: Cluster> Writer<C> {
     }
 
     fn start_survey(&mut self) {
-        if !std::mem::replace(&mut self.is_surveying, true) {
-            let job = Arc::clone(&self.job);
-            self.tasks
-                .spawn(async move { Event::Surveyed(job.cluster.survey().await) });
+        if std::mem::replace(&mut self.is_surveying, true) {
+            return;
         }
+        let (job, identity) = (Arc::clone(&self.job), Identity::of(&self.lease.catalog));
+        self.tasks.spawn(async move {
+            let began = Instant::now();
+            let survey = job.cluster.survey().await;
+            let outcome = match survey {
+                Ok(survey) => {
+                    let verdict = identity.recognizes(&job.cluster, &survey).await;
+                    match verdict {
+                        Ok(true) => Ok(Box::new(survey)),
+                        Ok(false) => Err(anyhow!(UNRECOGNIZED)),
+                        Err(error) => return Event::OtherCluster(error),
+                    }
+                }
+                Err(error) => Err(error),
+            };
+            Event::Surveyed { began, outcome }
+        });
     }
 
-    fn on_surveyed(&mut self, outcome: anyhow::Result<Survey>) -> anyhow::Result<()> {
+    fn on_surveyed(&mut self, began: Instant, outcome: anyhow::Result<Box<Survey>>) {
         self.is_surveying = false;
         self.survey_trouble = outcome
             .as_ref()
             .err()
             .map(|it| format!("retrying after an error: {it:#}"));
         if let Ok(survey) = outcome {
-            check_cluster(&self.lease.catalog, &survey)?;
             self.selection = Selection::new(&self.job.settings, &survey);
             self.clock_ms = survey.clock_ms;
             self.has_quorum = survey.reach.has_quorum;
             self.lease.catalog.reach = Some(survey.reach);
+            record_nodes(&mut self.lease.catalog.nodes, &survey);
+            self.start_settings_copy(*survey, began);
         }
-        Ok(())
     }
 
     /// The chain that the next changes of a keyspace continue.
@@ -344,8 +394,11 @@ impl<C: Cluster> Writer<C> {
             Err(LogError::Unavailable(error)) => {
                 progress.trouble = Some(format!("retrying after an error: {error:#}"));
             }
-            // The nodes that have the history may be on the other side of a partition, where a standby can reach them.
-            Err(LogError::CursorRejected(_)) if !self.has_quorum => {
+            // The nodes that have the history may be on the other side of a partition, where a standby can reach them. Without a survey,
+            // the rejection may also come from a cluster that has lost all of its data.
+            Err(LogError::CursorRejected(_))
+                if !self.has_quorum || self.survey_trouble.is_some() =>
+            {
                 progress.trouble = Some(
                     "the nodes that can serve the backup's position are unreachable".to_owned(),
                 );
@@ -383,6 +436,9 @@ impl<C: Cluster> Writer<C> {
             return;
         };
         chain.define(keyspace);
+        if chain.is_erasable() && self.job.key_storage.is_some() {
+            chain.keys_ms.get_or_insert(0);
+        }
         // If the stream is paused in a region that is cut off, a standby in another region may be able to continue.
         self.has_news |= self.has_quorum || chain.cursor != batch.cursor;
         chain.cursor = batch.cursor;
@@ -495,6 +551,7 @@ impl<C: Cluster> Writer<C> {
                 full,
                 key: Arc::clone(&self.lease.key),
                 wrapped_key: catalog.key.clone(),
+                nodes: catalog.nodes.clone(),
             };
             let task = self.tasks.spawn(async move {
                 Event::FullEnded {

@@ -8,6 +8,7 @@ use hansa_backup::provider::Provider;
 use serde::Deserialize;
 
 use super::sink::{check_name, time};
+use crate::archive::ArchiveLocation;
 use crate::capture::Backup;
 use crate::clock::format_period;
 
@@ -47,6 +48,9 @@ pub(super) struct BackupTable {
     keep: Option<String>,
     /// The key provider that encrypts the backup: `file:PATH` or `command:PATH`. Default: no encryption.
     encrypt_with: Option<String>,
+    /// The location for the keys of data subjects: `file:///FOLDER` or `s3://BUCKET/PREFIX`. It must not keep deleted files, and needs
+    /// `encrypt_with`. Default: the keys are not saved.
+    keys_to: Option<String>,
 }
 
 impl BackupTable {
@@ -76,8 +80,12 @@ impl BackupTable {
                         range: RangeInclusive<Duration>| {
             text.map_or(Ok(default), |it| time(setting, it, range))
         };
+        let location: ArchiveLocation = self.to.parse()?;
+        if let Some(address) = &self.keys_to {
+            self.check_keys_to(address, &location)?;
+        }
         Ok(Backup {
-            location: self.to.parse()?,
+            location,
             keyspaces,
             without: self.without.clone(),
             every: duration("every", self.every.as_deref(), EVERY, INTERVALS)?,
@@ -89,7 +97,25 @@ impl BackupTable {
             )?,
             keep: duration("keep", self.keep.as_deref(), KEEP, PERIODS)?,
             provider: provider.transpose()?,
+            keys_to: self.keys_to.clone(),
         })
+    }
+
+    fn check_keys_to(&self, address: &str, archive: &ArchiveLocation) -> anyhow::Result<()> {
+        ensure!(
+            address.starts_with("file://") || address.starts_with("s3://"),
+            "`keys_to` must start with file:// or s3://"
+        );
+        let location = address.parse::<ArchiveLocation>().context("`keys_to`")?;
+        ensure!(
+            !location.overlaps(archive),
+            "`keys_to` and `to` overlap, so a copy of the backup could contain the keys of erased subjects: use separate locations"
+        );
+        ensure!(
+            self.encrypt_with.is_some(),
+            "`keys_to` needs `encrypt_with`, because the keys of data subjects are saved only in encrypted form"
+        );
+        Ok(())
     }
 }
 
@@ -132,7 +158,13 @@ mod tests {
             (EVERY, FULL_EVERY, KEEP)
         );
         assert!(settings("to = 'file:///b'\nkeep = '10years'").is_ok());
+        let with_keys = "to = 's3://b/main'\nkeys_to = 's3://b/main-keys'\nencrypt_with = 'file:k'";
+        assert!(settings(with_keys).unwrap().keys_to.is_some());
         for (lines, expected) in [
+            ("to = 'file:///b'\nkeys_to = 'k'", "`keys_to` must start"),
+            ("to = 'file:///b'\nkeys_to = 'file:///b/k'", "overlap"),
+            ("to = 's3://b/main'\nkeys_to = 's3://b'", "overlap"),
+            ("to = 'file:///b'\nkeys_to = 'file:///k'", "`encrypt_with`"),
             ("to = 'backups'", "must start with"),
             ("to = 's3://user:secret@bucket'", "invalid backup location"),
             ("to = 'file:///b'\nkeyspaces = []", "`keyspaces` is empty"),

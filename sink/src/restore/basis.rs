@@ -12,7 +12,7 @@ use crate::archive::{Archive, RestorePoint};
 /// The files with which a restore has begun.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(super) struct Basis {
-    archive: u64,
+    pub(super) archive: u64,
     full: u64,
     /// The restore reads no segment from this one on.
     next_segment: u64,
@@ -45,8 +45,8 @@ impl Basis {
         ensure!(
             self.missing.is_empty() && point.missing().is_empty() && point.chain.late_ms == 0,
             "the unfinished restore of `{}` cannot be resumed, because the backup no longer has \
-             the files with which it began, and other files may give other rows; use --into to \
-             name a new keyspace",
+             the files with which it began, and other files may give other rows; restore into \
+             a new keyspace or cluster",
             point.chain.keyspace.name
         );
         Ok(())

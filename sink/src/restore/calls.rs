@@ -88,6 +88,21 @@ impl Caller {
         })
     }
 
+    /// Uses all nodes that serve clients, for a call that carries no rows.
+    pub(super) fn any(nodes: &Nodes) -> anyhow::Result<Caller> {
+        let serving = nodes.responding.iter().filter(|it| !it.status.witness);
+        let admins = serving.map(|it| it.admin.waiting_at_least(CALL_TIMEOUT));
+        let admins: Arc<[Admin]> = admins.collect();
+        ensure!(
+            !admins.is_empty(),
+            "no node that serves clients is responding"
+        );
+        Ok(Caller {
+            nodes: admins,
+            preferred: Arc::default(),
+        })
+    }
+
     /// Makes an idempotent call. After a temporary error, it tries the next node.
     pub(super) async fn call<R: Clone, T, F>(
         &self,

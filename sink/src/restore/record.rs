@@ -40,6 +40,26 @@ pub(super) struct Record {
     pub(super) basis: Option<Basis>,
 }
 
+impl Record {
+    /// Fails if this record of the keyspace `name` belongs to another restore.
+    pub(super) fn check_goal(&self, name: &str, goal: &Goal) -> anyhow::Result<()> {
+        let other = &self.goal;
+        let (state, advice) = match self.is_complete {
+            true => ("a", ""),
+            false => ("an unfinished", ", or pass that time to resume the restore"),
+        };
+        ensure!(
+            other == goal,
+            "keyspace `{name}` already holds {state} restore of `{}` of cluster `{}` to {}; use \
+             `restore --into` to name a new keyspace{advice}",
+            other.keyspace,
+            other.cluster_id,
+            format_time(other.time_ms)
+        );
+        Ok(())
+    }
+}
+
 /// The record of one target keyspace.
 pub(super) struct RecordStore {
     pub(super) caller: Caller,
@@ -59,6 +79,11 @@ impl RecordStore {
 
     /// Returns `None` if the keyspace is empty. Fails if it has rows that no restore wrote.
     pub(super) async fn read(&mut self) -> anyhow::Result<Option<Record>> {
+        self.exchange_if_unused(Bytes::new()).await
+    }
+
+    /// Returns the record, and whether the keyspace has rows that no restore wrote.
+    pub(super) async fn inspect(&mut self) -> anyhow::Result<(Option<Record>, bool)> {
         self.exchange(Bytes::new()).await
     }
 
@@ -66,38 +91,32 @@ impl RecordStore {
     pub(super) async fn save(&mut self, record: &Record) -> anyhow::Result<Record> {
         let next = Bytes::from(serde_json::to_vec(record)?);
         loop {
-            let stored = self.exchange(next.clone()).await?.with_context(|| {
+            let stored = self.exchange_if_unused(next.clone()).await?;
+            let stored = stored.with_context(|| {
                 format!(
                     "keyspace `{}` was replaced during the restore",
                     self.keyspace
                 )
             })?;
-            self.check_goal(&stored, &record.goal)?;
+            stored.check_goal(&self.keyspace, &record.goal)?;
             if stored.is_complete || !record.is_complete {
                 return Ok(stored);
             }
         }
     }
 
-    /// Fails if the record belongs to another restore.
-    pub(super) fn check_goal(&self, record: &Record, goal: &Goal) -> anyhow::Result<()> {
-        let (name, other) = (&self.keyspace, &record.goal);
-        let (state, advice) = match record.is_complete {
-            true => ("a", ""),
-            false => ("an unfinished", ", or pass that time to resume the restore"),
-        };
+    async fn exchange_if_unused(&mut self, next: Bytes) -> anyhow::Result<Option<Record>> {
+        let (record, is_in_use) = self.exchange(next).await?;
         ensure!(
-            other == goal,
-            "keyspace `{name}` already holds {state} restore of `{}` of cluster `{}` to {}; use \
-             --into to name a new keyspace{advice}",
-            other.keyspace,
-            other.cluster_id,
-            format_time(other.time_ms)
+            !is_in_use,
+            "keyspace `{}` already contains data; use `restore --into` to name a new keyspace, or \
+             use `hansa-sink undo` to put rows back in place",
+            self.keyspace
         );
-        Ok(())
+        Ok(record)
     }
 
-    async fn exchange(&mut self, next: Bytes) -> anyhow::Result<Option<Record>> {
+    async fn exchange(&mut self, next: Bytes) -> anyhow::Result<(Option<Record>, bool)> {
         let name = &self.keyspace;
         let request = RestoreProgressRequest {
             keyspace: name.clone(),
@@ -108,17 +127,13 @@ impl RecordStore {
             node.restore_progress(request).await
         });
         let RestoreProgressReply { record, is_in_use } = reply.await?;
-        ensure!(
-            !is_in_use,
-            "keyspace `{name}` already contains data; use --into to name a new keyspace, or use \
-             `hansa-sink undo` to put rows back in place"
-        );
         self.stored = record;
         if self.stored.is_empty() {
-            return Ok(None);
+            return Ok((None, is_in_use));
         }
-        serde_json::from_slice(&self.stored).with_context(|| {
+        let record: Record = serde_json::from_slice(&self.stored).with_context(|| {
             format!("keyspace `{name}` holds a restore by another version of hansa-sink")
-        })
+        })?;
+        Ok((Some(record), is_in_use))
     }
 }

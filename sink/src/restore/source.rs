@@ -1,5 +1,4 @@
-//! The options and checks that `restore` and `undo` share: which keyspaces to read from the archive, and whether they may be read
-//! here.
+//! The options and checks that the commands share: which keyspaces to read from the archive, and whether they may be read here.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -12,6 +11,7 @@ use hansa_backup::selection::is_readable_from;
 use hansa_client::admin::KeyspaceInfo;
 use tokio::time::{Instant, sleep};
 
+use crate::archive::settings::keep_restriction;
 use crate::archive::{Archive, ArchiveLocation, RestorePoint};
 use crate::clock::format_time;
 use crate::connect::ConnectionOptions;
@@ -28,13 +28,19 @@ const LARGE_TEMPORARY_FILES: &str = "/var/tmp";
 
 #[derive(clap::Args)]
 pub(super) struct SourceOptions {
-    /// Location of the continuous backup: a directory, file:///DIR or s3://BUCKET/PREFIX
-    archive: ArchiveLocation,
+    #[command(flatten)]
+    pub(super) backup: ArchiveOptions,
     /// Name of the keyspace in the backup; its parts are included
     pub(super) keyspace: String,
     /// Skip this part of the keyspace, for example because it must stay in other regions; may be repeated
     #[arg(long, value_name = "PART")]
     without: Vec<String>,
+}
+
+#[derive(clap::Args)]
+pub(super) struct ArchiveOptions {
+    /// Location of the continuous backup: a directory, file:///DIR or s3://BUCKET/PREFIX
+    archive: ArchiveLocation,
     /// Key provider with which the backup was encrypted: file:PATH or command:PATH
     #[arg(long, value_name = "PROVIDER")]
     decrypt_with: Option<Provider>,
@@ -49,20 +55,6 @@ pub(super) struct SourceOptions {
 }
 
 impl SourceOptions {
-    pub(super) fn temporary_directory(&self) -> PathBuf {
-        let is_chosen = env::var_os("TMPDIR").is_some();
-        let default = || match is_chosen || !Path::new(LARGE_TEMPORARY_FILES).is_dir() {
-            true => env::temp_dir(),
-            false => LARGE_TEMPORARY_FILES.into(),
-        };
-        self.temp_dir.clone().unwrap_or_else(default)
-    }
-
-    pub(super) async fn open(&self) -> anyhow::Result<Archive> {
-        let archive = Archive::open(&self.archive).await?;
-        archive.unlock(self.decrypt_with.as_ref())
-    }
-
     /// The names of the keyspace and of its parts in the archive, except for the skipped parts.
     pub(super) fn selected(&self, archive: &Archive) -> anyhow::Result<Vec<String>> {
         let (catalog, name) = (archive.catalog(), &self.keyspace);
@@ -82,16 +74,33 @@ impl SourceOptions {
         }
         Ok([name].into_iter().chain(parts).cloned().collect())
     }
+}
+
+impl ArchiveOptions {
+    pub(super) fn temporary_directory(&self) -> PathBuf {
+        let is_chosen = env::var_os("TMPDIR").is_some();
+        let default = || match is_chosen || !Path::new(LARGE_TEMPORARY_FILES).is_dir() {
+            true => env::temp_dir(),
+            false => LARGE_TEMPORARY_FILES.into(),
+        };
+        self.temp_dir.clone().unwrap_or_else(default)
+    }
+
+    pub(super) async fn open(&self) -> anyhow::Result<Archive> {
+        let archive = Archive::open(&self.archive).await?;
+        archive.unlock(self.decrypt_with.as_ref())
+    }
 
     /// Returns the time, which is the newest restorable time for `None`. If the backup of one of the keyspaces has almost reached the
-    /// time, this waits for it and opens the archive again.
+    /// time, this waits for it and opens the archive again. With `needs_keys`, the saved keys of data subjects must also reach the time.
     pub(super) async fn reach(
         &self,
         archive: &mut Archive,
         keyspaces: &[String],
         time_ms: Option<u64>,
+        needs_keys: bool,
     ) -> anyhow::Result<u64> {
-        let mut reached = newest(archive, keyspaces)?;
+        let mut reached = newest(archive, keyspaces, needs_keys)?;
         let time_ms = time_ms.unwrap_or(reached);
         if time_ms <= reached || time_ms - reached > LAG_MAX_MS || self.wait.is_zero() {
             return Ok(time_ms);
@@ -103,7 +112,8 @@ impl SourceOptions {
         let began = Instant::now();
         while reached < time_ms && began.elapsed() < self.wait {
             sleep(POLL_EVERY).await;
-            reached = newest(&Archive::open(&self.archive).await?, keyspaces)?;
+            let current = Archive::open(&self.archive).await?;
+            reached = newest(&current, keyspaces, needs_keys)?;
         }
         *archive = self.open().await?;
         Ok(time_ms)
@@ -111,23 +121,66 @@ impl SourceOptions {
 }
 
 /// The newest time that the backups of all these keyspaces have reached.
-fn newest(archive: &Archive, keyspaces: &[String]) -> anyhow::Result<u64> {
+fn newest(archive: &Archive, keyspaces: &[String], needs_keys: bool) -> anyhow::Result<u64> {
     let mut newest = u64::MAX;
     for name in keyspaces {
-        let last = archive.catalog().ranges(name).pop().with_context(|| {
+        let mut last = archive.catalog().ranges(name).pop().with_context(|| {
             format!(
                 "keyspace `{name}` cannot be restored to any time, because its first full backup \
                  is not complete; try again later"
             )
         })?;
+        if needs_keys {
+            last = archive
+                .catalog()
+                .ranges_with_keys(name)
+                .pop()
+                .with_context(|| {
+                    format!(
+                        "the backup has not saved the keys of the data subjects in `{name}`; use \
+                     --keys-from to name a running cluster that has the keys"
+                    )
+                })?;
+        }
         newest = newest.min(*last.end());
     }
     Ok(newest)
 }
 
-/// The settings of an archived keyspace. If the cluster still has the keyspace, its settings count, because it may have been
+/// The settings of an archived keyspace at the time of the point. A restriction that was added later also applies.
+pub(super) async fn settings_at(
+    archive: &Archive,
+    point: &RestorePoint,
+    nodes: &Nodes,
+) -> anyhow::Result<KeyspaceInfo> {
+    let newest = newest_settings(archive, point, nodes)?;
+    // Version 0.2.0 saved only the newest settings.
+    if archive.catalog().topologies.is_empty() {
+        return Ok(newest);
+    }
+    let keyspaces = match archive.topology_at(point.time_ms).await {
+        Ok(topology) => topology.keyspaces,
+        Err(error) => {
+            let name = &newest.name;
+            eprintln!("warning: {error:#}; using the newest settings of `{name}`");
+            return Ok(newest);
+        }
+    };
+    let earlier = keyspaces.into_iter().find(|it| {
+        it.name == newest.name
+            && it.r#type == newest.r#type
+            && it.encrypted_by == newest.encrypted_by
+    });
+    let Some(mut earlier) = earlier else {
+        return Ok(newest);
+    };
+    keep_restriction(&mut earlier, &newest);
+    Ok(earlier)
+}
+
+/// The newest settings of an archived keyspace. If the cluster still has the keyspace, its settings count, because it may have been
 /// restricted since.
-pub(super) fn settings_of(
+pub(super) fn newest_settings(
     archive: &Archive,
     point: &RestorePoint,
     nodes: &Nodes,

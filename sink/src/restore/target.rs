@@ -39,8 +39,8 @@ pub(super) fn check_existing(
     );
     ensure!(
         may_leave || keeps_residency(source, target),
-        "keyspace `{from}` is restricted to {}, but `{into}` is not; use --into to name a new \
-         keyspace, or add --other-regions if the rows may be stored in other regions",
+        "keyspace `{from}` is restricted to {}, but `{into}` is not; restore into a keyspace \
+         that is, or add --other-regions if the rows may be stored in other regions",
         source.regions.join(", ")
     );
     Ok(())
@@ -51,8 +51,9 @@ fn assignments(wanted: &KeyspaceInfo, topology: &TopologyReply) -> anyhow::Resul
     let name = &wanted.name;
     ensure!(
         !topology.dropped.iter().any(|it| it.name == *name),
-        "keyspace `{name}` was dropped, and creating it again would bring back its data; use \
-         --into to choose another name, or run `hansa keyspace drop {name} --purge`"
+        "keyspace `{name}` was dropped, but the cluster still has its data, which may be newer than \
+         the backup; to get that data back, create the keyspace again with its previous settings; \
+         to restore the backup beside it, use `restore --into` with another name"
     );
     let region = |name: &String| topology.regions.iter().find(|it| it.name == *name);
     let has_regions = wanted.regions.iter().all(|it| region(it).is_some());
@@ -93,36 +94,66 @@ fn assignments(wanted: &KeyspaceInfo, topology: &TopologyReply) -> anyhow::Resul
         .collect())
 }
 
-/// The request that adds those of the keyspaces that the cluster lacks, or `None` if it has them all.
-pub(super) fn creation(
-    wanted: &[KeyspaceInfo],
-    nodes: &Nodes,
-) -> anyhow::Result<Option<ApplyTopologyRequest>> {
-    let mut set = Vec::new();
+/// The topology edits that add those of the keyspaces that the cluster lacks. Parts cannot be added later, so the edits are one change.
+pub(super) fn additions(wanted: &[KeyspaceInfo], nodes: &Nodes) -> anyhow::Result<Vec<String>> {
+    let mut edits = Vec::new();
     for keyspace in wanted {
         if nodes.keyspace(&keyspace.name).is_none() {
-            set.extend(assignments(keyspace, &nodes.topology)?);
+            edits.extend(assignments(keyspace, &nodes.topology)?);
         }
     }
-    // Without the epoch, the edits could modify a keyspace that someone else has just created.
-    Ok((!set.is_empty()).then(|| ApplyTopologyRequest {
-        set,
-        if_epoch: nodes.topology.epoch,
-        ..ApplyTopologyRequest::default()
-    }))
+    Ok(edits)
 }
 
-/// Adds the missing keyspaces in one change, because parts cannot be added later. Returns once the nodes report them.
-pub(super) async fn create(
-    wanted: &[KeyspaceInfo],
+/// The topology edits that give existing keyspaces the wanted settings. The placement of their data stays as the operator chose it.
+pub(super) fn adjustments(wanted: &[KeyspaceInfo], topology: &TopologyReply) -> Vec<String> {
+    let fields = |it: &KeyspaceInfo| {
+        let ttl = match it.ttl_ms {
+            0 => "none".to_owned(),
+            ttl_ms => format!("{}s", ttl_ms / 1000),
+        };
+        [
+            format!("default_level={}", it.topology_level),
+            format!("mixing={}", it.mixing),
+            format!("ttl={ttl}"),
+        ]
+    };
+    let mut edits = Vec::new();
+    for keyspace in wanted {
+        let name = &keyspace.name;
+        if let Some(existing) = topology.keyspaces.iter().find(|it| it.name == *name) {
+            let current = fields(existing);
+            let changed = fields(keyspace)
+                .into_iter()
+                .filter(|it| !current.contains(it));
+            edits.extend(changed.map(|it| format!("keyspaces.{name}.{it}")));
+        }
+    }
+    edits
+}
+
+/// Applies the edits that the cluster needs in one change. Returns once the nodes report a topology that needs none.
+pub(super) async fn apply(
+    edits: impl Fn(&Nodes) -> anyhow::Result<Vec<String>>,
     connection: &ConnectionOptions,
     nodes: &mut Nodes,
 ) -> anyhow::Result<()> {
     let (began, mut attempt, mut is_committed) = (Instant::now(), 0, false);
-    while let Some(request) = creation(wanted, nodes)? {
+    loop {
+        // Without the epoch, the edits could modify a keyspace that someone else has just created.
+        let request = ApplyTopologyRequest {
+            set: edits(nodes)?,
+            if_epoch: nodes.topology.epoch,
+            ..ApplyTopologyRequest::default()
+        };
+        if request.set.is_empty() {
+            return Ok(());
+        }
         let is_late = began.elapsed() > 2 * SETTLES_WITHIN;
         if is_committed && is_late {
-            bail!("the keyspace was created, but the nodes do not report it yet");
+            bail!(
+                "the topology was changed, but the nodes do not report it yet; run the command again"
+            );
         }
         if !is_committed {
             let node = nodes.responding.iter().cycle().nth(attempt);
@@ -134,7 +165,7 @@ pub(super) async fn create(
                 Err(error) => {
                     let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied);
                     if is_final || is_late {
-                        return Err(error).context("cannot create the target keyspace");
+                        return Err(error).context("cannot set up the target keyspaces");
                     }
                 }
             }
@@ -142,7 +173,6 @@ pub(super) async fn create(
         sleep(RETRY_AFTER).await;
         *nodes = find_nodes(connection).await?;
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -193,7 +223,27 @@ mod tests {
             "type=set shards=8 replicas=2"
         );
         assert!(created(&keyspace(&["de", "fr"], true), "").contains("restricted to de, fr"));
-        assert!(created(&keyspace(&["de"], false), "k").contains("--purge"));
+        let advice = created(&keyspace(&["de"], false), "k");
+        assert!(advice.contains("create the keyspace again") && !advice.contains("purge"));
+    }
+
+    #[test]
+    fn existing_keyspace_gets_the_wanted_settings_but_keeps_its_placement() {
+        let existing = KeyspaceInfo {
+            ttl_ms: 60_000,
+            ..keyspace(&["us"], false)
+        };
+        let wanted = [KeyspaceInfo {
+            mixing: "strong_only".to_owned(),
+            ..keyspace(&["de"], false)
+        }];
+        let mut topology = TopologyReply::default();
+        assert!(adjustments(&wanted, &topology).is_empty());
+        topology.keyspaces.push(existing);
+        assert_eq!(
+            adjustments(&wanted, &topology),
+            ["keyspaces.k.mixing=strong_only", "keyspaces.k.ttl=none"]
+        );
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
+use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use hansa_client::Bytes;
@@ -19,8 +20,8 @@ use prost::Message as _;
 use super::calls::{Batch, Caller, archived_row, find_nodes};
 use super::history::{History, PastRow, date_by_write, sort_changes};
 use super::progress::{Progress, row_count};
-use super::source::{SourceOptions, check_location, keeps_residency, settings_of};
-use super::spool::Spool;
+use super::source::{SourceOptions, check_location, keeps_residency, newest_settings};
+use super::spool::{Sorted, Spool};
 use super::time::{TimeArgument, describe, now_ms};
 use crate::archive::{Archive, RestorePoint};
 use crate::clock::format_time;
@@ -35,8 +36,8 @@ const LISTED_MAX: usize = 20;
 Each row that changed after --from and up to --to gets the value that it had at --from. A row that was created in the window is \
 removed. A row that was written after the window is left alone. The command shows its plan, and asks before it writes.
 
-A TIME is a local time such as 14:04 or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \"10m ago\", now, or latest \
-for the newest restorable time.
+A TIME is a local time such as 14:04, \"yesterday 14:04\" or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \
+\"10m ago\", now, or latest for the newest restorable time.
 
 Example:
   hansa-sink undo s3://backups/hansa orders --from 14:04 --to 14:06 --endpoints db-1:7101")]
@@ -200,7 +201,10 @@ impl Window {
                 format_time(point.chain.end_ms())
             );
         }
-        let (source, current) = (settings_of(archive, &point, nodes)?, nodes.keyspace(name));
+        let (source, current) = (
+            newest_settings(archive, &point, nodes)?,
+            nodes.keyspace(name),
+        );
         let current = current.filter(|it| {
             (&it.r#type, &it.encrypted_by) == (&source.r#type, &source.encrypted_by)
                 && keeps_residency(&source, it)
@@ -252,18 +256,17 @@ impl Window {
         Ok(outcomes)
     }
 
-    /// Adds the window's rows to the plan, and returns those that are to be written.
-    async fn plan(
+    /// Sorts the changes since the point's full backup. Also returns the shards that changed within the window.
+    async fn read_changes(
         &self,
         archive: &Archive,
-        options: &UndoOptions,
-        plan: &mut Plan,
-    ) -> anyhow::Result<Spool> {
-        let (point, temporary) = (&self.point, options.source.temporary_directory());
-        let prefix = options.key_prefix.as_deref().unwrap_or_default();
+        point: &RestorePoint,
+        prefix: &str,
+        temporary: &Path,
+    ) -> anyhow::Result<(Sorted, BTreeSet<u32>)> {
         let (window, mut shards) = (point.time_ms + 1..=self.to_ms, BTreeSet::new());
         let newest_ms = point.chain.end_ms();
-        let changes = sort_changes(archive, point, newest_ms, &temporary, |key, change| {
+        let changes = sort_changes(archive, point, newest_ms, temporary, |key, change| {
             date_by_write(change, point.chain.through_ms);
             let is_selected = change.row.partition.starts_with(prefix.as_bytes());
             if is_selected && window.contains(&change.logged.ms()) {
@@ -272,7 +275,28 @@ impl Window {
             is_selected
         });
         let changes = changes.await?;
-        let mut history = History::open(archive, point, shards, changes).await?;
+        Ok((changes, shards))
+    }
+
+    /// Adds the window's rows to the plan, and returns those that are to be written.
+    async fn plan(
+        &self,
+        archive: &Archive,
+        options: &UndoOptions,
+        plan: &mut Plan,
+    ) -> anyhow::Result<Spool> {
+        let temporary = options.source.backup.temporary_directory();
+        let prefix = options.key_prefix.as_deref().unwrap_or_default();
+        let mut point = self.point.clone();
+        // An older full backup needs more changes.
+        let (changes, shards) = loop {
+            let read = self.read_changes(archive, &point, prefix, &temporary);
+            let (changes, shards) = read.await?;
+            if !archive.choose_intact_full(&mut point, &shards).await? {
+                break (changes, shards);
+            }
+        };
+        let mut history = History::open(archive, &point, shards, changes).await?;
         let (mut writes, mut batch) = (Spool::create(&temporary)?, Batch::default());
         let now = Hlc::from_ms(now_ms());
         while let Some(mut row) = history.next_row().await? {
@@ -360,10 +384,10 @@ fn may_hold(name: &str, prefix: &str, nodes: &Nodes) -> bool {
 
 /// Prints the plan, and returns it with the rows to write.
 async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, Spool)>)> {
-    let (source, now) = (&options.source, now_ms());
+    let (source, backup, now) = (&options.source, &options.source.backup, now_ms());
     let (from, to) = (options.from.resolve(now)?, options.to.resolve(now)?);
     let from_ms = from.context("--from cannot be `latest`; give the time before the changes")?;
-    let (mut archive, nodes) = (source.open().await?, find_nodes(&source.connection).await?);
+    let (mut archive, nodes) = (backup.open().await?, find_nodes(&backup.connection).await?);
     ensure!(
         nodes.cluster_id == archive.catalog().cluster_id,
         "the backup is of cluster `{}`, but the endpoints lead to cluster `{}`; use `hansa-sink \
@@ -383,7 +407,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         }
     }
     names.retain(|it| *it == source.keyspace || may_hold(it, prefix, &nodes));
-    let to_ms = source.reach(&mut archive, &names, to).await?;
+    let to_ms = backup.reach(&mut archive, &names, to, false).await?;
     eprintln!("undoing the changes to `{}`", source.keyspace);
     eprintln!(
         "  after  {}\n  up to  {}",

@@ -1,5 +1,5 @@
-//! Point-in-time restores equal a model of the history, although nodes and backup processes were killed, and while a node, a zone or a
-//! region stays down.
+//! Point-in-time restores equal a model of the history, although nodes and backup processes were killed, while a node, a zone or a
+//! region stays down, and after all nodes are lost.
 //!
 //! `history/workload.rs` writes every value type from several nodes, and `history/model.rs` computes the states that are possible
 //! at a time. The tests wait for events only, so a slow machine changes the history but not the verdict.
@@ -40,6 +40,8 @@ const KEYSPACES: [(&str, &str); 9] = [
 
 /// The data subject that is erased. The model does not know it, so every restore must omit it.
 const ERASED: &str = "erased";
+
+const RULES: &str = "roles.reader = [{ may = ['read'], keyspace = 'patients', from = ['eu'] }]\nusers.clinic.roles = ['reader']";
 
 /// How long a node may take to show all rows that another node has acknowledged.
 const CONVERGES_WITHIN: Duration = Duration::from_secs(20);
@@ -182,6 +184,32 @@ async fn assert_state(
     .await;
 }
 
+fn format_time(time_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
+}
+
+/// Loses all nodes, restores the whole cluster to a time, and compares it with the history.
+async fn assert_rebuild(cluster: &mut Cluster, history: &[Write], time_ms: u64) {
+    let rules = cluster.hansa("access show").await;
+    cluster.rebuild().await;
+    let (archive, time) = (&cluster.archive, format_time(time_ms));
+    let line = format!("restore-cluster {archive} --at {time} --decrypt-with {ARCHIVE_KEY}");
+    let output = cluster.sink(&line).await;
+    assert!(output.contains("2 rows (subject erased)"), "{output}");
+    let client = cluster.client("eu-1").await;
+    for (name, _) in KEYSPACES {
+        assert_state(&client, history, name, name, time_ms).await;
+    }
+    until("the access rules and the default level", async || {
+        let list = cluster.hansa("keyspace list -o jsonl").await;
+        let list: Json = serde_json::from_str(&list).unwrap();
+        let mut keyspaces = list["keyspaces"].as_array().unwrap().iter();
+        let clocks = keyspaces.find(|it| it["keyspace"] == "clocks").unwrap();
+        clocks["default_level"] == "session" && cluster.hansa("access show").await == rules
+    })
+    .await;
+}
+
 /// Restores all keyspaces to each of the times, and compares them with the history. Returns the output for the last time.
 async fn assert_restores(
     cluster: &Cluster,
@@ -192,8 +220,7 @@ async fn assert_restores(
     let (archive, mut outputs) = (&cluster.archive, Vec::new());
     cluster.sink(&format!("backup verify {archive}")).await;
     for (index, time_ms) in times.iter().copied().enumerate() {
-        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms))
-            .to_string();
+        let time = format_time(time_ms);
         let restore = async |name: &str| {
             let target = format!("{name}-{index}");
             let line = format!(
@@ -209,7 +236,8 @@ async fn assert_restores(
 }
 
 #[tokio::test]
-async fn restores_equal_the_history_despite_kills_rebalancing_and_a_region_that_stays_down() {
+async fn restores_equal_the_history_despite_kills_rebalancing_a_lost_region_and_the_loss_of_all_nodes()
+ {
     let Some(binary) = weed::binary("point-in-time restores from S3") else {
         return;
     };
@@ -237,6 +265,9 @@ async fn restores_equal_the_history_despite_kills_rebalancing_and_a_region_that_
     // Some rows are only in the first full backup.
     write_erased("in the full backup").await;
     await_writes(&recorder, &REGIONS).await;
+    cluster.write_file("access.toml", RULES);
+    cluster.hansa("access apply access.toml --yes").await;
+    cluster.hansa("tune apply clocks session --yes").await;
     cluster.await_store().await;
     let first = cluster.start_backup("eu", &names);
     let from_ms = await_archive(&cluster, |_| true).await.from_ms;
@@ -304,6 +335,9 @@ async fn restores_equal_the_history_despite_kills_rebalancing_and_a_region_that_
     for name in names {
         assert_state(&client, &history, name, name, u64::MAX).await;
     }
+
+    // The subject was erased after this time, and must still be left out.
+    assert_rebuild(&mut cluster, &history, after_restarts).await;
 }
 
 #[tokio::test]

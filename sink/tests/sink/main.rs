@@ -13,6 +13,7 @@ mod import;
 mod kafka;
 mod lake;
 mod node;
+mod rebuild;
 mod receiver;
 mod refusals;
 mod restore;

@@ -54,7 +54,7 @@ hansa kv put bundle account 10 --sort debt
 ";
 
 /// An instant that lies after all earlier writes and before all later writes.
-async fn mark() -> String {
+pub(crate) async fn mark() -> String {
     let pass_two_milliseconds = async || {
         let end = SystemTime::now() + Duration::from_millis(2);
         until("the clock", async || SystemTime::now() > end).await;

@@ -40,7 +40,7 @@ async fn exhausted_history_leaves_a_named_gap_until_it_expires() {
         error.contains("gap between") && error.contains("the history ran out"),
         "{error}"
     );
-    assert!(!inspect::verify(&archive).await.unwrap().is_intact());
+    assert!(!verify(&archive).await.unwrap().is_intact());
     pass(KEEP_S).await;
     let catalog = world.check().await;
     assert_eq!(catalog.chains.len(), 1);

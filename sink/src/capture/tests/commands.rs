@@ -1,17 +1,17 @@
 //! The commands `backup full` and `backup prune`, with and without a writer.
 
 use super::*;
+use crate::archive::layout::is_garbage;
 
 async fn assert_no_request(world: &World) {
     let requests = world.storage.list_catalogs(0).await.unwrap().requests;
     assert!(requests.is_empty(), "{requests:?}");
 }
 
-/// Checks that the archive has no data files other than those of its catalog.
+/// Checks that the archive has no files other than those of its catalog.
 async fn assert_swept(world: &World, catalog: &Catalog) {
     for path in world.files().await {
-        let file = DataFile::parse(path.as_ref());
-        assert!(file.is_none_or(|it| !it.is_garbage(catalog)), "{path}");
+        assert!(!is_garbage(path.as_ref(), catalog), "{path}");
     }
 }
 

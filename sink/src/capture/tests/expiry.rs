@@ -15,8 +15,8 @@ async fn retention_keeps_the_window_and_little_more() {
         assert_eq!(catalog.keyspaces(), [KEYSPACE]);
         world.assert_window(&catalog);
     }
-    // At most 59 segments, 5 full backups of 4 files, and 8 catalogs.
-    assert!(world.files().await.len() < 90);
+    // At most 59 segments, 5 full backups of 4 files, 12 versions of the settings, and 8 catalogs.
+    assert!(world.files().await.len() < 102);
     assert!(instance.health.backup().newest_ms + 15_000 > world.model.now_ms());
 }
 

@@ -27,6 +27,7 @@ pub(super) struct Faults {
     /// Whether the reply to the next completed upload is lost.
     pub(super) loses_completion: bool,
     pub(super) stored_parts: usize,
+    pub(super) has_versioning: bool,
 }
 
 #[derive(Default, Debug)]
@@ -88,7 +89,9 @@ impl ObjectStore for FaultyStore {
                 source: Box::new(io::Error::from(io::ErrorKind::StorageFull)),
             });
         }
-        self.files.put_opts(path, payload, options).await
+        let mut result = self.files.put_opts(path, payload, options).await?;
+        result.version = faults.has_versioning.then(|| "1".to_owned());
+        Ok(result)
     }
 
     async fn put_multipart_opts(

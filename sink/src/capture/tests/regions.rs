@@ -45,7 +45,7 @@ async fn backup_continues_without_a_region_and_is_completed_when_it_returns() {
     assert_eq!(range["to_ms"], catalog.newest_ms());
     assert_eq!(range["complete_to_ms"], since_ms);
     assert_eq!(range["missing_regions"][0]["region"], "far");
-    let report = inspect::verify(&world.archive().await).await.unwrap();
+    let report = verify(&world.archive().await).await.unwrap();
     assert!(report.is_intact());
 
     // Full backups are taken during the outage, so the region's changes arrive after several of them.
@@ -67,7 +67,7 @@ async fn retention_continues_while_a_region_is_away() {
     lose_region(&world);
     pass(3 * KEEP_S).await;
     world.assert_window(&world.check().await);
-    assert!(world.files().await.len() < 90);
+    assert!(world.files().await.len() < 102);
     world.model.conditions().away_since_ms = None;
     pass(60).await;
     let catalog = world.check().await;

@@ -17,11 +17,14 @@ fn selection_omits_subject_keys_and_keyspaces_of_other_regions() {
         ..keyspace("users-de", "register")
     };
     let mut survey = Survey {
-        keyspaces: vec![
-            keyspace("users", "register"),
-            part,
-            keyspace("people", KEYS_TYPE),
-        ],
+        topology: TopologyReply {
+            keyspaces: vec![
+                keyspace("users", "register"),
+                part,
+                keyspace("people", KEYS_TYPE),
+            ],
+            ..TopologyReply::default()
+        },
         ..Survey::default()
     };
     let words = |text: &str| {
@@ -139,7 +142,7 @@ async fn format_1() -> World {
 
 async fn assert_format_1_is_restorable(world: &World) {
     let archive = world.archive().await;
-    assert!(inspect::verify(&archive).await.unwrap().is_intact());
+    assert!(verify(&archive).await.unwrap().is_intact());
     for (time_ms, rows) in FORMAT_1_TIMES {
         assert_eq!(restore(&archive, time_ms).await.unwrap().len(), rows);
     }

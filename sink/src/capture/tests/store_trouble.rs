@@ -52,7 +52,7 @@ async fn full_backup_survives_a_slow_link_and_an_outage_without_repeating_a_part
     pass(600).await;
 
     let archive = world.archive().await;
-    assert!(inspect::verify(&archive).await.unwrap().is_intact());
+    assert!(verify(&archive).await.unwrap().is_intact());
     let (catalog, fulls) = (archive.catalog(), &archive.catalog().chains[0].fulls);
     assert!(fulls.len() == 1 && fulls[0].bytes > 28 << 20, "{fulls:?}");
     assert!(catalog.term == 1 && world.at_risk(catalog) < 15);

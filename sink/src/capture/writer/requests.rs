@@ -1,6 +1,7 @@
 //! The writer's side of the commands `backup full` and `backup prune`.
 
 use hansa_backup::format::Keyspace;
+use tokio::time::Instant;
 
 use super::Writer;
 use crate::archive::request::{Answer, Task};
@@ -24,6 +25,7 @@ impl<C: Cluster> Writer<C> {
                 Task::Full(keyspace) => {
                     let answer = self.schedule_fulls(id, keyspace);
                     self.record(answer);
+                    self.refresh_at = Instant::now();
                 }
                 Task::Prune => {
                     let is_known =

@@ -55,6 +55,8 @@ pub(super) struct Cluster {
     pub(super) archive: String,
     folder: TempDir,
     ports: u16,
+    /// Whether all members are in the topology file, so that none of them joins.
+    is_rebuilt: bool,
 }
 
 impl Cluster {
@@ -78,6 +80,7 @@ impl Cluster {
             },
             folder,
             ports,
+            is_rebuilt: false,
         };
         let first: Vec<Member> = members.into_iter().filter(|it| it.0 != JOINING).collect();
         for (file, nodes) in [("topology.toml", &first[..]), ("next.toml", &members[..])] {
@@ -171,7 +174,7 @@ impl Cluster {
         command.args(
             "--metrics-listen off --cache 64MiB --certs certs --keys file:nodes.key".split(' '),
         );
-        if name == JOINING {
+        if name == JOINING && !self.is_rebuilt {
             command.args(["--topology", "next.toml", "--join"]);
         }
         command.stdout(Stdio::null()).stderr(self.log(name));
@@ -186,6 +189,28 @@ impl Cluster {
     pub(super) async fn add_node(&mut self) {
         self.start_node(JOINING);
         self.hansa("topology apply next.toml --wait 1m").await;
+    }
+
+    pub(super) fn write_file(&self, name: &str, text: &str) {
+        fs::write(self.folder.path().join(name), text).unwrap();
+    }
+
+    /// Destroys all nodes, their certificates and the topology. Then deploys an empty cluster with the topology from the archive.
+    pub(super) async fn rebuild(&mut self) {
+        self.nodes.clear();
+        self.is_rebuilt = true;
+        let names = self.members.map(|it| it.0);
+        for directory in names.into_iter().chain(["certs"]) {
+            fs::remove_dir_all(self.folder.path().join(directory)).unwrap();
+        }
+        fs::remove_file(self.folder.path().join("certs.ca.key")).unwrap();
+        let line = format!("backup topology {}", self.archive);
+        self.write_file("topology.toml", &self.sink(&line).await);
+        self.hansa("certs create certs --topology topology.toml")
+            .await;
+        for name in names {
+            self.start_node(name);
+        }
     }
 
     /// A client that uses only one node.
@@ -209,9 +234,13 @@ impl Cluster {
             .map(|it| format!("{it} = '{}'", self.url(it)))
             .collect();
         let (endpoints, archive) = (endpoints.join(", "), &self.archive);
+        let keys_to = match self.store {
+            Some(_) => "s3://backups/subject-keys".to_owned(),
+            None => format!("file://{}/subject-keys", self.folder.path().display()),
+        };
         let text = format!(
             "format = 1\nendpoints = {{ {endpoints} }}\nregion = '{region}'\ncerts = 'certs'\nuser = 'root'\n\
-             [[backup]]\nname = 'main'\nto = '{archive}'\nencrypt_with = '{ARCHIVE_KEY}'\n\
+             [[backup]]\nname = 'main'\nto = '{archive}'\nencrypt_with = '{ARCHIVE_KEY}'\nkeys_to = '{keys_to}'\n\
              keyspaces = {keyspaces:?}\nevery = '1s'\nfull_every = '10s'\nkeep = '1h'\n"
         );
         let (name, mut command) = (format!("backup-{region}"), self.sink_command());

@@ -1,0 +1,146 @@
+//! The restore of one keyspace or part, which `restore` and `restore-cluster` share.
+
+use anyhow::Context as _;
+use hansa_client::admin::KeyspaceInfo;
+
+use super::basis::Basis;
+use super::calls::Caller;
+use super::copy::copy_rows;
+use super::progress::row_count;
+use super::record::{Counts, Goal, Record, RecordStore};
+use super::source::ArchiveOptions;
+use crate::archive::{Archive, RestorePoint};
+use crate::clock::format_time;
+use crate::nodes::Nodes;
+
+pub(super) struct Job {
+    pub(super) point: RestorePoint,
+    /// The settings of the archived keyspace.
+    pub(super) source: KeyspaceInfo,
+    pub(super) target: String,
+    record: Record,
+    /// Whether an earlier command has written the record.
+    pub(super) is_resumed: bool,
+}
+
+impl Job {
+    /// `requested` is the time as the user wrote it, and `earlier` is the record that the target already has.
+    pub(super) fn new(
+        archive: &Archive,
+        mut point: RestorePoint,
+        source: KeyspaceInfo,
+        target: String,
+        requested: &str,
+        earlier: Option<Record>,
+    ) -> anyhow::Result<Job> {
+        let name = &source.name;
+        let goal = Goal {
+            cluster_id: archive.catalog().cluster_id.clone(),
+            keyspace: name.clone(),
+            time_ms: point.time_ms,
+        };
+        let is_resumed = earlier.is_some();
+        let mut record = match earlier {
+            Some(record) => record.check_goal(&target, &goal).map(|()| record)?,
+            None => Record {
+                goal,
+                requested: requested.to_owned(),
+                position: Vec::new(),
+                counts: Counts::default(),
+                is_complete: false,
+                basis: None,
+            },
+        };
+        let basis = record.basis.get_or_insert(Basis::of(archive, &point));
+        if !record.is_complete {
+            basis.limit(archive, &mut point)?;
+            for missing in &basis.missing {
+                eprintln!("warning: the backup of `{name}` is incomplete at that time: {missing}");
+            }
+        }
+        Ok(Job {
+            point,
+            source,
+            target,
+            record,
+            is_resumed,
+        })
+    }
+
+    /// Checks the files of a new restore, and chooses a full backup that is intact.
+    pub(super) async fn check_files(&mut self, archive: &Archive) -> anyhow::Result<()> {
+        if !self.is_resumed {
+            eprintln!("{}: checking the backup's files", self.source.name);
+            archive.check(&mut self.point).await?;
+            self.record.basis = Some(Basis::of(archive, &self.point));
+        }
+        Ok(())
+    }
+
+    /// Writes the remaining rows, and prints the result.
+    pub(super) async fn run(
+        mut self,
+        options: &ArchiveOptions,
+        archive: &Archive,
+        nodes: &Nodes,
+    ) -> anyhow::Result<()> {
+        let finished = self.finish(options, archive, nodes).await;
+        finished.with_context(|| {
+            format!(
+                "the restore into `{}` is incomplete; run the same command again to resume it",
+                self.target
+            )
+        })?;
+        let Counts {
+            restored,
+            erased,
+            expired,
+        } = self.record.counts;
+        println!(
+            "restored {} of `{}` as of {} into `{}`",
+            row_count(restored),
+            self.source.name,
+            format_time(self.point.time_ms),
+            self.target
+        );
+        for (rows, why) in [(erased, "subject erased"), (expired, "expired since")] {
+            if rows > 0 {
+                println!("  left out: {} ({why})", row_count(rows));
+            }
+        }
+        for missing in self.record.basis.iter().flat_map(|it| &it.missing) {
+            println!("  incomplete: {missing}");
+        }
+        Ok(())
+    }
+
+    async fn finish(
+        &mut self,
+        options: &ArchiveOptions,
+        archive: &Archive,
+        nodes: &Nodes,
+    ) -> anyhow::Result<()> {
+        let (target, record) = (&self.target, &mut self.record);
+        if record.is_complete {
+            eprintln!("{target}: an earlier command has already completed this restore");
+            return Ok(());
+        }
+        let mut store = RecordStore::new(Caller::new(nodes, target)?, target);
+        let (stored, mut archive) = (store.save(record).await?, archive.clone());
+        // Another command may have begun the same restore in the meantime, with other files.
+        if stored.basis != record.basis
+            && let Some(basis) = stored.basis
+        {
+            archive = options.open().await?;
+            self.point = archive.point(&record.goal.keyspace, record.goal.time_ms)?;
+            basis.limit(&archive, &mut self.point)?;
+            record.basis = Some(basis);
+        }
+        match self.is_resumed {
+            true => eprintln!("{target}: resuming after {} rows", record.counts.restored),
+            false => eprintln!("{target}: writing rows"),
+        }
+        let (point, temporary) = (&self.point, options.temporary_directory());
+        copy_rows(&archive, point, &temporary, target, &mut store, record).await
+    }
+}
