@@ -1,5 +1,5 @@
 //! The rules for copying the encryption keys of data subjects between running clusters. A *data subject* is a partition key whose values
-//! are encrypted with their own key, and an *erasure* deletes that key. Backups never contain these keys. The *home regions* are the
+//! are encrypted with their own key, and an *erasure* deletes that key. Backups of rows never contain these keys. The *home regions* are the
 //! regions that store the keys.
 
 use hansa_consistency::codec::DecodeError;

@@ -15,7 +15,9 @@ use crate::settings::Names;
 fn advice(names: &Names, id: KeyspaceId) -> String {
     let name = names.keyspace_name(id);
     if names.dropped().any(|(dropped, _)| dropped == name) {
-        return format!("The keyspace is dropped: run `hansa topology apply --purge {name}`");
+        return format!(
+            "The keyspace is dropped. Salvage any rows that you still need, and then run `hansa topology apply --purge {name}`"
+        );
     }
     let is_part = names
         .keyspace_names(id)
@@ -29,7 +31,8 @@ fn advice(names: &Names, id: KeyspaceId) -> String {
             .to_owned();
     }
     format!(
-        "Export any rows that you still need, run `hansa topology apply --set \
+        "Export or salvage any rows that survived, because they may be newer than your backup. Then run \
+         `hansa topology apply --set \
          keyspaces.{name}=none --purge {name}`, create the keyspace again, and restore it from a \
          backup"
     )

@@ -271,8 +271,8 @@ impl Dropped {
         };
         match self.kept().map(|(name, _)| name).find(is_nowhere) {
             Some(name) => Err(ChangeRefused::new(format!(
-                "no region would be left to hold the data of the dropped keyspace `{name}`; run `hansa topology apply \
-                 --purge {name}` first"
+                "no region would be left to hold the data of the dropped keyspace `{name}`; create it again to keep its data, or \
+                 delete the data permanently with `hansa topology apply --purge {name}` first"
             ))),
             None => Ok(()),
         }
@@ -296,7 +296,7 @@ fn check_restorable(
     fits.then_some(()).ok_or_else(|| {
         ChangeRefused::new(format!(
             "the dropped keyspace `{name}` still has data; to restore the keyspace, define it as before (type {}, {} \
-             shards, the same residency and encryption, no parts), or to reuse the name, run `hansa topology apply \
+             shards, the same residency and encryption, no parts), or to delete that data permanently and reuse the name, run `hansa topology apply \
              --purge {name}` first",
             was.value_type,
             was.shards,

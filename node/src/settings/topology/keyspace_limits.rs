@@ -26,7 +26,8 @@ pub(super) fn check(
     let why = if unpurged > KEYSPACES_MAX {
         format!(
             "a cluster can have at most {KEYSPACES_MAX} keyspaces, including dropped keyspaces that are not purged yet, but this \
-             change would result in {unpurged}; nothing was changed. Purge a keyspace with `hansa keyspace drop NAME --purge`"
+             change would result in {unpurged}; nothing was changed. Permanently delete a keyspace that you no longer need with \
+             `hansa keyspace drop NAME --purge`"
         )
     } else if numbers > KEYSPACE_NUMBERS_MAX {
         format!(

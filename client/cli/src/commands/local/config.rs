@@ -113,7 +113,7 @@ pub(crate) fn check_certs(settings: &Settings) -> Result<(), Failure> {
 
 /// Checks that the *key provider* (the file or command that wraps the node's data encryption keys) works. Also checks that each
 /// keyspace of type `keys` has enough replicas to survive the loss of a disk. Such a keyspace stores the encryption keys of other
-/// keyspaces' values, and is never backed up.
+/// keyspaces' values, and is not in ordinary backups.
 fn check_keys(settings: &Settings) -> Result<(), Failure> {
     let keys = settings
         .topology
@@ -125,7 +125,7 @@ fn check_keys(settings: &Settings) -> Result<(), Failure> {
         .map(|it| {
             format!(
                 "topology, keyspace {}: too few replicas for a keyspace of type keys. Its keys \
-                 are never backed up, so losing its disks would erase all data subjects; give it \
+                 are not in ordinary backups, so losing its disks would erase all data subjects; give it \
                  at least two regions (three are recommended), or at least three replicas",
                 it.name
             )

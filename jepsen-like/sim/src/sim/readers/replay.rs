@@ -43,6 +43,11 @@ pub(super) fn difference(
                 .iter()
                 .any(|it| it.entry > resolved.times.get(it.region));
         let replay = Replay::of(row, saved, concurrent_ms, facts);
+        if let Some(change) = replay.hidden.as_ref().filter(|_| !replay.has_late_loser) {
+            return Some(format!(
+                "R15: a collected tombstone hides {change:?} in the replay; the backup has {saved:?}"
+            ));
+        }
         let replayed = replay.state.as_ref().map(RowState::state);
         let stored = record.map(|it| &it.state);
         if shown(replayed) != shown(stored) && !is_changing && !replay.has_late_loser {
@@ -69,6 +74,8 @@ struct Replay {
     state: Option<RowState>,
     /// Whether a change has lost to a delete that was too old to count as concurrent.
     has_late_loser: bool,
+    /// A write to a register that followed the collection of a tombstone, but did not replace that tombstone.
+    hidden: Option<LoggedChange>,
 }
 
 impl Replay {
@@ -77,7 +84,7 @@ impl Replay {
         changes.sort_by_key(|it| it.logged);
         let mut state = changes.first().copied().map(RowState::from_change);
         let mut tombstones: Vec<(State, Hlc)> = Vec::new();
-        let mut has_late_loser = false;
+        let (mut has_late_loser, mut hidden) = (false, None);
         for change in changes {
             has_late_loser |= tombstones.iter().any(|(tombstone, at)| {
                 at.ms() + concurrent_ms <= change.logged.ms()
@@ -87,6 +94,13 @@ impl Replay {
             if let Some(state) = &mut state {
                 state.apply(change);
                 if !is_live(state.state()) {
+                    let stamps = state.state().stamp().zip(change.state.stamp());
+                    let is_hidden = stamps.is_some_and(|(delete, write)| {
+                        write < delete && facts.was_collected_between(row, delete, write)
+                    });
+                    if is_hidden && is_live(&change.state) {
+                        hidden = Some(change.clone());
+                    }
                     tombstones.push((state.state().clone(), change.logged));
                 }
             }
@@ -94,6 +108,7 @@ impl Replay {
         Replay {
             state,
             has_late_loser,
+            hidden,
         }
     }
 }

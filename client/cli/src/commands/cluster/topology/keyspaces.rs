@@ -156,8 +156,8 @@ impl CreateKeyspaceArgs {
         }
         let note = current.has_dropped(name).then(|| {
             format!(
-                "the dropped keyspace `{name}` was restored with its data; for an empty keyspace, \
-                 run `hansa keyspace drop {name} --purge` and create it again"
+                "the dropped keyspace `{name}` was restored with its data, which may be newer than any backup; to delete \
+                 that data permanently, run `hansa keyspace drop {name} --purge` and create it again"
             )
         });
         Ok(KeyspaceChange {

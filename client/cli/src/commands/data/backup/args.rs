@@ -67,7 +67,7 @@ pub(crate) struct RestoreArgs {
     /// Key provider with which the backup was encrypted: file:PATH or command:PATH
     #[arg(long, value_name = "PROVIDER")]
     pub(crate) decrypt_with: Option<Provider>,
-    /// URL of a node in the running cluster that has the encryption keys of data subjects; backups never contain these
+    /// URL of a node in the running cluster that has the encryption keys of data subjects; a single backup never contains these
     /// keys
     #[arg(long, value_name = "URL")]
     pub(crate) keys_from: Option<String>,

@@ -30,7 +30,7 @@ pub(super) async fn copy_keys(
     let Some(url) = &args.keys_from else {
         return Err(Failure::local(
             "the backup contains values that are encrypted with the keys of data subjects, and \
-             those keys are never backed up; nothing was restored. Use --keys-from to name a \
+             this backup does not contain those keys; nothing was restored. Use --keys-from to name a \
              running cluster that has the keys, or list only the unencrypted keyspaces on the \
              command line",
         ));
