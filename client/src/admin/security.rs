@@ -118,7 +118,7 @@ impl Admin {
     /// Reads a shard of a keyspace of type `keys`, like [`Admin::read_shard_undecided`], so that
     /// [`Admin::merge_page`] can copy it to another cluster.
     ///
-    /// Do not store the pages. They contain the subjects' keys, so a stored copy defeats any later
+    /// Store the pages only where erasure removes them. They contain the subjects' keys, so any other copy defeats a later
     /// erasure.
     ///
     /// # Errors

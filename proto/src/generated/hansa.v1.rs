@@ -3657,7 +3657,7 @@ pub struct ReadShardRequest {
     #[prost(bool, tag = "3")]
     pub undecided: bool,
     /// Must be true to read a keyspace of type `keys`, which also requires the `erase` permission. Pass its
-    /// pages directly to MergePage on another cluster and do not store them: a stored copy defeats any later
+    /// pages to MergePage on another cluster. Store them only where erasure removes them: any other copy defeats a later
     /// erasure.
     #[prost(bool, tag = "4")]
     pub keys: bool,
