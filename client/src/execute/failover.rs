@@ -23,10 +23,13 @@ impl CallExecution<'_> {
         if stream.is_confirmed() {
             return Ok(stream);
         }
+        // Only the node that delivered a change accepts its acknowledgment.
+        let may_move = !matches!(self.plan.body, RequestBody::Ack(_));
         let better_endpoint = async {
             loop {
                 sleep(SILENT_AFTER / 4).await;
-                if endpoint.is_silent() && self.responsive(place).any(|it| it != index) {
+                if may_move && endpoint.is_silent() && self.responsive(place).any(|it| it != index)
+                {
                     return;
                 }
             }

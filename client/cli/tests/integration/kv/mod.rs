@@ -318,7 +318,9 @@ fn exit_codes_are_as_documented() {
     );
     assert_eq!(code(&world.run(&["kv", "get", "nowhere", "k"])), 3);
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
-    let refused = world.run(&put);
+    assert_eq!(code(&world.run(&put)), 0, "another region serves it");
+    world.refuse("QUORUM_UNREACHABLE", Applied::No);
+    let refused = world.run(&[&put[..], &["--stay"]].concat());
     assert_eq!(code(&refused), 3);
     let text = err(&refused);
     assert!(
@@ -376,7 +378,7 @@ fn the_command_suggested_after_an_error_works_as_printed() {
 fn errors_are_json_when_the_output_is_json() {
     let world = World::new();
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
-    let refused = world.run(&["kv", "get", "profiles", "k", "-o", "json"]);
+    let refused = world.run(&["kv", "get", "profiles", "k", "--stay", "-o", "json"]);
     let error = &json(err(&refused))["error"];
     assert_eq!(error["reason"], "QUORUM_UNREACHABLE");
     assert_eq!(error["applied"], "no");
@@ -649,7 +651,10 @@ fn import_orders_writes_to_one_row_and_runs_other_rows_concurrently() {
 
     // If a write fails, the later lines for the same row are not sent.
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
-    let stopped = world.fed(&["kv", "import", "-"], lines[..3].concat().as_bytes());
+    let stopped = world.fed(
+        &["kv", "import", "-", "--stay"],
+        lines[..3].concat().as_bytes(),
+    );
     assert_eq!(code(&stopped), 3, "{}", err(&stopped));
     // The rejection may arrive before all lines are read.
     let is_told = |(read, lines): (usize, &str)| {
@@ -669,7 +674,16 @@ fn a_rejected_import_line_does_not_hide_an_unknown_outcome() {
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let increment = |key: &str| line("stock", key, "\"op\":\"incr\",\"amount\":1");
     let input = increment("a") + &increment("b");
-    let arguments = ["kv", "import", "-", "--timeout", "1s", "-o", "json"];
+    let arguments = [
+        "kv",
+        "import",
+        "-",
+        "--stay",
+        "--timeout",
+        "1s",
+        "-o",
+        "json",
+    ];
     let stopped = world.fed(&arguments, input.as_bytes());
     assert_eq!(code(&stopped), 4, "{}", err(&stopped));
     let error = &json(err(&stopped))["error"];
