@@ -637,28 +637,44 @@ class MergePageReply(_message.Message):
     def __init__(self, rows: _Optional[int] = ...) -> None: ...
 
 class ReadLogRequest(_message.Message):
-    __slots__ = ("keyspace", "cursor")
+    __slots__ = ("keyspace", "cursor", "by_region")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
+    BY_REGION_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     cursor: str
-    def __init__(self, keyspace: _Optional[str] = ..., cursor: _Optional[str] = ...) -> None: ...
+    by_region: bool
+    def __init__(self, keyspace: _Optional[str] = ..., cursor: _Optional[str] = ..., by_region: bool = ...) -> None: ...
 
 class ReadLogReply(_message.Message):
-    __slots__ = ("changes", "cursor", "more", "through_ms", "waits_for", "lost")
+    __slots__ = ("changes", "cursor", "more", "through_ms", "waits_for", "lost", "regions", "earliest_ms", "has_cursor")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     THROUGH_MS_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    EARLIEST_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_CURSOR_FIELD_NUMBER: _ClassVar[int]
     changes: ShardPage
     cursor: str
     more: bool
     through_ms: int
     waits_for: _containers.RepeatedScalarFieldContainer[str]
     lost: _containers.RepeatedCompositeFieldContainer[LostWrites]
-    def __init__(self, changes: _Optional[_Union[ShardPage, _Mapping]] = ..., cursor: _Optional[str] = ..., more: bool = ..., through_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[LostWrites, _Mapping]]] = ...) -> None: ...
+    regions: _containers.RepeatedCompositeFieldContainer[RegionProgress]
+    earliest_ms: int
+    has_cursor: bool
+    def __init__(self, changes: _Optional[_Union[ShardPage, _Mapping]] = ..., cursor: _Optional[str] = ..., more: bool = ..., through_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[LostWrites, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[RegionProgress, _Mapping]]] = ..., earliest_ms: _Optional[int] = ..., has_cursor: bool = ...) -> None: ...
+
+class RegionProgress(_message.Message):
+    __slots__ = ("region", "through_ms")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    THROUGH_MS_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    through_ms: int
+    def __init__(self, region: _Optional[str] = ..., through_ms: _Optional[int] = ...) -> None: ...
 
 class LostWrites(_message.Message):
     __slots__ = ("region", "from_ms", "to_ms")

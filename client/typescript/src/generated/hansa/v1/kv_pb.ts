@@ -3686,6 +3686,9 @@ export const Kv: GenService<{
    * the requests without a reply were not applied, so the client can send them to another node. If a Pipe ends
    * without it, unanswered writes may have been applied.
    *
+   * On a slow link, pings wait behind a large request. If the call has the metadata `hansa-progress: 1`, the node
+   * sends a reply with ID 0 and no body about every 500 ms in which it has received bytes but no complete request.
+   *
    * @generated from rpc hansa.v1.Kv.Pipe
    */
   pipe: {
