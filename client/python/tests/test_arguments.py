@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import inspect
+import types
 import warnings
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 
 import grpc
 import pytest
@@ -63,7 +65,27 @@ def test_invalid_call_is_not_sent(fakes, connect, call):
         (lambda client: client.scan("k", sort="a"), "scan.*`get`"),
         (lambda client: client.scan("k", {"key": "a"}), "bytes or str"),
         (lambda client: client.clear("k", None), "bytes or str"),
-        (lambda client: client.query("k", "a", page_token=None), "page_token"),
+        (lambda client: client.query("k", "a", page_token=5), "query.*`page_token`"),
+        (lambda client: client.put("k", "a", "v", ttl=datetime.now(UTC)), "^put.*`ttl` must be .*, not datetime"),
+        (lambda client: client.put("k", "a", {"a": 1}), "^put.*`value` must be bytes or str, not dict$"),
+        (lambda client: client.put("k", "a"), "^put.*`value`"),
+        (lambda client: client.put("k", "a", "v", key="b"), "^put.*`key`"),
+        (lambda client: client.lock("k", None), "^lock.*`key`.*not None"),
+        (lambda client: client.clear("k", "a", "2025"), "^clear.*by name, as in `sort="),
+        (lambda client: client.increment("k", "a", 1.5), "^increment.*`by` must be int"),
+        (lambda client: client.increment("k", "a", repeat="1-1-1/strong/n"), "^increment.*`repeat`"),
+        (lambda client: client.cas("k", "a", "v", if_etag="e"), "^cas.*`if_etag`"),
+        (lambda client: client.batch_get("k", "ab"), "^batch_get.*`keys`"),
+        (lambda client: client.batch_get("k", iter([("a", 1)])), "^batch_get.*`keys`"),
+        (lambda client: client.scan("k", timeout="5"), "^scan.*`timeout`"),
+        (lambda client: client.get("k", "a", wishes=["strong"]), "^get.*`wishes`.*not a list of str"),
+        (lambda client: client.consumer("k", "c").ack(["h"]), "^ack.*`done`"),
+        (lambda _: hansa.Client(None), "^Client.*`endpoints`"),
+        (lambda _: hansa.AsyncClient([1]), "^AsyncClient.*`endpoints`"),
+        (lambda _: hansa.Atomic().put("s", 5), "^put.*`value`"),
+        (lambda _: hansa.Field("set", 5), "^Field.*`name`"),
+        (lambda _: hansa.Wish("strong", within="1"), "^Wish.*`within`"),
+        (lambda _: hansa.Certs(None), "^Certs.*`directory`"),
     ],
 )
 def test_misplaced_argument_is_not_sent(fakes, connect, call, advice):
@@ -71,6 +93,55 @@ def test_misplaced_argument_is_not_sent(fakes, connect, call, advice):
     with pytest.raises(TypeError, match=advice):
         call(connect())
     assert fakes.inbox.empty()
+
+
+def test_every_argument_of_the_wrong_type_is_named(fakes, connect):
+    fakes.add("eu-1")
+    client = connect()
+    valid = {"on": True, "field": hansa.Field("flag", "f"), "changes": hansa.Atomic(), "keys": ["a"]}
+    accepts_anything = {"options", "if_absent", "keys_only", "retry", "owner"}
+    checked = 0
+    for target in (client, client.session(), client.consumer("k", "c"), client.lock("k", "a"), hansa.Atomic()):
+        for name in (it for it in dir(target) if not it.startswith("_") and callable(getattr(type(target), it))):
+            parameters = inspect.signature(getattr(target, name)).parameters
+            required = {
+                it.name: valid.get(it.name, "x")
+                for it in parameters.values()
+                if it.default is it.empty and it.name != "options"
+            }
+            for parameter in parameters.keys() - accepts_anything:
+                with pytest.raises(TypeError, match=rf"^{name}\(\): `{parameter}` must be .*, not SimpleNamespace$"):
+                    getattr(target, name)(**required | {parameter: types.SimpleNamespace()})
+                checked += 1
+    assert checked > 200 and fakes.inbox.empty()
+
+
+def test_arguments_that_version_0_2_accepted_are_still_sent(fakes, connect, background):
+    fakes.add("eu-1")
+    client = connect()
+    for call in (
+        lambda: client.put(b"k", bytearray(b"a"), memoryview(b"v"), ttl=Decimal(5)),
+        lambda: client.get("k", "a", unless_etag=None, wishes=None),
+        lambda: list(client.scan("k", page_size=None, keys_only="")),
+        lambda: next(client.changes("k", slice=[0, 1], ends=None, current_only=1)),
+    ):
+        result = background(call)
+        fakes.next().reply()
+        result.result()
+
+
+def test_none_is_no_token(fakes, connect, background):
+    fakes.add("eu-1")
+    client = connect()
+    session = client.session(None)
+    assert session.token() == b""
+    for name in ("query", "scan", "fields", "members", "partition_keys"):
+        arguments = ["k"] if name == "partition_keys" else ["k", "a"]
+        result = background(list, getattr(session, name)(*arguments, page_token=None))
+        request = fakes.next()
+        assert (request.body.page_token, request.body.options.session_token) == (b"", b"")
+        request.reply(range_applied=True)
+        assert result.result() == []
 
 
 def test_explicit_none_that_widens_a_request_warns_at_the_callers_line(fakes, connect):

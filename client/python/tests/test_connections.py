@@ -27,52 +27,57 @@ def clock(monkeypatch):
 
 
 @pytest.mark.parametrize("kind", ["paused", "suspended"])
-def test_writes_after_a_pause_share_one_ping(fakes, clock, connect, background, kind):
+def test_calls_after_a_pause_share_one_ping(fakes, clock, connect, background, kind):
     node = fakes.add("eu-1")
     client = connect()
+
+    async def in_flight():
+        return client._inner._core.runtime().calls_in_flight
+
     node.answers_pings = False
     setattr(clock, kind, 3600)
     calls = [background(client.increment, "k", "a") for _ in range(3)]
+    calls.append(background(client.get, "k", "a"))
     ping = node.next_ping()
-    # A read does not wait, and overtakes the writes.
-    read = background(client.get, "k", "a")
-    request = fakes.next()
-    assert request.message.HasField("get")
+    eventually(lambda: client._thread.call(in_flight) == len(calls), "all calls")
+    assert fakes.inbox.empty()
     ping.outbox.put(pb.PipeReply(id=ping.message.id, hello=node.hello))
-    for it in (request, *(fakes.next() for _ in calls)):
-        it.reply()
-    assert [it.result().receipt.attempts for it in (read, *calls)] == [1, 1, 1, 1]
+    for _ in calls:
+        fakes.next().reply()
+    assert [it.result().receipt.attempts for it in calls] == [1, 1, 1, 1]
     assert node.pings.empty()
 
 
-def test_write_on_a_closed_stream_goes_to_the_same_node_as_a_first_attempt(fakes, clock, connect, background):
+@pytest.mark.parametrize("operation", ["clear", "get"])
+def test_call_on_a_closed_stream_stays_at_its_node(fakes, clock, connect, background, operation):
     eu, _ = fakes.add("eu-1"), fakes.add("us-1")
     client = connect()
     eu.answers_pings, clock.paused = False, 3600
-    call = background(client.clear, "k", "a")
+    call = background(getattr(client, operation), "k", "a")
     ping = eu.next_ping()
     eu.answers_pings = True
     ping.break_stream()
     request = fakes.next()
     assert request.node is eu and request.outbox is not ping.outbox
-    request.reply(deleted=1)
-    assert call.result().deleted == 1
+    request.reply()
+    assert call.result().receipt.served_by == "eu-1"
 
 
 @pytest.mark.parametrize("has_alternative", [False, True])
-def test_unconfirmed_write_leaves_a_silent_node_only_for_a_healthy_one(
-    fakes, clock, connect, background, has_alternative
+@pytest.mark.parametrize("operation", ["increment", "get"])
+def test_unconfirmed_call_leaves_a_silent_node_only_for_a_healthy_one(
+    fakes, clock, connect, background, has_alternative, operation
 ):
     nodes = [fakes.add(name) for name in ["eu-1", "us-1"][: 1 + has_alternative]]
     client = connect()
     nodes[0].answers_pings, clock.paused = False, 3600
-    call = background(client.increment, "k", "a", level="eventual")
+    call = background(getattr(client, operation), "k", "a", level="eventual")
     ping = nodes[0].next_ping()
 
     async def become_silent():
         endpoint = client._inner._core.router().endpoints[0]
         endpoint.on_silence()
-        endpoint._pipe._wake_writes()
+        endpoint._pipe._wake_requests()
 
     client._thread.call(become_silent)
     if not has_alternative:

@@ -119,11 +119,28 @@ def test_unconfirmed_attempt_is_recognized_by_its_value(fakes, client, backgroun
         first.reply(fence=7)
     else:
         time_out(first)
+    read(fakes, pb.LEVEL_EVENTUAL, first.body.value)
     conflict(fakes.next(), first.body.value)
     claim = fakes.next()
     assert claim.body.expect_value == first.body.value
     claim.reply(fence=8)
     assert (call.result(), lock.held, lock.fence) == (True, True, 8)
+
+
+@pytest.mark.parametrize("finds_own", [False, True])
+def test_waiter_reads_first_after_an_unknown_outcome(fakes, client, background, finds_own):
+    call = background(client.lock("k", "a", lease=LEASE).acquire)
+    first = first_write(fakes)
+    time_out(first)
+    read(fakes, pb.LEVEL_EVENTUAL, b"other")
+    read(fakes, pb.LEVEL_EVENTUAL)
+    read(fakes, pb.LEVEL_STRONG, b"other")
+    read(fakes, pb.LEVEL_EVENTUAL)
+    read(fakes, pb.LEVEL_STRONG, first.body.value if finds_own else None)
+    second = fakes.next()
+    assert (second.body.expect_absent, second.body.value) == (True, first.body.value)
+    second.reply(fence=7)
+    assert call.result()
 
 
 def test_context_fails_if_the_lock_stays_held(fakes, client, background):

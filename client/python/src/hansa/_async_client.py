@@ -18,6 +18,7 @@ from ._lock import AsyncLock
 from ._operations import AsyncOperations, partition_key
 from ._router import Router
 from ._session_state import TOKEN_BYTES_MAX, SessionState
+from ._signatures import checked
 from ._types import (
     ConsumerStatus,
     Data,
@@ -85,6 +86,7 @@ class AsyncClient(AsyncOperations):
         token_file: A file that contains a bearer token. It is read for each connection attempt.
     """
 
+    @checked
     def __init__(
         self,
         endpoints: str | Iterable[str],
@@ -141,7 +143,7 @@ class AsyncClient(AsyncOperations):
         ]
 
     @operation()
-    def session(self, token: bytes | str = b"") -> AsyncSession:
+    def session(self, token: bytes | str | None = b"") -> AsyncSession:
         """Starts a new session. With another session's token, it sees everything that that session has seen."""
         token = token_bytes(token, "token")
         if len(token) > TOKEN_BYTES_MAX:
@@ -153,6 +155,7 @@ class AsyncClient(AsyncOperations):
         """Continues an exported session."""
         return AsyncSession(self._core, SessionState.parse(exported))
 
+    @checked
     def lock(
         self, keyspace: str, key: Data, *, lease: Duration = 10.0, owner: str = "", wait: Duration | None = None
     ) -> AsyncLock:
@@ -203,7 +206,7 @@ class AsyncClient(AsyncOperations):
             sort_prefix=to_bytes(sort_prefix),
             key_prefix=to_bytes(key_prefix),
             current_only=current_only,
-            keys_only=keys_only,
+            keys_only=bool(keys_only),
             ends=ends,
             without_parts=without_parts,
             slice=slice[0],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -21,6 +22,7 @@ from ._errors import (
 from ._pipe import Broken, NotSent, Pipe, Unconfirmed
 from ._retry import Effect, Failure, Target
 from ._router import HEDGE_AFTER, Router
+from ._session_state import Lane
 from ._tasks import abandon, jitter, log, wait_for_event
 from ._types import ReadLevel, RequestId, StreamLevel, Unfinished, WriteLevel
 from ._write_health import STALLED_AFTER, WriteClass, WriteHealth
@@ -32,7 +34,11 @@ PAUSES_MAX = 2
 PAUSE_MIN, PAUSE_MAX = 0.05, 0.5
 # The node's deadline precedes the caller's by a round trip plus this time, so that the node's reason arrives in time.
 ANSWER_MARGIN = 0.01
+# The largest difference between the clocks of two healthy nodes, in milliseconds.
+CLOCKS_APART_MAX_MS = 500
 
+# The bits of a hybrid logical clock value below its milliseconds.
+_HLC_COUNTER_BITS = 16
 # Other reads wait for changes, are expensive, or concern a single node.
 _HEDGED = ("get", "batch_get", "scan", "members")
 # A stalled node can still return other errors. The empty reason stands for success.
@@ -66,8 +72,6 @@ class Call:
     node: str | None = None
     """The node to try first, instead of the nearest one."""
 
-    sequence: tuple[int, int] | None = None
-    """The lane ID and number of a new write."""
     issued_min: int = 0
     """The newest server clock value of the session."""
     session_token: bytes = b""
@@ -79,6 +83,12 @@ class Call:
     """The request ID as sent. It is fixed once an attempt may have been applied."""
     waits_for_session: bool = False
 
+    _lane: Lane | None = None
+    _sequence: tuple[int, int] | None = None
+    """The lane ID and number of a new write."""
+    _has_reset_clock: bool = False
+    _next_issued: int = 0
+    """The clock value for the attempt after a clock reset. The fast node may have sent more values since."""
     _waits_for_slot: bool = False
     _was_sent: bool = False
     _has_reauthenticated: bool = False
@@ -101,6 +111,9 @@ class Call:
         self._advice = _CLEAR_AGAIN if self.effect is Effect.CLEAR else _CHECK_THE_DATA
         self._write_class = None if self.effect is Effect.READ else WriteClass.of(self.level, self.options.ack_regions)
         self.identity, self.unknown = self.repeat, self.repeat is not None
+
+    def take_number(self, lane: Lane) -> None:
+        self._lane, self._sequence = lane, lane.take()
 
     async def execute(self) -> pb.PipeReply:
         """Makes attempts until one succeeds or no further one is allowed. The caller limits the time."""
@@ -299,9 +312,23 @@ class Call:
             failure = Failure.NO_QUORUM
         elif error.reason == "UNAUTHENTICATED" and endpoint.reauthenticate(pipe):
             failure = Failure.UNAUTHENTICATED
+        elif error.reason == "INVALID" and self._reset_clock(reply.error.server_hlc):
+            failure, self._next = Failure.ENDPOINT, endpoint
         else:
             failure = _retry.classify(error.reason)
         raise AttemptFailed(failure, error)
+
+    def _reset_clock(self, server_hlc: int) -> bool:
+        """If a rejected request ID came from a fast clock, adopts the node's clock, takes a new ID and returns true."""
+        if self.unknown or self._has_reset_clock or not (self._lane and self.identity and server_hlc):
+            return False
+        if (self.identity.id.issued >> _HLC_COUNTER_BITS) - (server_hlc >> _HLC_COUNTER_BITS) <= CLOCKS_APART_MAX_MS:
+            return False
+        self.router.shared.reset_clock(server_hlc)
+        self._has_reset_clock, self._next_issued, self.issued_min = True, server_hlc, 0
+        self._lane.restart()
+        self.take_number(self._lane)
+        return True
 
     def _may_change_region(self) -> bool:
         """With `ack_regions` or a weaker level, the caller relies on this region. A worker stays with its node."""
@@ -346,18 +373,29 @@ class Call:
             self._was_sent = True
 
         try:
-            reply = await pipe.call(self.request, before_send)
-        except NotSent:
-            raise self._not_sent(endpoint) from None
+            reply = await self._send(endpoint, pipe, before_send)
         except Broken as why:
             raise AttemptFailed(Failure.ENDPOINT, UnavailableError("CONNECTION_BROKEN", str(why))) from None
         self._accept(endpoint, pipe, reply)
         self.router.hedges.answered()
         return reply
 
-    def _not_sent(self, endpoint: Endpoint, why: str = "the connection broke") -> AttemptFailed:
+    async def _send(self, endpoint: Endpoint, pipe: Pipe, before_send: Callable[[], None]) -> pb.PipeReply:
+        def gives_up() -> bool:
+            # No other node accepts an acknowledgment.
+            return endpoint.silent and self._name != "ack" and self._has_healthy_alternative()
+
+        try:
+            return await pipe.call(self.request, before_send, gives_up)
+        except NotSent:
+            why = "the connection broke"
+            # A healthy node closes the connection of a client that was paused.
+            if not self._has_reconnected:
+                self._has_reconnected, self._next = True, endpoint
+        except Unconfirmed:
+            why = "the node does not respond"
         self._waits_for_slot = False
-        return AttemptFailed(Failure.ENDPOINT, unreachable(f"{endpoint.address.url}: {why}"))
+        raise AttemptFailed(Failure.ENDPOINT, unreachable(f"{endpoint.address.url}: {why}"))
 
     async def _write(self, endpoint: Endpoint) -> pb.PipeReply:
         assert self._write_class is not None
@@ -388,16 +426,7 @@ class Call:
 
         reply = None
         try:
-            reply = await pipe.call(
-                self.request, before_send, lambda: endpoint.silent and self._has_healthy_alternative()
-            )
-        except NotSent:
-            # A healthy node closes the connection of a client that was paused.
-            if not self._has_reconnected:
-                self._has_reconnected, self._next = True, endpoint
-            raise self._not_sent(endpoint) from None
-        except Unconfirmed:
-            raise self._not_sent(endpoint, "the node does not respond") from None
+            reply = await self._send(endpoint, pipe, before_send)
         except Broken as why:
             # Resolving the outcome is worth pauses and further rounds.
             self._no_quorum = None
@@ -425,10 +454,11 @@ class Call:
         if self.unknown and self.identity:
             attempt = self.attempts if self.repeat else self.attempts - 1
             first_node, first_level = self.identity.node, _wire.encode_level(self.identity.level)
-        elif self.sequence:
+        elif self._sequence:
             # An attempt that applied nothing does not count. It gets a new clock value, because a node that has
             # restarted since would take the old one as a sign that it may have forgotten the request.
-            request_id = RequestId(*self.sequence, max(self.issued_min, self.router.shared.newest_hlc))
+            issued = self._next_issued or max(self.issued_min, self.router.shared.newest_hlc)
+            request_id, self._next_issued = RequestId(*self._sequence, issued), 0
             self.identity = Unfinished(request_id, cast(WriteLevel | None, self.level), node)
             attempt, first_node, first_level = 0, "", pb.LEVEL_UNSPECIFIED
         else:

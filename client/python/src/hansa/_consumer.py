@@ -12,6 +12,7 @@ from typing import Self
 from . import _wire
 from ._core import TIMEOUT_MAX, Core
 from ._errors import HansaError, invalid, naming
+from ._signatures import checked
 from ._tasks import join, log, wait_for_event
 from ._types import Delivery, Duration, Failed, to_seconds
 from .generated import kv_pb2 as pb
@@ -45,6 +46,7 @@ class AsyncConsumer:
             if deliveries := await self.pull():
                 return deliveries
 
+    @checked
     async def pull(self, limit: int = 100, *, wait: Duration = 10.0) -> list[Delivery]:
         """Returns up to `limit` changes, at most one per partition key. Waits up to `wait` seconds for the first.
 
@@ -114,6 +116,7 @@ class AsyncConsumer:
             # The node delivers the changes again after the acknowledgment timeout.
             log.debug("cannot release a pull's changes: %s", error)
 
+    @checked
     async def ack(
         self, done: Iterable[Delivery] = (), *, failed: Iterable[Failed] = (), released: Iterable[Delivery] = ()
     ) -> list[Delivery]:

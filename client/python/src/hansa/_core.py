@@ -126,8 +126,10 @@ class Core:
         call = Call(runtime.router, request, effect, self._timeout(timeout), level, repeat)
         if repeat or session or effect is Effect.CLEAR:
             return await self._run(runtime, call, session, traceparent)
-        lane = runtime.idle_lanes.pop() if runtime.idle_lanes else Lane()
-        call.sequence = lane.take()
+        # A clock reset replaces the list, which also discards the lanes that are in use.
+        idle_lanes = runtime.shared.idle_lanes
+        lane = idle_lanes.pop() if idle_lanes else Lane()
+        call.take_number(lane)
         is_known = False
         try:
             result = await self._run(runtime, call, None, traceparent)
@@ -140,7 +142,7 @@ class Core:
             # Nodes remember a limited number of lanes, so lanes are reused. After an unknown outcome, the lane's next
             # write to the same row would replace the record that `repeat` needs.
             if is_known or not call.unknown:
-                runtime.idle_lanes.append(lane)
+                idle_lanes.append(lane)
 
     async def change_consumer(self, request: pb.ConsumersRequest) -> None:
         """Such a request has no level and no request ID, and can be retried anywhere like a strong put."""
@@ -178,10 +180,10 @@ class Core:
         async with session.turns.take():
             call.waits_for_session = False
             if call.effect not in (Effect.READ, Effect.CLEAR) and call.repeat is None:
-                call.sequence = session.lane.take()
+                call.take_number(session.lane)
             call.options.session_token, call.issued_min = session.token, session.issued
             try:
                 return await call.execute()
             finally:
-                session.issued = max(session.issued, call.router.shared.newest_hlc)
+                session.issued = max(call.issued_min, call.router.shared.newest_hlc)
                 session.token = call.session_token or session.token

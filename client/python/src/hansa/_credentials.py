@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ._errors import invalid
 from ._fork import delaying_forks
+from ._signatures import check_types
 from ._tasks import in_thread
 
 # A token has about 50 characters. The limit catches a path that names the wrong file.
@@ -30,6 +31,9 @@ class Certs:
 
     directory: str | os.PathLike[str]
     user: str | None = None
+
+    def __post_init__(self) -> None:
+        check_types("Certs", Certs, vars(self))
 
 
 @dataclass(frozen=True)

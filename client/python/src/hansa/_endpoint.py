@@ -16,6 +16,7 @@ from ._credentials import Address, Credentials
 from ._errors import HansaError, InvalidError, closed, unreachable
 from ._grpc import Connection
 from ._pipe import SILENT_AFTER, Pipe
+from ._session_state import Lane
 from ._tasks import SilenceTimer, Tasks, jitter, join
 from ._write_health import WriteClass, WriteHealth
 from .generated import admin_pb2
@@ -52,6 +53,7 @@ class SharedState:
         self.cluster_id: str | None = None
         self.newest_hlc = 0
         self.newest_epoch = 0
+        self.idle_lanes: list[Lane] = []
         # Wall-clock time, because the monotonic clock stops while the machine is suspended.
         self._hlc_seen_at = time.time()
 
@@ -61,6 +63,10 @@ class SharedState:
         if 0 < self.newest_epoch < epoch:
             self.rediscover.set()
         self.newest_epoch = max(self.newest_epoch, epoch)
+
+    def reset_clock(self, server_hlc: int) -> None:
+        """Replaces a clock value that came from a node with a fast clock, and discards the lanes that may have used it."""
+        self.newest_hlc, self.idle_lanes = server_hlc, []
 
     @property
     def clock_is_old(self) -> bool:

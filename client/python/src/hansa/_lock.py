@@ -20,6 +20,7 @@ from ._core import TIMEOUT_MAX, Core
 from ._errors import ConflictError, HansaError, InvalidError, UnavailableError, invalid, naming
 from ._fork import ProcessId, process_id
 from ._retry import Effect
+from ._signatures import checked
 from ._tasks import Place, jitter, join, log, wait_for_event
 from ._types import Duration, Lookup, ReadLevel, to_seconds
 from .generated import kv_pb2 as pb
@@ -118,6 +119,7 @@ class AsyncLock:
         with naming("release", self._keyspace, self._key):
             await self._release()
 
+    @checked
     async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is no longer held. Returns false if it is still held after `timeout` seconds."""
         if self._tenure and self.held:
@@ -175,12 +177,12 @@ class AsyncLock:
         try:
             while True:
                 is_last = time.monotonic() >= until
-                looks_taken = not may_be_stored and await self._looks_taken()
+                looks_taken = not expects_own and await self._looks_taken(value)
                 # The local replica can be out of date, so it does not decide the last attempt.
                 if is_last or not looks_taken:
                     try:
-                        if not may_be_stored and (looks_taken or was_taken):
-                            await self._require_free()
+                        if not expects_own and (looks_taken or was_taken):
+                            await self._require_free(value)
                         sent, was_stored, may_be_stored = time.monotonic(), may_be_stored, True
                         try:
                             fence = await self._store(value, value if expects_own else None)
@@ -210,18 +212,19 @@ class AsyncLock:
             if may_be_stored and runtime.place.is_current:
                 runtime.cleanup.spawn(self._delete(value))
 
-    async def _looks_taken(self) -> bool:
+    async def _looks_taken(self, own: bytes) -> bool:
         try:
-            return (await self._read("eventual")).found
+            row = await self._read("eventual")
         except HansaError as error:
             # This read only saves work. The requests that follow report any problem.
             log.debug("cannot read a lock in `%s`: %s", self._keyspace, error)
             return False
+        return row.found and row.value != own
 
-    async def _require_free(self) -> None:
-        """Fails as a compare-and-set would if the lock is taken."""
+    async def _require_free(self, own: bytes) -> None:
+        """Fails as a compare-and-set would if another owner holds the lock."""
         row = await self._read("strong")
-        if row.found:
+        if row.found and row.value != own:
             error = ConflictError("CONDITION_FAILED", "another owner holds the lock: try again, or increase `wait`")
             error.etag, error.current = row.etag, row
             raise error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import inspect
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar, Unpack, cast
 
@@ -14,6 +15,7 @@ from ._errors import HansaError, IndeterminateError, InvalidError, invalid
 from ._pages import AsyncItems, AsyncPages
 from ._retry import Effect
 from ._session_state import SessionState
+from ._signatures import check_types
 from ._types import (
     BatchResult,
     ClearOptions,
@@ -81,7 +83,8 @@ class AsyncOperations:
 
         If the row still has the version `unless_etag`, the result omits its contents and is marked `unchanged`.
         """
-        body = pb.GetRequest(**_row(keyspace, key, sort, field), options=pb.RequestOptions(unless_etag=unless_etag))
+        known = pb.RequestOptions(unless_etag=_optional(unless_etag))
+        body = pb.GetRequest(**_row(keyspace, key, sort, field), options=known)
         reply, receipt = await self._core.read(pb.PipeRequest(get=body), self._session, **options)
         row = reply.get
         unchanged = bool(unless_etag) and row.found and row.etag == unless_etag and not row.WhichOneof("content")
@@ -94,9 +97,11 @@ class AsyncOperations:
     ) -> BatchResult:
         """Reads 1 to 100 rows, each given as `key` or `(key, sort)`. The result is not a snapshot."""
         if isinstance(keys, str | bytes):
-            raise TypeError("expected a list of keys, not a single key")
+            raise TypeError("batch_get(): `keys` must be a list of keys, not a single key")
         body = pb.BatchGetRequest(keyspace=keyspace)
-        for item in keys:
+        items = list(keys)
+        check_types("batch_get", inspect.unwrap(AsyncOperations.batch_get), {"keys": items})
+        for item in items:
             key, sort = item if isinstance(item, tuple) else (item, b"")
             body.keys.add(key=to_bytes(key), sort=to_bytes(sort))
         reply, receipt = await self._core.read(pb.PipeRequest(batch_get=body), self._session, **options)
@@ -138,7 +143,7 @@ class AsyncOperations:
         sort_prefix: Data = b"",
         keys_only: bool = False,
         page_size: int = 100,
-        page_token: bytes | str = b"",
+        page_token: bytes | str | None = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
         """Iterates over the rows of one partition key in sort key order. A missing or empty key is an error.
@@ -160,7 +165,7 @@ class AsyncOperations:
         key_prefix: Data = b"",
         keys_only: bool = False,
         page_size: int = 100,
-        page_token: bytes | str = b"",
+        page_token: bytes | str | None = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
         """Iterates over a keyspace shard by shard. With `key`, it does the same as `query`.
@@ -186,7 +191,7 @@ class AsyncOperations:
         sort: Data = b"",
         keys_only: bool = False,
         page_size: int = 100,
-        page_token: bytes | str = b"",
+        page_token: bytes | str | None = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
         """Iterates over the fields of one map. A set field has one row for each element. Bounds apply to field names."""
@@ -208,7 +213,7 @@ class AsyncOperations:
         sort: Data = b"",
         field: Field | None = None,
         page_size: int = 100,
-        page_token: bytes | str = b"",
+        page_token: bytes | str | None = b"",
         **options: Unpack[RangeOptions],
     ) -> AsyncItems[bytes]:
         """Iterates over the elements of a set in byte order. The timeout applies to each page."""
@@ -226,14 +231,14 @@ class AsyncOperations:
         key_prefix: Data = b"",
         limit: int | None = None,
         page_size: int = 100,
-        page_token: bytes | str = b"",
+        page_token: bytes | str | None = b"",
         **options: Unpack[ReadOptions],
     ) -> AsyncItems[bytes]:
         """Iterates over the partition keys that have at least one row, shard by shard."""
         body = pb.ScanRequest(keyspace=keyspace, key_prefix=to_bytes(key_prefix), page_size=page_size)
         request, ranged = pb.PipeRequest(scan=body), cast(RangeOptions, {**options, "limit": limit})
 
-        def pages(token: bytes | str) -> AsyncPages[bytes]:
+        def pages(token: bytes | str | None) -> AsyncPages[bytes]:
             select = pb.RANGE_SELECT_PARTITION_KEYS
             return self._pages(
                 "partition_keys", request, select, ranged, token, lambda reply: (it.key for it in reply.rows)
@@ -246,7 +251,7 @@ class AsyncOperations:
         return AsyncItems(pages(page_token), count)
 
     def _rows(
-        self, call: str, body: pb.ScanRequest, keys_only: bool, page_token: bytes | str, options: RangeOptions
+        self, call: str, body: pb.ScanRequest, keys_only: bool, page_token: bytes | str | None, options: RangeOptions
     ) -> AsyncItems[Row]:
         def rows(reply: pb.ScanReply) -> Iterable[Row]:
             # Nodes of version 0.1.0 ignore the key prefix.
@@ -267,7 +272,7 @@ class AsyncOperations:
         template: pb.PipeRequest,
         select: pb.RangeSelect,
         options: RangeOptions,
-        page_token: bytes | str,
+        page_token: bytes | str | None,
         items: Callable[[Any], Iterable[T]],
     ) -> AsyncPages[T]:
         """Returns the pages of a scan or a set. `items` extracts the items from the body of a reply."""
@@ -307,7 +312,7 @@ class AsyncOperations:
         it is added as a sibling.
         """
         row = _row(keyspace, key, sort, field)
-        body = pb.PutRequest(**row, value=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl), context=context)
+        body = pb.PutRequest(**row, value=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl), context=_optional(context))
         return await self._write(pb.PipeRequest(put=body), Effect.IDEMPOTENT, options)
 
     @operation(WriteOptions, if_none={"context": "deletes all siblings in a multi keyspace"})
@@ -322,7 +327,7 @@ class AsyncOperations:
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
         """Deletes a register, siblings, or the observed increments of a counter. An absent row is not an error."""
-        body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=context)
+        body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=_optional(context))
         return await self._write(pb.PipeRequest(delete=body), Effect.IDEMPOTENT, options)
 
     # `repeat` passes this check, so that the method can explain why it does not take one.
@@ -388,7 +393,7 @@ class AsyncOperations:
         body = pb.CompareAndSetRequest(
             **_row(keyspace, key, sort, field),
             value=_optional(value),
-            expect_etag=if_etag,
+            expect_etag=_optional(if_etag),
             expect_value=_optional(if_value),
             ttl_ms=_wire.ttl_ms(ttl),
         )

@@ -1,7 +1,8 @@
 """One `Kv.Pipe` stream to a node: many requests at once, with replies in any order.
 
 A node closes a connection whose client has been paused for long. A write that is sent before the client notices would
-have an unknown outcome. A write therefore needs a *confirmed* stream: the node has answered a recent request or ping.
+have an unknown outcome. A read would move to another node. A request therefore needs a *confirmed* stream: the node has
+answered a recent request or ping.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class NotSent(Exception):
 
 
 class Unconfirmed(Exception):
-    """The caller gave up on a silent node before the write was queued."""
+    """The caller gave up on a silent node before the request was queued."""
 
 
 class Broken(Exception):
@@ -102,7 +103,7 @@ class Pipe:
         self._open = {0: _OpenRequest(self._greeting, [])}
         self._pings: dict[int, _Moment] = {}
         self._confirmed = self._pinged = _Moment.now()
-        # Wakes the writes that wait for a confirmation.
+        # Wakes the requests that wait for a confirmation.
         self._changed = asyncio.Event()
         self._stream = Stream(self._deliver, self._ended, self._hear)
 
@@ -133,12 +134,12 @@ class Pipe:
         self.connection.keep_alive()
 
     async def call(
-        self, request: pb.PipeRequest, before_send: Callable[[], None], gives_up: Callable[[], bool] | None = None
+        self, request: pb.PipeRequest, before_send: Callable[[], None], gives_up: Callable[[], bool]
     ) -> pb.PipeReply:
         """Waits for capacity, runs `before_send`, sends the request and returns the reply.
 
         `before_send` may change the request or raise an exception. Cancelling the caller cancels the request.
-        A write passes `gives_up`. It then also waits for a confirmed stream, unless that function returns true.
+        The request also waits for a confirmed stream, unless `gives_up` returns true.
         """
         needed = [self._slots]
         if _wire.body_name(request) in ("changes", "pull"):
@@ -148,8 +149,7 @@ class Pipe:
             for slot in needed:
                 await slot.acquire()
                 held.callback(slot.release)
-            if gives_up:
-                await self._confirm(gives_up)
+            await self._confirm(gives_up)
             if not self.is_open:
                 raise NotSent
             before_send()
@@ -162,14 +162,14 @@ class Pipe:
             return
         if self._pinged.age() > limit:
             self._ping()
-        # On a slow link, the reply can take longer than the limit. It still confirms the stream for this write.
+        # On a slow link, the reply can take longer than the limit. It still confirms the stream for this request.
         pinged = self._pinged
         while self.is_open and self._confirmed < pinged and self._confirmed.age() > limit:
             if gives_up():
                 raise Unconfirmed
             await self._changed.wait()
 
-    def _wake_writes(self) -> None:
+    def _wake_requests(self) -> None:
         self._changed.set()
         self._changed.clear()
 
@@ -251,7 +251,7 @@ class Pipe:
         self.is_open, self._why_closed = False, why
         self._timer.cancel()
         self.connection.close(why)
-        self._wake_writes()
+        self._wake_requests()
         for request_id in list(self._open):
             self._finish(request_id, unanswered if request_id else None)
 
@@ -261,7 +261,7 @@ class Pipe:
         if delay <= 0:
             if self._has_pinged:
                 self._observer.on_silence()
-                self._wake_writes()
+                self._wake_requests()
             else:
                 self._ping()
             self._has_pinged, delay = True, SILENT_AFTER
@@ -281,7 +281,7 @@ class Pipe:
         entry = self._open.get(reply.id)
         if sent := entry.sent if entry else self._pings.pop(reply.id, None):
             self._confirmed = max(self._confirmed, sent)
-            self._wake_writes()
+            self._wake_requests()
         if self._observer:
             self._observer.on_message(_wire.header(reply))
             if entry:

@@ -11,7 +11,6 @@ from collections.abc import AsyncGenerator
 from ._discovery import Discovery
 from ._errors import HansaError, invalid
 from ._router import Router
-from ._session_state import Lane
 from ._tasks import Place, Tasks, join
 
 # The time for which closing waits for acknowledgments and for the release of locks and pulled changes, in seconds.
@@ -27,7 +26,6 @@ class Runtime:
         self.shared = router.shared
         # Work that must finish even though its caller was cancelled.
         self.cleanup = Tasks()
-        self.idle_lanes: list[Lane] = []
         self.calls_in_flight = 0
         self._discover_every = discover_every
         self._starting: asyncio.Task[None] | None = None

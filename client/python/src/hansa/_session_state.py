@@ -40,16 +40,20 @@ class Lane:
     next_seq: int = 1
     process: ProcessId = field(default_factory=process_id)
 
+    def restart(self) -> None:
+        """Continues under a new ID."""
+        self.session, self.next_seq, self.process = _random_session(), 1, process_id()
+
     def leave_parent(self) -> None:
         """In a forked process, continues under a new ID. A node would take two writes with one ID for duplicates."""
         if self.process != process_id():
-            self.session, self.next_seq, self.process = _random_session(), 1, process_id()
+            self.restart()
 
     def skip(self, count: int) -> None:
         """Skips request numbers. When they run out, the lane continues under a new ID."""
         self.next_seq += count
         if self.next_seq > _SEQ_MAX:
-            self.session, self.next_seq = _random_session(), 1
+            self.restart()
 
     def take(self) -> tuple[int, int]:
         """Returns the next ID and number. The number is used up, whatever becomes of the write."""

@@ -18,6 +18,7 @@ from ._lock import AsyncLock
 from ._loop_thread import LoopThread
 from ._operations import AsyncOperations
 from ._pages import AsyncItems
+from ._signatures import checked
 from ._types import ChangePage, Delivery, Duration, EndpointInfo, Page
 
 P = ParamSpec("P")
@@ -154,6 +155,7 @@ class Lock(_Wrapper):
 
     release = _blocking(AsyncLock.release)
 
+    @checked
     def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is no longer held. Returns false if it is still held after `timeout` seconds."""
         return not self.held or self._thread.call(lambda: self._inner.wait_lost(timeout))
@@ -224,6 +226,7 @@ class Client(Operations):
     See `AsyncClient` for its arguments.
     """
 
+    @checked
     def __init__(
         self,
         endpoints: str | Iterable[str],

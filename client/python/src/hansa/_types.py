@@ -9,6 +9,8 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
 from typing import Generic, Literal, TypeAlias, TypedDict, TypeVar, cast
 
+from ._signatures import check_types, checked
+
 T = TypeVar("T")
 
 Data: TypeAlias = bytes | bytearray | memoryview | str
@@ -45,6 +47,7 @@ class Field:
     type: FieldType
     name: bytes
 
+    @checked
     def __init__(self, type: FieldType, name: Data) -> None:
         object.__setattr__(self, "type", type)
         object.__setattr__(self, "name", to_bytes(name))
@@ -60,6 +63,9 @@ class Wish:
     """The time after which the node falls back to the next wish."""
     max_staleness: Duration | None = None
     """Required at level `bounded`."""
+
+    def __post_init__(self) -> None:
+        check_types("Wish", Wish, vars(self))
 
 
 @dataclass(frozen=True)
@@ -325,6 +331,9 @@ class Failed:
     """Recorded if the change becomes a dead letter."""
     after: Duration | None = None
     """The delay before the next attempt. By default, it starts at 1 s and doubles."""
+
+    def __post_init__(self) -> None:
+        check_types("Failed", Failed, vars(self))
 
 
 @dataclass(frozen=True, kw_only=True)
