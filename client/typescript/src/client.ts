@@ -78,7 +78,7 @@ export class Client extends Operations {
   }
 
   /** Starts a session. With the `token` or `tokenText` of another session, it sees everything that session has seen. */
-  session(token?: Uint8Array | string): Session {
+  session(token?: Uint8Array | string | null): Session {
     try {
       const seen = wire.token(token, "token");
       if (seen && seen.length > TOKEN_BYTES_MAX) {

@@ -2,6 +2,7 @@
 
 import { asPartOf } from "./calls.js";
 import type { Start, StreamLevel } from "./changes.js";
+import { performance } from "./clock.js";
 import { isTemporary } from "./errors.js";
 import { execute } from "./execute.js";
 import { callOptions } from "./operations.js";

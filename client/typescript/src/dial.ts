@@ -10,6 +10,7 @@ import { createSecureContext, type SecureContext } from "node:tls";
 
 import * as grpc from "@grpc/grpc-js";
 
+import { wallClock } from "./clock.js";
 import type { Certs, ConnectOptions } from "./config.js";
 import { describe, invalid } from "./errors.js";
 import { checkOptions } from "./options.js";
@@ -236,7 +237,7 @@ async function readCerts({ dir, user }: Certs): Promise<SecureContext> {
     const [cert, key] = await Promise.all([readFile(join(dir, `${user}.crt`)), readFile(join(dir, `${user}.key`))]);
     // A node rejects an expired certificate after the client's side of the handshake, which looks like a broken connection.
     const { validTo } = new X509Certificate(cert);
-    if (Date.parse(validTo) < Date.now()) throw new Error(`${user}.crt expired on ${validTo}: renew it`);
+    if (Date.parse(validTo) < wallClock.now()) throw new Error(`${user}.crt expired on ${validTo}: renew it`);
     return createSecureContext({ ca, cert, key, minVersion: "TLSv1.3" });
   } catch (error) {
     throw invalid(`cannot use the certificates in ${dir}: ${describe(error)}`, "certs");

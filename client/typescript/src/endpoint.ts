@@ -3,11 +3,13 @@
 // Connecting and health tracking run in the background. A call only waits for their results, so a short deadline or a
 // cancellation cannot hide a failure.
 
+import { performance } from "./clock.js";
 import type { Address, Dialer } from "./dial.js";
 import { describe, HansaError, invalid, unreachable } from "./errors.js";
 import type { TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import { SILENT_AFTER_MS } from "./liveness.js";
 import { Pipe, type PipeObserver } from "./pipe.js";
+import type { Lane } from "./request-ids.js";
 import { ignore, Interrupted, jitter, Scope } from "./scope.js";
 import * as wire from "./wire.js";
 import { WriteHealth, type WriteClass } from "./write-health.js";
@@ -27,6 +29,8 @@ export class Shared {
   /** The newest clock value that any node has reported. Replies to pings keep it fresh while the client is idle. */
   newestHlc = 0n;
   newestEpoch = 0n;
+  /** Nodes remember a bounded number of lanes, so the pool grows only to the peak number of concurrent writes. */
+  idleLanes: Lane[] = [];
   /** Makes discovery fetch the topology early. */
   rediscover: () => void = ignore;
 
@@ -34,6 +38,12 @@ export class Shared {
     readonly dialer: Dialer,
     readonly connectTimeoutMs: number,
   ) {}
+
+  /** Replaces a clock value that came from a node with a fast clock, and discards the lanes that may have used it. */
+  resetClock(hlc: bigint): void {
+    this.newestHlc = hlc;
+    this.idleLanes = [];
+  }
 
   observe(reply: wire.ReplyBody): void {
     const hlc = wire.serverHlc(reply);

@@ -2,6 +2,7 @@
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 
+import { clearTimeout, performance, setTimeout } from "./clock.js";
 import type { Endpoint } from "./endpoint.js";
 import { amend, HansaError, invalid, unreachable } from "./errors.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
@@ -74,6 +75,7 @@ class Call {
   #waitsFor: "session" | "connection" | "slot" | "confirmation" | "reply" = "connection";
   /** Whether an attempt may have been applied. */
   #isUnknown: boolean;
+  #lane: ids.Lane | undefined;
   #number: ids.RequestNumber | undefined;
   /** The ID of the first attempt that may have been applied, or else of the latest attempt. */
   #named: ids.Unfinished | undefined;
@@ -87,6 +89,9 @@ class Call {
   #noQuorum: HansaError | undefined;
   #hasReauthenticated = false;
   #hasReconnected = false;
+  #hasResetClock = false;
+  /** The endpoint and the clock value for the attempt after a clock reset. The fast node may have sent more values since. */
+  #resend: { endpoint: Endpoint; issued: bigint } | undefined;
 
   constructor(
     private readonly router: Router,
@@ -144,7 +149,7 @@ class Call {
     await session.turn.acquire(this.#scope);
     try {
       this.#waitsFor = "connection";
-      if (this.#needsNumber) this.#number = session.lane.take();
+      if (this.#needsNumber) this.#takeNumber(session.lane);
       const reply = await this.#retry();
       this.#updateSession(reply);
       return reply;
@@ -156,17 +161,23 @@ class Call {
 
   async #inOwnLane(): Promise<wire.ReplyBody> {
     if (!this.#needsNumber) return this.#retry();
-    const lane = this.router.idleLanes.pop() ?? new ids.Lane();
-    this.#number = lane.take();
+    // A clock reset replaces the list, which also discards the lanes that are in use.
+    const { idleLanes } = this.router.shared;
+    const lane = idleLanes.pop() ?? new ids.Lane();
+    this.#takeNumber(lane);
     try {
       const reply = await this.#retry();
-      this.router.idleLanes.push(lane);
+      idleLanes.push(lane);
       return reply;
     } catch (error) {
       // A later write in this lane could replace the node's record of an unknown outcome, which `repeat` needs.
-      if (!this.#isUnknown) this.router.idleLanes.push(lane);
+      if (!this.#isUnknown) idleLanes.push(lane);
       throw error;
     }
+  }
+
+  #takeNumber(lane: ids.Lane): void {
+    [this.#lane, this.#number] = [lane, lane.take()];
   }
 
   /** Makes attempts until one succeeds or no further attempt is allowed. */
@@ -201,6 +212,10 @@ class Call {
   /** Returns whether to make another attempt, after any pause that the failure requires. */
   async #prepareRetry(endpoint: Endpoint, { failure, error }: FailedAttempt): Promise<boolean> {
     if (failure === "permanent" || this.#target === "nowhere") return false;
+    if (failure === "clockAhead") {
+      this.#tried.delete(endpoint);
+      return true;
+    }
     if (failure === "closedWhileIdle" && !this.#hasReconnected) {
       this.#hasReconnected = true;
       this.#tried.delete(endpoint);
@@ -252,7 +267,8 @@ class Call {
           : "no endpoint is in the home region, and the client is restricted to that region: add an endpoint there";
         throw this.#residency ?? unreachable(why);
       }
-      const endpoint = allowed.find((it) => !this.#tried.has(it));
+      const untried = allowed.filter((it) => !this.#tried.has(it));
+      const endpoint = untried.find((it) => it === this.#resend?.endpoint) ?? untried[0];
       if (endpoint) {
         this.#tried.add(endpoint);
         return endpoint;
@@ -327,6 +343,7 @@ class Call {
     const reply = await pipe.request(scope, this.body, {
       prepare: () => this.#setOptions(endpoint),
       sent: () => (this.#waitsFor = "reply"),
+      prefersOther: () => this.#prefersOther(endpoint),
     });
     if (reply.case !== "error") {
       this.router.readAnswered();
@@ -369,10 +386,7 @@ class Call {
       // A timer can fire up to a millisecond early.
       stallTimer = setTimeout(missed, STALLED_AFTER_MS + 2);
     };
-    const prefersOther = () => {
-      this.#waitsFor = "confirmation";
-      return endpoint.silent && this.#allowed().some((it) => !this.#tried.has(it) && !it.down && !it.silent);
-    };
+    const prefersOther = () => this.#prefersOther(endpoint);
     let reply;
     try {
       reply = await pipe.request(this.#scope, this.body, { prepare, sent, prefersOther });
@@ -401,7 +415,32 @@ class Call {
     const isOutcome = error.reason === "CONDITION_FAILED" && this.#level === "strong";
     this.#isUnknown = wasUnknown && !isOutcome;
     this.#first = firstBefore;
+    if (error.reason === "INVALID" && this.#resetClock(endpoint, reply.value.serverHlc)) {
+      throw new FailedAttempt("clockAhead", error);
+    }
     throw this.#rejection(endpoint, pipe, error);
+  }
+
+  /** If a rejected request ID came from a fast clock, adopts the node's clock, takes a new ID and returns true. */
+  #resetClock(endpoint: Endpoint, serverHlc: bigint): boolean {
+    if (this.#isUnknown || this.#hasResetClock || !this.#lane) return false;
+    if (!this.#named || !ids.isAhead(this.#named.issued, serverHlc)) return false;
+    this.#hasResetClock = true;
+    this.router.shared.resetClock(serverHlc);
+    if (this.plan.session) this.plan.session.issued = 0n;
+    this.#lane.restart();
+    this.#takeNumber(this.#lane);
+    this.#resend = { endpoint, issued: serverHlc };
+    return true;
+  }
+
+  /** Returns whether a request that is waiting for a confirmed stream should move to another endpoint. */
+  #prefersOther(endpoint: Endpoint): boolean {
+    // The other request of a hedged read may have been sent.
+    if (this.#writeClass || this.#waitsFor !== "reply") this.#waitsFor = "confirmation";
+    // No other node accepts an acknowledgment.
+    if (!endpoint.silent || this.body.case === "ack") return false;
+    return this.#allowed().some((it) => !this.#tried.has(it) && !it.down && !it.silent);
   }
 
   /** Returns the endpoint's pipe if its handshake allows this attempt. What was known about the endpoint may be outdated. */
@@ -453,7 +492,8 @@ class Call {
       });
     }
     // Attempts that applied nothing do not count. A node that has restarted since would reject their older clock value.
-    const issued = max(this.router.shared.newestHlc, this.plan.session?.issued ?? 0n);
+    const issued = this.#resend?.issued ?? max(this.router.shared.newestHlc, this.plan.session?.issued ?? 0n);
+    this.#resend = undefined;
     this.#named = { session, seq, issued, level: this.#level, node };
     return create(pb.RequestIdSchema, { session, seq, issuedHlc: issued });
   }
@@ -491,7 +531,7 @@ class Call {
     if (this.#noQuorum) return this.#noQuorum;
     switch (this.#waitsFor) {
       case "confirmation":
-        return unreachable("the write was not sent, because the node did not answer a ping before the deadline");
+        return unreachable("the request was not sent, because the node did not answer a ping before the deadline");
       case "reply":
         return deadlineExceeded("the deadline passed before a reply arrived: increase it or choose another level");
       case "session":

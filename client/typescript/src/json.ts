@@ -3,6 +3,12 @@
 import { isUtf8 } from "node:buffer";
 import { isUint8Array } from "node:util/types";
 
+/** @internal Whether a value has the form that `JSON.stringify` gives a Buffer. Its `data` can contain anything. */
+export function isBufferJson(value: unknown): value is { data: unknown[] } {
+  const { type, data } = (value ?? {}) as { type?: unknown; data?: unknown };
+  return type === "Buffer" && Array.isArray(data);
+}
+
 function toJSON(this: object): object {
   // An application that has chosen its own form for bigints keeps it.
   if ("toJSON" in BigInt.prototype) return { ...this };

@@ -1,8 +1,9 @@
 // Decides whether a stream is alive, from the messages and the bytes that arrive on its connection.
 //
 // On a slow link, a ping waits behind a large value, so received bytes count as well. Time during which this process did not
-// run does not count against the node. The node may have closed the connection in that time, so a write first confirms it.
+// run does not count against the node. The node may have closed the connection in that time, so a request first confirms it.
 
+import { clearInterval, performance, setInterval, wallClock } from "./clock.js";
 import { TICK_MS } from "./scope.js";
 
 /** A quiet node is pinged after this time, and is silent if the ping has no reply for the same time. */
@@ -17,10 +18,10 @@ const CONTROL_BYTES_MAX = 200;
 /** A time on both clocks, because the monotonic clock stops while the machine is suspended. */
 export class Instant {
   readonly monotonic = performance.now();
-  readonly #wall = Date.now();
+  readonly #wall = wallClock.now();
 
   get ageMs(): number {
-    return Math.max(performance.now() - this.monotonic, Date.now() - this.#wall);
+    return Math.max(performance.now() - this.monotonic, wallClock.now() - this.#wall);
   }
 }
 
@@ -87,7 +88,7 @@ export class Liveness {
   /** Whether the node cannot have closed the connection because of this client's silence. */
   get isConfirmed(): boolean {
     if (this.#confirmedAt.ageMs <= CONFIRMED_FOR_MS + this.#roundTripMs) return true;
-    // On a saturated link every reply is late, and a write would wait forever. A late reply that has just arrived also
+    // On a saturated link every reply is late, and a request would wait forever. A late reply that has just arrived also
     // confirms the stream, if the process has been running since it sent the request.
     const hasRun = this.#resumedAt < this.#confirmedAt.monotonic && this.#tickedAt.ageMs < PAUSED_AFTER_MS;
     return hasRun && this.#answeredAt.ageMs < TICK_MS;

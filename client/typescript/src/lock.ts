@@ -7,6 +7,7 @@
 import { randomBytes } from "node:crypto";
 
 import { asPartOf } from "./calls.js";
+import { performance } from "./clock.js";
 import { amend, HansaError, invalid, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
@@ -49,11 +50,11 @@ class Register {
     this.value = Buffer.from(`hansa-lock/1 ${randomBytes(16).toString("hex")} ${owner}`);
   }
 
-  /** Returns the register if it has a value. */
-  async read(level: pb.Level, parent: Scope): Promise<Found | undefined> {
+  /** Returns the register if it has the value of another holder. */
+  async readOther(level: pb.Level, parent: Scope): Promise<Found | undefined> {
     const body = { case: "get", value: { keyspace: this.origin.keyspace, key: this.key } } as const;
     const row = wire.found((await execute(this.router, body, { effect: "read", options: { level }, parent })).reply);
-    return row.value && row;
+    return row.value && !row.value.equals(this.value) ? row : undefined;
   }
 
   /** Stores the value with a new lease. Returns the fencing number, or 0 if the reply has none. */
@@ -139,7 +140,7 @@ export class Lock {
         const isLast = performance.now() >= until;
         let error: HansaError;
         try {
-          if (!mayBeStored) await throwIfTaken(register, wasTaken, isLast, scope);
+          if (!expectsOwn) await throwIfTaken(register, wasTaken, isLast, scope);
           const sentAt = performance.now();
           const fence = await register.store(expectsOwn, scope);
           mayBeStored = true;
@@ -158,12 +159,12 @@ export class Lock {
         }
         scope.throwIfEnded();
         if (isConflict(error)) {
-          wasTaken = true;
           const mayBeOwn = !error.current || error.current.value?.equals(register.value);
           if (mayBeStored && !expectsOwn && mayBeOwn) {
             expectsOwn = true;
             continue;
           }
+          wasTaken = true;
         } else if (error.applied === "no" && !error.temporary) throw error;
         expectsOwn = false;
         const leftMs = until - performance.now();
@@ -255,9 +256,9 @@ export class Lock {
  * keep waiting. After a waiter has seen a holder, only a strong read shows that the lock is free.
  */
 async function throwIfTaken(register: Register, wasTaken: boolean, isLast: boolean, scope: Scope): Promise<void> {
-  let current = await register.read(pb.Level.EVENTUAL, scope).catch(() => undefined);
+  let current = await register.readOther(pb.Level.EVENTUAL, scope).catch(() => undefined);
   if (current ? isLast : wasTaken) {
-    current = await register.read(pb.Level.STRONG, scope).catch((error: unknown) => {
+    current = await register.readOther(pb.Level.STRONG, scope).catch((error: unknown) => {
       if (isTemporary(error)) throw error;
       // The user may lack the permission to read. The compare-and-set reports any other cause.
       return undefined;

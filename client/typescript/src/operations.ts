@@ -6,7 +6,7 @@ import { asPartOf, asyncCall, syncCall } from "./calls.js";
 import { amend, HansaError, invalid } from "./errors.js";
 import { execute, type BodyInit, type Plan, type ReplyOf } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
-import { serializable } from "./json.js";
+import { isBufferJson, serializable } from "./json.js";
 import { checkOptions } from "./options.js";
 import { Pages, type Fetch } from "./pages.js";
 import { parseUnfinished } from "./request-ids.js";
@@ -383,7 +383,7 @@ function rowAt(keyspace: string, key: t.Bytes, options: t.RowOptions) {
 }
 
 function batchKey(it: t.Bytes | t.BatchKey) {
-  if (typeof it === "string" || isUint8Array(it)) return rowKey(it, {});
+  if (typeof it === "string" || isUint8Array(it) || isBufferJson(it)) return rowKey(it as t.Bytes, {});
   checkOptions("a batch key", it);
   return { ...rowKey(it.key, it), element: wire.optionalBytes(it.element, "element") };
 }

@@ -1,9 +1,10 @@
 // The options of every call, and the check that keeps a call from ignoring one of them.
 //
-// The compiler finds a wrong option only in an object literal of a TypeScript file. A call that ignored a condition, a bound,
-// a time to live or a level would do more than its caller meant, so it fails. Any other unknown option causes a warning.
+// The compiler finds a wrong option only in an object literal of a TypeScript file. A call fails if ignoring an option would
+// widen it or drop a guarantee. Any other unknown option causes a warning, so that several calls can share one object.
 
 import { invalid } from "./errors.js";
+import { isBufferJson } from "./json.js";
 
 export interface Shape {
   /** The position of the options among the call's arguments. */
@@ -13,6 +14,8 @@ export interface Shape {
   implied?: Readonly<Record<string, unknown>>;
   /** The only guards that apply. By default, all do. */
   guards?: readonly string[];
+  /** The guards that only warn, because ignoring their options cannot widen this call. */
+  harmless?: readonly string[];
   /** Replaces the advice of a guard. */
   advice?: Readonly<Record<string, string>>;
   /** Options whose absence widens the call. If one is present but undefined, the caller probably lost its value. */
@@ -41,9 +44,28 @@ const RESULT = [
   "region",
 ];
 
+const ROW_PROPERTIES = new Set(["key", ...ROW, "element", ...RESULT]);
+
 const every = (guards: string[], advice: string) => Object.fromEntries(guards.map((it) => [it, advice]));
 const CONDITIONS = ["ifAbsent", "ifEtag", "ifValue", "conditions", "condition"];
 const BOUNDS = ["gte", "gt", "lte", "lt", "range"];
+
+const OF_WRITES = ["ifAbsent", "ifEtag", "ifValue", "context", "fence", "dryRun", "ttlMs", "leaseMs"];
+const OF_READS = ["maxStalenessMs", "wishes", "withinMs"];
+const OF_LISTS = ["limit", "descending", "pageToken", "keyPrefix", "slice", "currentOnly"];
+/** The call takes these as arguments. */
+const POSITIONAL = ["keyspace", "key"];
+const LIST = { harmless: [...OF_WRITES, "withinMs", "atLeast", "keyspace"] };
+const KEYED_LIST = { harmless: [...LIST.harmless, "key"] };
+const ROW_READ = {
+  harmless: [
+    ...[...OF_WRITES, ...OF_LISTS, ...POSITIONAL, ...CONDITIONS, ...BOUNDS],
+    ...["from", "prefix", "sortPrefix", "withinMs"],
+  ],
+};
+const ROW_WRITE = { harmless: [...OF_READS, ...OF_LISTS, ...POSITIONAL] };
+/** For calls that have no level, and neither return nor store rows. */
+const NO_ROWS = { harmless: [...OF_READS, ...OF_LISTS, "level", "ttlMs", "leaseMs", "context"] };
 
 const ALL_KEYS = "covers all partition keys";
 const STREAM = { key: { effect: ALL_KEYS, unless: "keyPrefix" }, keyPrefix: { effect: ALL_KEYS, unless: "key" } };
@@ -51,9 +73,12 @@ const BY_SORT = "use `sortPrefix`, or `get` for one row";
 const UPDATE = {
   at: 3,
   has: [...WRITE, ...ROW],
+  // An update can have a limit, as a quota does.
+  harmless: [...ROW_WRITE.harmless.filter((it) => it !== "limit"), "context"],
   advice: { ttlMs: "set `ttl` on the keyspace, because only a register has its own time to live" },
 };
 const LOCK = {
+  ...ROW_WRITE,
   has: ["leaseMs", "owner", "waitMs", "signal"],
   implied: { level: "strong" },
   advice: {
@@ -65,7 +90,7 @@ const LOCK = {
 };
 const IN_SPEC = every(["key", "keyPrefix", "prefix", "level", "from"], "set it in the spec of `createConsumer`");
 const PER_CALL = ["level", "maxStalenessMs", "wishes", "ackRegions", "ttlMs", "leaseMs", "keyPrefix", "prefix"];
-const MANAGE = { has: CALL, advice: IN_SPEC };
+const MANAGE = { has: CALL, advice: IN_SPEC, harmless: [...OF_READS, "ttlMs", "leaseMs", "context"] };
 
 /** Calls have their method's name. The other entries are objects within a call's arguments. */
 export const SHAPES = {
@@ -79,12 +104,23 @@ export const SHAPES = {
     guards: [...PER_CALL, "region", "stayInRegion"],
     advice: every(PER_CALL, "pass it to each call that needs it"),
   },
-  get: { at: 2, has: [...READ, ...ROW], advice: every(CONDITIONS, "use `getUnless` for a conditional read") },
-  getUnless: { at: 3, has: [...READ, ...ROW] },
-  contains: { at: 3, has: [...READ, ...ROW] },
-  batchGet: { at: 2, has: READ, advice: every([...ROW, "element"], "set it in each key, as in `{ key, sort }`") },
-  overlap: { at: 3, has: [...READ, "atLeast"] },
+  get: {
+    ...ROW_READ,
+    at: 2,
+    has: [...READ, ...ROW],
+    advice: every(CONDITIONS, "use `getUnless` for a conditional read"),
+  },
+  getUnless: { ...ROW_READ, at: 3, has: [...READ, ...ROW] },
+  contains: { ...ROW_READ, at: 3, has: [...READ, ...ROW] },
+  batchGet: {
+    ...ROW_READ,
+    at: 2,
+    has: READ,
+    advice: every([...ROW, "element"], "set it in each key, as in `{ key, sort }`"),
+  },
+  overlap: { ...ROW_READ, at: 3, has: [...READ, "atLeast"] },
   scan: {
+    ...LIST,
     at: 1,
     has: [...RANGE, ...FILTER],
     advice: { sort: BY_SORT, field: "use `fields`" },
@@ -94,27 +130,37 @@ export const SHAPES = {
     },
   },
   query: {
+    ...KEYED_LIST,
     at: 2,
     has: [...RANGE, "sortPrefix", "keysOnly"],
     advice: { sort: BY_SORT, field: "use `fields`", prefix: "use `sortPrefix`" },
   },
-  fields: { at: 2, has: [...RANGE, "sort", "keysOnly"], advice: { field: "use `get` or `members` for one field" } },
-  members: { at: 2, has: [...RANGE, ...ROW], advice: { prefix: "use `gte` and `lt`" } },
+  fields: {
+    ...KEYED_LIST,
+    at: 2,
+    has: [...RANGE, "sort", "keysOnly"],
+    advice: { field: "use `get` or `members` for one field" },
+  },
+  members: { ...KEYED_LIST, at: 2, has: [...RANGE, ...ROW], advice: { prefix: "use `gte` and `lt`" } },
   partitionKeys: {
+    ...LIST,
     at: 1,
     has: [...PAGE, "keyPrefix"],
     advice: every([...BOUNDS, "prefix", "key"], "use `keyPrefix`"),
     narrowing: { keyPrefix: { effect: ALL_KEYS } },
   },
-  put: { at: 3, has: [...WRITE, ...ROW, "ttlMs", "context"] },
+  put: { ...ROW_WRITE, at: 3, has: [...WRITE, ...ROW, "ttlMs", "context"] },
   delete: {
     at: 2,
     has: [...WRITE, ...ROW, "context"],
+    harmless: [...ROW_WRITE.harmless, "ttlMs", "leaseMs"],
+    narrowing: { context: { effect: "deletes all siblings in a multi keyspace" } },
     advice: every(CONDITIONS, "use `cas` with the value `null` for a conditional delete"),
   },
   clear: {
     at: 2,
     has: [...CALL, "level", "ackRegions", ...ROW],
+    harmless: [...OF_READS, ...POSITIONAL, "descending", "ttlMs", "leaseMs"],
     advice: {
       ...every([...BOUNDS, "sortPrefix", "prefix", "limit"], "list the rows with `query`, and `delete` each of them"),
       keyPrefix: "list the keys with `partitionKeys`, and `clear` each of them",
@@ -126,6 +172,7 @@ export const SHAPES = {
     },
   },
   cas: {
+    ...ROW_WRITE,
     at: 3,
     has: [...WRITE, ...ROW, "ttlMs", "ifAbsent", "ifEtag", "ifValue"],
     advice: every(["condition", "context"], "use `ifAbsent`, `ifEtag` or `ifValue`"),
@@ -135,6 +182,7 @@ export const SHAPES = {
   remove: UPDATE,
   turn: UPDATE,
   atomic: {
+    ...ROW_WRITE,
     at: 3,
     has: [...WRITE, "conditions", "ifEtag", "ttlMs"],
     advice: { ...every(CONDITIONS, "use `conditions` or `ifEtag`"), sort: "set it in each change" },
@@ -146,28 +194,35 @@ export const SHAPES = {
   lock: { at: 2, ...LOCK },
   withLock: { at: 3, ...LOCK },
   changes: {
+    ...LIST,
     at: 1,
     has: [...WATCH, "from", "currentOnly"],
     advice: { ...every(["pageToken", "range"], "use `from`, as in `from: { cursor }`"), sort: "use `sortPrefix`" },
     narrowing: STREAM,
   },
   watch: {
+    ...LIST,
     at: 1,
     has: WATCH,
     implied: { from: "rows", currentOnly: true },
     advice: { ...every(["pageToken", "from"], "use `changes` to choose the position"), sort: "use `sortPrefix`" },
     narrowing: STREAM,
   },
-  next: { has: ["signal"] },
-  consumer: { at: 2, has: ["answerWithinMs"], advice: { ...IN_SPEC, leaseMs: "use `answerWithinMs`" } },
-  pull: { has: ["max", "waitMs", "signal"], advice: { ...IN_SPEC, limit: "use `max`" } },
-  ack: { has: CALL },
+  next: { ...LIST, has: ["signal"] },
+  consumer: {
+    at: 2,
+    has: ["answerWithinMs"],
+    harmless: LIST.harmless.filter((it) => it !== "leaseMs"),
+    advice: { ...IN_SPEC, leaseMs: "use `answerWithinMs`" },
+  },
+  pull: { ...LIST, has: ["max", "waitMs", "signal"], advice: { ...IN_SPEC, limit: "use `max`" } },
+  ack: { ...NO_ROWS, has: CALL },
   createConsumer: { at: 2, ...MANAGE },
   rewindConsumer: { at: 2, ...MANAGE },
-  retryConsumer: { at: 1, ...MANAGE },
-  deleteConsumer: { at: 1, ...MANAGE },
-  consumers: { at: 0, has: CALL, advice: every(["keyspace", "prefix"], "filter the result") },
-  export: { at: 0, has: ["ahead"] },
+  retryConsumer: { at: 1, ...MANAGE, harmless: [...MANAGE.harmless, "level"] },
+  deleteConsumer: { at: 1, ...MANAGE, harmless: [...MANAGE.harmless, "level"] },
+  consumers: { at: 0, has: CALL, harmless: OF_WRITES, advice: every(["keyspace", "prefix"], "filter the result") },
+  export: { ...NO_ROWS, at: 0, has: ["ahead"] },
 
   "the consumer's spec": {
     has: ["keyspace", "keyPrefix", "withoutParts", "currentOnly", "level", "slices", "tries", "deadLetters", "from"],
@@ -187,10 +242,11 @@ export const SHAPES = {
     advice: every(CONDITIONS, "use `absent` or `value`, or the option `ifEtag` of `atomic`"),
   },
   "a batch key": {
+    ...ROW_READ,
     has: ["key", ...ROW, "element", ...RESULT],
     advice: every(["level", "maxStalenessMs"], "set it in the options of `batchGet`"),
   },
-  "a wish": { has: ["level", "maxStalenessMs", "withinMs"] },
+  "a wish": { ...ROW_READ, has: ["level", "maxStalenessMs", "withinMs"] },
   "a failed delivery": { has: ["delivery", "why", "afterMs"] },
   "an endpoint": { has: ["url", "region"], guards: ["region"] },
   "`field`": { has: ["type", "name"] },
@@ -262,28 +318,47 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
 export function checkOptions(name: ShapeName, options: unknown): void {
   const shape: Shape = SHAPES[name];
   const subject = /^\w+$/.test(name) ? `\`${name}\`` : name;
-  if (Object.prototype.toString.call(options) !== "[object Object]") {
+  if (Object.prototype.toString.call(options) !== "[object Object]" || isBufferJson(options)) {
     if (subject === name) throw invalid(`${name} must be an object with ${shape.has.slice(0, 3).join(", ")}`);
     const advice = shape.has.includes("key") ? "pass a partition key as `{ key }`" : "check the order of the arguments";
     const query = name === "scan" ? ", or use `query(keyspace, key)`" : "";
     throw invalid(`the options of ${subject} must be an object: ${advice}${query}`, "options");
   }
   const values = options as Record<string, unknown>;
+  // A row or a change names itself with `sort` and `field`. Its `etag` and `expiresAt` do not ask for anything.
+  const isRow = ["key", "sort", "etag", "siblings"].every((it) => it in values);
   for (const option in values) {
     const value = values[option];
+    const isOfRow = isRow && ROW_PROPERTIES.has(option);
     if (shape.has.includes(option)) {
       const narrowing = shape.narrowing?.[option];
-      if (value === undefined && narrowing && (!narrowing.unless || values[narrowing.unless] === undefined)) {
+      if (
+        value === undefined &&
+        !isOfRow &&
+        narrowing &&
+        (!narrowing.unless || values[narrowing.unless] === undefined)
+      ) {
         const text = `\`${option}\` is undefined, so ${subject} ${narrowing.effect}: omit the option if you mean that`;
         warnOnce("HANSA_MISSING_OPTION", text);
       }
-    } else if (value !== undefined && value !== shape.implied?.[option]) {
-      rejectOrWarn(subject, shape, option);
+    } else if (value === undefined || value !== shape.implied?.[option]) {
+      const { advice, isGuarded } = classify(shape, option);
+      const problem = `${subject} does not have the option \`${option}\``;
+      if (isGuarded && !isOfRow) {
+        if (value !== undefined) throw invalid(`${problem}: ${advice}`, option);
+        warnOnce(
+          "HANSA_MISSING_OPTION",
+          `\`${option}\` is undefined, so ${subject} runs without it, and would reject any value: ${advice}`,
+        );
+      } else if (value !== undefined) {
+        warnOnce("HANSA_UNKNOWN_OPTION", `${problem}, and ignores it${advice && !isOfRow ? `: ${advice}` : ""}`);
+      }
     }
   }
 }
 
-function rejectOrWarn(subject: string, shape: Shape, option: string): void {
+/** Returns the advice for an option that a call does not have, and whether the call must not ignore the option. */
+function classify(shape: Shape, option: string): { advice: string | undefined; isGuarded: boolean } {
   const plain = (it: string) => it.toLowerCase().replace(/[_-]/g, "");
   const spelling = plain(option);
   const [guarded = "", , general] =
@@ -291,9 +366,7 @@ function rejectOrWarn(subject: string, shape: Shape, option: string): void {
   const similar = [spelling, `${spelling}ms`, plain(guarded), spelling.replace(/^timeout(ms)?$/, "deadlinems")];
   const meant = shape.has.find((it) => similar.includes(plain(it)));
   const advice = meant ? `use \`${meant}\`` : (shape.advice?.[guarded] ?? general);
-  const problem = `${subject} does not have the option \`${option}\``;
-  if (guarded && advice) throw invalid(`${problem}: ${advice}`, option);
-  warnOnce("HANSA_UNKNOWN_OPTION", `${problem}, and ignores it${advice ? `: ${advice}` : ""}`);
+  return { advice, isGuarded: guarded !== "" && advice !== undefined && !shape.harmless?.includes(guarded) };
 }
 
 /** Option names can come from an application's users, so their number must not grow without limit. */

@@ -4,6 +4,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
 import * as grpc from "@grpc/grpc-js";
 
+import { performance } from "./clock.js";
 import { MESSAGE_BYTES_MAX, type Address, type Connection, type Dialer } from "./dial.js";
 import { describe, HansaError, invalid, kindOf, unreachable } from "./errors.js";
 import { TopologyReplySchema, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
@@ -44,8 +45,8 @@ export interface Sender {
   prepare(): void;
   /** Runs directly afterward, when the request may reach the node. */
   sent(): void;
-  /** Set for a write, which waits for a confirmed stream. Returns whether it should use another endpoint instead. */
-  prefersOther?: () => boolean;
+  /** Runs while the request waits for a confirmed stream. Returns whether it should use another endpoint instead. */
+  prefersOther(): boolean;
 }
 
 export class Pipe {
@@ -183,7 +184,7 @@ export class Pipe {
       let data: Uint8Array;
       try {
         // Nothing may be awaited between the last check and the write.
-        while (prefersOther && this.isOpen && !this.#liveness.isConfirmed) {
+        while (this.isOpen && !this.#liveness.isConfirmed) {
           await scope.wait(this.#liveness.probe());
           if (!this.isOpen) throw new FailedAttempt("closedWhileIdle", unreachable("the connection broke"));
           if (prefersOther()) throw new FailedAttempt("notSent", unreachable("the node does not answer pings"));

@@ -7,7 +7,15 @@ import { randomBytes } from "node:crypto";
 
 import { invalid } from "./errors.js";
 import type { Level } from "./types.js";
-import { UINT32_MAX } from "./wire.js";
+import { HLC_COUNTER_BITS, UINT32_MAX } from "./wire.js";
+
+/** The largest difference between the clocks of two healthy nodes. */
+const CLOCKS_APART_MAX_MS = 500n;
+
+/** Whether a request ID's clock value is too far ahead of a node's. A node that reports no clock value sends 0. */
+export function isAhead(issued: bigint, serverHlc: bigint): boolean {
+  return serverHlc > 0n && (issued >> HLC_COUNTER_BITS) - (serverHlc >> HLC_COUNTER_BITS) > CLOCKS_APART_MAX_MS;
+}
 
 export interface RequestNumber {
   session: bigint;
@@ -30,6 +38,11 @@ export class Lane {
     const taken = { session: this.session, seq: this.nextSeq };
     ({ session: this.session, nextSeq: this.nextSeq } = this.ahead(1));
     return taken;
+  }
+
+  /** Continues under a new session ID. */
+  restart(): void {
+    [this.session, this.nextSeq] = [randomId(), 1];
   }
 
   /** Returns this lane as it will be after more writes. A new lane follows when the numbers run out. */

@@ -22,8 +22,10 @@ export function targetAfterUnknown(effect: Effect, isStrong: boolean): RetryTarg
 export type Failure =
   /** The request never left this process. */
   | "notSent"
-  /** The request never left this process, because the connection broke while a write was waiting for its confirmation. */
+  /** The request never left this process, because the connection broke while it was waiting for a confirmation. */
   | "closedWhileIdle"
+  /** The request ID had the clock value of a node with a fast clock. The call now has a new ID. */
+  | "clockAhead"
   /** Another region may be able to reach a majority. */
   | "noQuorum"
   /** The connection broke before the reply arrived. */

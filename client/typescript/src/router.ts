@@ -4,7 +4,6 @@ import type { ConnectOptions } from "./config.js";
 import { Dialer, parseEndpoints } from "./dial.js";
 import { invalid } from "./errors.js";
 import { Endpoint, Shared } from "./endpoint.js";
-import type { Lane } from "./request-ids.js";
 import { ignore, Interrupted, Scope } from "./scope.js";
 import { duration } from "./wire.js";
 import type { WriteClass } from "./write-health.js";
@@ -27,8 +26,6 @@ export class Router {
   readonly deadlineMs: number;
   /** In the order in which they were added. None is ever removed. */
   readonly endpoints: Endpoint[];
-  /** Nodes remember a bounded number of lanes, so the pool grows only to the peak number of concurrent writes. */
-  readonly idleLanes: Lane[] = [];
   /** The parent of the application's calls. It ends when the client starts to close. */
   readonly calls = new Scope();
   readonly #home: string | undefined;

@@ -1,5 +1,6 @@
 // Cancellation. Every wait in the SDK belongs to a scope, and throws as soon as that scope ends.
 
+import { clearTimeout, setTimeout } from "./clock.js";
 import { HansaError, type Applied } from "./errors.js";
 
 /** Thrown by a wait whose scope has ended. Public methods convert it to a `HansaError`. */

@@ -109,8 +109,8 @@ export interface BatchKey extends RowOptions {
 export interface PageOptions extends ReadOptions {
   /** From 1 to 1000. The default is 100. */
   pageSize?: number;
-  /** The `nextPageToken` or `nextPageTokenText` of an earlier page with the same arguments. */
-  pageToken?: Uint8Array | string;
+  /** The `nextPageToken` or `nextPageTokenText` of an earlier page with the same arguments. `null` means the first page. */
+  pageToken?: Uint8Array | string | null;
 }
 
 /** Bounds compare bytes. They apply to the sort key in `query` and `scan`, the element in `members`, and the name in `fields`. */

@@ -6,7 +6,7 @@ import { create } from "@bufbuild/protobuf";
 
 import { HansaError, invalid, kindOf } from "./errors.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
-import { serializable } from "./json.js";
+import { isBufferJson, serializable } from "./json.js";
 import { checkOptions } from "./options.js";
 import type { Bytes, Change, Content, Field, Found, Integer, Level, RangeOptions, Receipt, Row } from "./types.js";
 
@@ -20,10 +20,20 @@ export const EMPTY = new Uint8Array();
 const TTL_MIN_MS = 1000;
 
 /** Copies the argument, so that every attempt sends the same bytes even if the caller reuses its buffer. */
-export function bytes(value: Bytes, name: string): Uint8Array {
+export function bytes(value: unknown, name: string): Uint8Array {
   if (typeof value === "string") return Buffer.from(value, "utf8");
   if (isUint8Array(value)) return Buffer.from(value);
+  if (isBufferJson(value)) {
+    // `Buffer.from` would turn any other item into some byte.
+    const data = Array.from(value.data);
+    if (data.every(isByte)) return Buffer.from(data);
+    throw invalid(`\`${name}\` is not the JSON form of a Buffer: \`data\` must contain integers from 0 to 255`, name);
+  }
   throw invalid(`\`${name}\` must be a string or a Uint8Array`, name);
+}
+
+function isByte(item: unknown): item is number {
+  return typeof item === "number" && (item & 0xff) === item;
 }
 
 export function optionalBytes(value: Bytes | undefined, name: string): Uint8Array | undefined {
@@ -41,9 +51,9 @@ export function optionalPartitionKey(value: Bytes | undefined): Uint8Array | und
   return value === undefined ? undefined : partitionKey(value);
 }
 
-/** Accepts a page token or session token as bytes, or in its text form. */
-export function token(value: Bytes | undefined, name: string): Uint8Array | undefined {
-  if (typeof value !== "string") return optionalBytes(value, name);
+/** Accepts a page token or session token as bytes, or in its text form. `null` means no token. */
+export function token(value: Bytes | null | undefined, name: string): Uint8Array | undefined {
+  if (typeof value !== "string") return optionalBytes(value ?? undefined, name);
   const decoded = Buffer.from(value, "base64url");
   // The decoder skips invalid characters.
   if (tokenText(decoded) === value) return decoded;
@@ -252,7 +262,7 @@ const CHANGE_KINDS = new Map<pb.ChangeKind, Change["kind"]>([
 ]);
 
 /** The bits of a hybrid logical clock value below its milliseconds. */
-const HLC_COUNTER_BITS = 16n;
+export const HLC_COUNTER_BITS = 16n;
 
 export function change(it: pb.Change | undefined): Change {
   const kind = it && CHANGE_KINDS.get(it.kind);

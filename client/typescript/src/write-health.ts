@@ -1,5 +1,7 @@
 // Tracks how long writes take at an endpoint, and detects a node that responds but completes no writes.
 
+import { performance } from "./clock.js";
+
 /** Writes that take a similar time. The level of a `default` write is not known to the client. */
 export type WriteClass = "local" | "remote" | "default";
 

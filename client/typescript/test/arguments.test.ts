@@ -53,8 +53,14 @@ const CALLS: Record<string, unknown[]> = {
   consumers: [],
 };
 
+const ROW_READS = ["get", "getUnless", "contains", "batchGet", "overlap"];
+const LISTS = [
+  ...["scan", "query", "fields", "members", "partitionKeys"],
+  ...["changes", "watch", "next", "consumer", "pull", "consumers"],
+];
+
 describe("options", TIMEOUT, () => {
-  test("every call rejects a condition, bound, time to live or level that it would ignore", async (t) => {
+  test("every call rejects a condition, bound, time to live or level that it must not ignore", async (t) => {
     const [client, node] = await oneNode(t);
     const [worker, stream] = [client.consumer("k", "c"), client.changes("k")];
     const calls: [object, string, unknown[]][] = [
@@ -67,19 +73,16 @@ describe("options", TIMEOUT, () => {
     ];
     for (const [target, name, args] of calls) {
       const invalid = { reason: "INVALID", applied: "no", call: name === "next" ? "changes" : name } as const;
-      for (const field of [
-        "ttl",
-        "TTL_MS",
-        "expiresIn",
-        "if_absent",
-        "IfAbsent",
-        "ifExists",
-        "prefix",
-        "$lt",
-        "consistency",
-      ]) {
-        // The client's own options have no conditions or bounds.
-        if (target === Client && /if|lt/i.test(field)) continue;
+      const ttls = ["ttl", "TTL_MS", "expiresIn"];
+      const conditions = ["if_absent", "IfAbsent", "ifExists"];
+      const bounds = ["prefix", "$lt"];
+      let fields = [...ttls, ...conditions, ...bounds, "consistency"];
+      if (target === Client) fields = [...ttls, "prefix", "consistency"];
+      else if (ROW_READS.includes(name)) fields = ["consistency"];
+      else if (LISTS.includes(name)) fields = ["ifExists", ...bounds, "consistency"];
+      else if (/^(ack|export|(retry|delete)Consumer)$/.test(name)) fields = [...conditions, ...bounds];
+      else if (/^(delete|clear|\w+Consumer)$/.test(name)) fields = [...conditions, ...bounds, "consistency"];
+      for (const field of fields) {
         await failure(call(target, name, ...args, { [field]: 1 }), { ...invalid, field });
       }
       for (const options of ["ada", 5, null, ["a"], Buffer.from("ada"), new Map(), AbortSignal.abort(), () => {}]) {
@@ -96,7 +99,9 @@ describe("options", TIMEOUT, () => {
       ["put", { ifAbsent: true }, "`cas`"],
       ["put", { ttl: 60 }, "use `ttlMs`"],
       ["put", { ack_regions: 1 }, "use `ackRegions`"],
-      ["put", { wishes: [] }, "only reads"],
+      ["put", { etag: "e" }, "`cas`"],
+      ["put", { expiresAt: new Date() }, "use `ttlMs`"],
+      ["clear", { limit: 1 }, "`query`"],
       ["put", Object.create({ ifEtag: "e" }) as object, "`cas`"],
       ["delete", { ifValue: "v" }, "`cas` with the value `null`"],
       ["delete", { element: "e" }, "`remove`"],
@@ -111,7 +116,6 @@ describe("options", TIMEOUT, () => {
       ["query", { keyPrefix: "a" }, "`scan`"],
       ["atomic", { ifAbsent: true }, "`conditions`"],
       ["atomic", { conditions: [{ value: "v", ifEtag: "e" }] }, "`ifEtag` of `atomic`"],
-      ["get", { wishes: [{ level: "strong", within: 5 }] }, "use `withinMs`"],
       ["lock", { ttlMs: 5000 }, "use `leaseMs`"],
       ["lock", { wait: 0 }, "use `waitMs`"],
       ["lock", { level: "eventual" }, "always uses level strong"],
@@ -143,7 +147,7 @@ describe("options", TIMEOUT, () => {
   test("another unknown option warns once, and an undefined one asks for nothing", async (t) => {
     const [client, node] = await oneNode(t);
     const texts = warnings(t);
-    for (const options of [{ color: 1 }, { color: 2 }, { timeout: 5 }, { ifAbsent: undefined, size: undefined }]) {
+    for (const options of [{ color: 1 }, { color: 2 }, { timeout: 5 }, { size: undefined }]) {
       await call(client, "put", "k", "a", "v", options);
     }
     await call(client, "watch", "k", { from: "rows" });
@@ -156,6 +160,48 @@ describe("options", TIMEOUT, () => {
       "`connect` does not have the option `version`, and ignores it",
     ]);
     assert.equal(node.requests.length, 5);
+  });
+
+  test("an option whose absence widens nothing only warns", async (t) => {
+    const [client, node] = await oneNode(t);
+    const texts = warnings(t);
+    node.handle = (it) => it.succeed({ rows: [{ key: Buffer.from("a"), expiresAtMs: 1n, element: Buffer.from("e") }] });
+    const [row] = await client.scan("k").toArray();
+    const writes = ["put", "delete", "clear", "increment", "add", "remove", "turn", "atomic"];
+    const lists = ["scan", "query", "fields", "members", "partitionKeys", "changes", "watch"];
+    for (const [names, options] of [
+      [[...ROW_READS, ...lists, "delete", "clear"], { level: "strong", ttlMs: 60_000 }],
+      [writes, { level: "strong", maxStalenessMs: 100, wishes: [] }],
+      [ROW_READS, { keyPrefix: "a", limit: 5, lt: "b", ifAbsent: true }],
+      [[...ROW_READS, ...writes], row],
+      [["get", "put", "delete"], JSON.parse(JSON.stringify(row)) as object],
+    ] as const) {
+      for (const name of names) await call(client, name, ...(CALLS[name] ?? []), options);
+    }
+    for (const start of ["`get` does not have the option `ttlMs`", "`put` does not have the option `maxStalenessMs`"]) {
+      assert.ok(
+        texts.some((it) => it.startsWith(start)),
+        start,
+      );
+    }
+    assert.ok(texts.includes("`put` does not have the option `etag`, and ignores it"));
+    await failure(call(client, "put", "k", "a", "v", { ...row, ifAbsent: true }), { field: "ifAbsent" });
+  });
+
+  test("an undefined bound or condition that the call does not have warns with advice", async (t) => {
+    const [client] = await oneNode(t);
+    const texts = warnings(t);
+    for (const [name, option, advice] of [
+      ["clear", "lt", "`query`"],
+      ["clear", "sortPrefix", "`query`"],
+      ["put", "ifEtag", "`cas`"],
+      ["delete", "ifValue", "`cas` with the value `null`"],
+      ["delete", "context", "deletes all siblings"],
+    ] as const) {
+      await call(client, name, ...(CALLS[name] ?? []), { [option]: undefined });
+      const [text = "", ...others] = texts.splice(0);
+      assert.ok(text.startsWith(`\`${option}\` is undefined`) && text.includes(advice) && others.length === 0, text);
+    }
   });
 
   test("a narrowing option that is undefined keeps its meaning, with a warning", async (t) => {
@@ -268,6 +314,38 @@ describe("arguments", TIMEOUT, () => {
     await client.increment("k", "a", -(1n << 63n));
     const amounts = node.requests.map(({ body }) => body.case === "update" && body.value.change.value);
     assert.deepEqual(amounts, [-(1n << 63n)]);
+  });
+
+  test("null is no token", async (t) => {
+    const [client, node] = await oneNode(t);
+    const session = client.session(null);
+    assert.equal(await session.tokenText(), "");
+    await session.query("k", "a", { pageToken: null }).toArray();
+    const { body } = await received(node, 0);
+    assert.equal(body.case === "scan" && body.value.pageToken.length, 0);
+  });
+
+  test("the JSON form of a Buffer is accepted as bytes", async (t) => {
+    const [client, node] = await oneNode(t);
+    const bytes = Buffer.of(0, 128, 255);
+    const json = JSON.parse(JSON.stringify(bytes));
+    await client.cas("k", "a", "v", { ifEtag: json });
+    await client.query("k", "a", { pageToken: json }).toArray();
+    await client.batchGet("k", [json]);
+    const sent = node.requests.map(({ body }) => {
+      if (body.case === "compareAndSet") return body.value.expect.value;
+      return body.case === "scan" ? body.value.pageToken : body.case === "batchGet" && body.value.keys[0]?.key;
+    });
+    assert.deepEqual(
+      sent.map((it) => Buffer.from(it as Uint8Array)),
+      [bytes, bytes, bytes],
+    );
+    assert.deepEqual(await client.session(json).token(), bytes);
+    for (const data of [[256], [-1], [1.5], ["1"], [null], "ab"]) {
+      await failure(client.cas("k", "a", "v", { ifEtag: { ...json, data } }), { reason: "INVALID", field: "ifEtag" });
+    }
+    await failure(call(client, "scan", "k", json), { reason: "INVALID", field: "options" });
+    assert.equal(node.requests.length, 3);
   });
 
   test("the caller may reuse a buffer as soon as the call has been made", async (t) => {

@@ -38,6 +38,23 @@ test("the client works", async () => {
   } finally {
     await client[Symbol.asyncDispose]();
   }
+}, 120000);
+
+test("the client works with the manual's fake timers, and keeps the real time", async () => {
+  ${/jest\.useFakeTimers\(\{.*?\}\)/.exec(manual)?.[0] ?? assert.fail("the manual has no fake timers")};
+  const client = await Client.connect({ endpoints: process.env.HANSA_ENDPOINTS, deadlineMs: 30000, discover: true });
+  try {
+    const lock = await client.lock("profiles", "jest/lock", { leaseMs: 600000 });
+    const call = client.increment("counters", "jest/timers", 1);
+    jest.advanceTimersByTime(3600000);
+    expect([(await call).total, lock.held]).toEqual([1n, true]);
+    // A waiter sleeps between its attempts.
+    await expect(client.lock("profiles", "jest/lock", { waitMs: 200 })).rejects.toBeInstanceOf(HansaError);
+    await lock.release();
+  } finally {
+    await client.close();
+    jest.useRealTimers();
+  }
 }, 120000);`;
 
 test("the installed package works against the demo", { timeout: 600_000 }, async (t) => {

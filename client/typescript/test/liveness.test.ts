@@ -28,6 +28,19 @@ describe("pauses", TIMEOUT, () => {
     });
   }
 
+  test("the first read after a pause finds a closed stream and stays at its node", async (t) => {
+    const east = await startNode(t, "east-1");
+    const client = await connect(t, [east, await startNode(t, "west-1")]);
+    east.breaksAtPing = true;
+    skip(t, Date);
+    // This read is not hedged, so its route does not depend on the speed of the machine.
+    await client.overlap("k", "a", "b");
+    assert.deepEqual(
+      east.requests.map((it) => east.streams.indexOf(it.stream)),
+      [1],
+    );
+  });
+
   test("concurrent writes share one ping", async (t) => {
     const [client, node] = await oneNode(t);
     await client.get("k", "a");

@@ -142,6 +142,24 @@ describe("locks", TIMEOUT, () => {
     );
   });
 
+  test("a waiter also reads first after an unknown outcome, and ignores its own value", async (t) => {
+    const [client, node] = await oneNode(t);
+    const found = (it: Request, value?: Uint8Array) => it.succeed({ found: true, content: { case: "value", value } });
+    const free = (it: Request) => it.succeed();
+    const taken = (it: Request) => found(it, Buffer.from("other"));
+    const own = (it: Request) => found(it, cas(node.requests[1]).value);
+    const rejectOwn = (it: Request) => conflict(it, cas(it).value);
+    const requests = script([node], free, timeOut, taken, free, taken, own, own, rejectOwn, grant(8n));
+    assert.equal((await client.lock("k", "a", { leaseMs })).fence, 8n);
+    const steps = requests.map((it) =>
+      it.body.case === "get" ? Level[it.body.value.options?.level ?? 0] : cas(it).expect.case,
+    );
+    assert.equal(
+      steps.join(" "),
+      "EVENTUAL expectAbsent EVENTUAL EVENTUAL STRONG EVENTUAL STRONG expectAbsent expectValue",
+    );
+  });
+
   test("a block that lost its lock ends with an error", async (t) => {
     const [client, node] = await freeNode(t);
     const advance = clock(t);

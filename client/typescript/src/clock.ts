@@ -1,0 +1,7 @@
+// The SDK's timers and clocks. Test frameworks replace the global ones, but deadlines and leases must follow the real time.
+
+export { performance } from "node:perf_hooks";
+export { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
+
+/** No module exports the wall clock, so this keeps the one that is global when the package loads. */
+export const wallClock: { now(): number } = Date;
