@@ -19,16 +19,17 @@ pub(super) fn collections(mut profile: Profile, random: &mut Random) -> Profile 
     };
     profile.recipe = Recipe {
         counters: 0,
-        keys: 24,
-        rotate_after: 300,
-        deletes: 29,
+        // With this many keys, a tombstone is often collected before its row is written again.
+        keys: 48,
+        rotate_after: 3000,
+        deletes: 14,
         ..Workload::All.recipe()
     };
     profile.mix = Mix {
         eventual: 650,
         session: 50,
     };
-    (profile.think_us, profile.load_us) = (150_000, 12_000_000);
+    (profile.think_us, profile.load_us) = (150_000, 16_000_000);
     // A collection needs every replica, and a lost disk would end the backup.
     profile.faults = Faults {
         one_way: 1,

@@ -29,7 +29,7 @@ pub(crate) enum ChangeLevel {
     /// Deliver a change as soon as it is visible in the region that serves the stream
     #[default]
     Eventual,
-    /// Deliver a change once every replica has it; the order is the same everywhere, and a failover causes no
+    /// Deliver a change once every region has it; the order is the same everywhere, and a failover causes no
     /// duplicates
     Stable,
     /// Deliver a change once a majority of regions has chosen it; includes only values that strong reads return
