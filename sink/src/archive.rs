@@ -39,6 +39,7 @@
 //!    needs. `archive/lacks.rs` reports which of them are missing.
 //! 7. `archive/inspect.rs` and `archive/verify.rs`: the commands `backup list` and `backup verify`.
 
+mod anchor;
 pub(crate) mod catalog;
 pub(crate) mod coverage;
 mod fallback;

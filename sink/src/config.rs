@@ -88,6 +88,9 @@ impl Config {
             let work = sink
                 .work(&source)
                 .with_context(|| format!("sink {}", sink.name))?;
+            for text in sink.warnings() {
+                source.health.log(&text);
+            }
             sinks.push((source, work));
         }
         for backup in file.backup {

@@ -3,7 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use hansa_client::{Builder, Certs, Client};
+use hansa_client::{Builder, Certs, Client, Error};
+
+/// Whether a node has rejected the credentials, or their absence.
+pub(crate) fn is_unauthenticated(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|it| it.downcast_ref::<Error>());
+    causes.any(|it| it.reason() == "UNAUTHENTICATED")
+}
 
 /// How the cluster is reached.
 #[derive(clap::Args, Clone)]

@@ -143,6 +143,12 @@ async fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error:#}");
+            if connect::is_unauthenticated(&error) {
+                eprintln!(
+                    "hansa-sink has no default user: pass --user, such as `--user root`, or a valid --token-file. In a configuration \
+                     file, set `user` or `token_file`."
+                );
+            }
             ExitCode::FAILURE
         }
     }

@@ -14,6 +14,7 @@ use hansa_client::admin::KeyspaceInfo;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::anchor::Anchor;
 use super::coverage::RegionTimes;
 use super::keys::SavedKeys;
 use super::policy::Policy;
@@ -108,6 +109,11 @@ pub(crate) struct Chain {
     /// A strong write can be logged late. No change is this far or further before the `through_ms` of an earlier segment.
     #[serde(default)]
     pub(crate) late_ms: u64,
+    /// An earlier position that every region should have, and the position that will replace it. See `archive/anchor.rs`.
+    #[serde(default)]
+    pub(crate) anchor: Option<Anchor>,
+    #[serde(default)]
+    pub(crate) next_anchor: Option<Anchor>,
     /// The reason why the chain cannot be continued.
     pub(crate) ended: Option<String>,
     /// The chain has the segments `first_segment..next_segment`.
@@ -338,7 +344,15 @@ impl Catalog {
                 "{problem}: the backup has not completed its first full backup and the changes during it"
             );
         }
-        bail!("{problem}: choose a time {}", ranges.join(", or "))
+        let choices = ranges.join(", or ");
+        let newest = self.ranges(keyspace).pop();
+        if newest.is_some_and(|it| *it.end() < time_ms) {
+            bail!(
+                "{problem}, because the backup is behind that time: check `hansa-sink backup list` and the log of `hansa-sink run`, \
+                 or choose a time {choices}"
+            );
+        }
+        bail!("{problem}: choose a time {choices}")
     }
 }
 

@@ -12,7 +12,7 @@ use super::{Chain, RestorePoint};
 use crate::clock::format_time;
 
 /// A region is missing if it is further behind the newest region than this. A restart or the loss of one replica delays it for less.
-const MISSING_AFTER_MS: u64 = 15_000;
+pub(super) const MISSING_AFTER_MS: u64 = 15_000;
 
 /// For each region that writes a keyspace, the time up to which its writes were read.
 pub(crate) type RegionTimes = BTreeMap<String, u64>;

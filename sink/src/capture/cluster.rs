@@ -3,6 +3,7 @@
 mod keys;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -54,6 +55,16 @@ pub(super) enum LogError {
     /// A node can never serve the cursor, and no other responding node may be able to. The text explains the resulting gap.
     CursorRejected(&'static str),
     Unavailable(anyhow::Error),
+}
+
+/// The error when nodes respond, but none of them has every change that a cursor has passed.
+#[derive(Debug)]
+pub(super) struct NodesBehind;
+
+impl fmt::Display for NodesBehind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("waiting for a node that has all saved changes")
+    }
 }
 
 /// One shard as one replica held it at one moment.
@@ -263,7 +274,7 @@ impl Cluster for LiveCluster {
         }
         let error = failures.into_error();
         Err(match is_behind {
-            true => error.context("waiting for a node that has all saved changes"),
+            true => error.context(NodesBehind),
             false => error,
         })
     }

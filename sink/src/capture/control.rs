@@ -58,7 +58,16 @@ impl Options {
 /// Each command returns the text for standard output.
 pub(crate) async fn configure(backup: &Backup, health: Arc<Health>) -> anyhow::Result<String> {
     let destination = Destination::new(backup.location.open()?, None, health);
-    let stored = store_policy(&destination, backup.policy());
+    let stored = async {
+        let (catalog, policy) = (load(&destination).await?, backup.policy());
+        for name in unknown_keyspaces(&catalog, &policy) {
+            eprintln!(
+                "warning: `keyspaces` names `{name}`, which the backup does not contain: check the spelling, because the backups of \
+                 unlisted keyspaces expire"
+            );
+        }
+        store_policy(&destination, policy).await
+    };
     let outcome = timeout(CONFIGURE_TIMEOUT, stored).await.ok();
     outcome.context("timed out, so the settings may not have been stored: run the command again")?
 }
@@ -78,6 +87,16 @@ pub(crate) async fn prune(options: &Options) -> anyhow::Result<String> {
 async fn load(destination: &Destination) -> anyhow::Result<Catalog> {
     let archive = Archive::load(destination.storage.clone()).await?;
     Ok(archive.catalog().clone())
+}
+
+/// The names in `keyspaces` that match no keyspace or part in the archive.
+fn unknown_keyspaces(catalog: &Catalog, policy: &Policy) -> Vec<String> {
+    let mut names = policy.keyspaces.clone();
+    names.retain(|name| {
+        let mut saved = catalog.chains.iter().map(|it| &it.keyspace);
+        !saved.any(|it| it.name == *name || it.part_of == *name)
+    });
+    names
 }
 
 pub(super) async fn store_policy(
@@ -263,5 +282,26 @@ impl<'a> Watch<'a> {
             }
         }
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configure_finds_the_names_that_the_archive_lacks() {
+        let (mut catalog, mut chain) = (Catalog::new("home".to_owned(), None), Chain::new(1));
+        chain.keyspace.name = "users-de".to_owned();
+        chain.keyspace.part_of = "users".to_owned();
+        catalog.chains.push(chain);
+        let policy = Policy {
+            keyspaces: ["user", "users", "users-de"].map(str::to_owned).to_vec(),
+            without: Vec::new(),
+            full_every_ms: 1000,
+            keep_ms: 1000,
+            keys_to: None,
+        };
+        assert_eq!(unknown_keyspaces(&catalog, &policy), ["user"]);
     }
 }

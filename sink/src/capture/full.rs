@@ -1,10 +1,11 @@
 //! Takes a full backup of one keyspace, in the format of `hansa backup create`.
 //!
 //! A restore reads only the segments after the chain's cursor at the start of the backup. Each shard therefore comes from a replica that has
-//! every change that this cursor has passed. If no replica has them, the backup fails and is tried again.
+//! every change that this cursor has passed. If no replica has them, the backup starts from the chain's anchor instead.
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -20,7 +21,7 @@ use object_store::path::Path;
 use tokio::time::{sleep, timeout};
 
 use super::Job;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, NodesBehind};
 use super::pieces::{Piece, Pieces};
 use super::upload::Upload;
 use crate::archive::catalog::Incarnations;
@@ -34,6 +35,9 @@ const SHARDS_AT_ONCE: usize = 2;
 /// How often a shard is tried before the whole backup fails. The attempts span more than a minute, which outlasts a node's restart.
 const SHARD_ATTEMPTS: usize = 10;
 
+/// A shard is tried this often at the cursor before the backup uses the anchor, which makes a restore replay more changes.
+const CURSOR_ATTEMPTS: usize = 2;
+
 /// The rest of a shard is spooled once a part has taken this long. A read that waits also delays the other calls to its node.
 const SPOOL_AFTER: Duration = Duration::from_secs(5);
 
@@ -42,6 +46,9 @@ pub(super) struct FullBackup<C> {
     pub(super) job: Arc<Job<C>>,
     /// The chain as it was at the start of the backup.
     pub(super) chain: Chain,
+    /// The same chain at its anchor, and whether the backup has fallen back to it. A shard that has the cursor also has the anchor.
+    pub(super) anchored: Chain,
+    pub(super) uses_anchor: AtomicBool,
     pub(super) full: Full,
     pub(super) key: Arc<Key>,
     /// The key as the provider wrapped it.
@@ -67,7 +74,7 @@ impl<C: Cluster> FullBackup<C> {
         let text = TextFormat::backup().encode(format, &plan)?;
         self.put(PLAN, text).await?;
 
-        let (mut notes, mut complete_ms) = (Vec::new(), self.full.started_ms);
+        let (mut notes, mut complete_ms) = (Vec::new(), self.chain.through_ms);
         let (mut shards, mut running) = (plan.shards().into_iter(), FuturesOrdered::new());
         loop {
             while running.len() < SHARDS_AT_ONCE
@@ -90,8 +97,16 @@ impl<C: Cluster> FullBackup<C> {
             complete_ms,
             rows: manifest.rows(),
             bytes: manifest.bytes(),
-            ..self.full.clone()
+            ..self.full.starting_at(self.start())
         })
+    }
+
+    /// The chain at the position that every shard must have.
+    fn start(&self) -> &Chain {
+        match self.uses_anchor.load(Ordering::Relaxed) {
+            true => &self.anchored,
+            false => &self.chain,
+        }
     }
 
     /// Shards are read by the keyspace's name, and the keyspace can be replaced or restricted at any time.
@@ -147,6 +162,16 @@ impl<C: Cluster> FullBackup<C> {
             if attempt == SHARD_ATTEMPTS || is_disk_full(&error) {
                 return Err(error);
             }
+            if attempt >= CURSOR_ATTEMPTS
+                && error.is::<NodesBehind>()
+                && !self.uses_anchor.swap(true, Ordering::Relaxed)
+            {
+                self.job.health.log(&format!(
+                    "keyspace `{}`: no node has all saved changes, so the full backup starts from an earlier position",
+                    shard.keyspace
+                ));
+                continue;
+            }
             self.job.health.warn(&format!(
                 "keyspace `{}`: retrying after an error: {error:#}",
                 shard.keyspace
@@ -167,7 +192,7 @@ impl<C: Cluster> FullBackup<C> {
         let snapshot = self
             .job
             .cluster
-            .read_shard(&self.chain, shard.index, attempt)
+            .read_shard(self.start(), shard.index, attempt)
             .await?;
         self.check_keyspace(snapshot.keyspace.as_ref(), near)?;
         let known = self.nodes.get(&snapshot.node);

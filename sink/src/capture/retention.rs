@@ -89,7 +89,8 @@ pub(super) fn is_held(full: &Full, running_ms: u64) -> bool {
     full.held_until_running_ms > running_ms
 }
 
-/// Removes the full backups that a later one replaces for every time from the cutoff on, and the segments before the remaining ones.
+/// Removes the full backups that a later one replaces for every time from the cutoff on, and the segments before the remaining ones
+/// and the anchor.
 fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
     let before = (chain.fulls.len(), chain.first_segment);
     let newest_by = |time_ms: u64| {
@@ -109,8 +110,11 @@ fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
         it.complete_ms > cutoff_ms || needed.contains(&Some(it.id)) || is_held(it, running_ms)
     });
 
+    chain.release_anchor();
     let fulls = chain.fulls.iter().chain(&chain.unfinished);
-    let first = fulls.map(|it| it.first_segment).min();
+    let anchor = chain.anchor.iter().filter(|_| chain.ended.is_none());
+    let starts = fulls.map(|it| it.first_segment);
+    let first = starts.chain(anchor.map(|it| it.next_segment)).min();
     chain.first_segment = first.unwrap_or(chain.next_segment);
     let first_term = chain.term_of(chain.first_segment);
     chain.terms.retain(|it| it.term >= first_term);

@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cluster::{KeyRows, LogError, Snapshot};
+use super::cluster::{KeyRows, LogError, NodesBehind, Snapshot};
 use super::*;
 use crate::archive::catalog::{Incarnations, Reach};
 use crate::archive::layout::DataFile;
@@ -288,10 +288,9 @@ impl Cluster for Model {
         sleep(Duration::from_secs(3 + 4 * u64::from(shard))).await;
         let (complete_ms, mut page) = (self.now_ms(), PageBuilder::new(CLUSTER));
         let far_ms = complete_ms.min(self.conditions().away_since_ms.unwrap_or(u64::MAX));
-        anyhow::ensure!(
-            times_of(&chain.cursor).is_some_and(|it| it[1] <= far_ms),
-            "no node has the cursor"
-        );
+        if times_of(&chain.cursor).is_none_or(|it| it[1] > far_ms) {
+            return Err(anyhow::anyhow!("the region is away").context(NodesBehind));
+        }
         let region = shard as usize;
         for (partition, state) in self.rows_at(region, [complete_ms, far_ms][region]) {
             page.put(&row(partition), &state);

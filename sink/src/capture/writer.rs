@@ -10,7 +10,7 @@ mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 use self::keys::KeyState;
 use self::settings::SettingsState;
 use super::changes::{self, Batch, Position};
-use super::cluster::{Cluster, LogError, Survey};
+use super::cluster::{Cluster, LogError, NodesBehind, Survey};
 use super::full::FullBackup;
 use super::identity::{Identity, UNRECOGNIZED, record_nodes};
 use super::keys::PassReport;
@@ -456,7 +456,10 @@ impl<C: Cluster> Writer<C> {
             ));
             chain.outdated_before = catalog.next_id;
             chain.lost_writes.push(lost);
+            // A replay from an earlier position would bring the lost writes back.
+            (chain.anchor, chain.next_anchor) = (None, None);
         }
+        chain.advance_anchor();
         let missing = chain.missing_at(chain.end_ms());
         self.log_missing(&keyspace.name, &missing);
     }
@@ -538,16 +541,16 @@ impl<C: Cluster> Writer<C> {
                 id: full_id,
                 term: catalog.term,
                 scheduled_ms: self.clock_ms,
-                started_ms: chain.through_ms,
-                // A cursor can be in the middle of the millisecond after a region's time.
-                passed_ms: chain.newest_region_ms().map_or(0, |it| it + 1),
-                first_segment: chain.next_segment,
                 ..Full::default()
             };
-            chain.unfinished = Some(full.clone());
+            // Retention must keep the segments after the anchor, because the backup may fall back to it.
+            let anchored = chain.at_anchor();
+            chain.unfinished = Some(full.starting_at(&anchored));
             let backup = FullBackup {
                 job: Arc::clone(&self.job),
                 chain: chain.clone(),
+                anchored,
+                uses_anchor: AtomicBool::new(false),
                 full,
                 key: Arc::clone(&self.lease.key),
                 wrapped_key: catalog.key.clone(),
@@ -590,6 +593,14 @@ impl<C: Cluster> Writer<C> {
                 progress.full_backoff = Backoff::default();
                 chain.fulls.push(full);
                 self.has_news = true;
+            }
+            // The chain has no restorable time, so a new chain loses nothing.
+            Err(error) if chain.fulls.is_empty() && error.is::<NodesBehind>() => {
+                self.job.health.warn(&format!(
+                    "keyspace `{name}`: no node has all saved changes, so its first full backup starts again at the current position"
+                ));
+                chain.ended = Some("no node had all saved changes".to_owned());
+                self.sweep_at.get_or_insert_with(Instant::now);
             }
             Err(error) => {
                 self.job.health.warn(&format!(

@@ -118,8 +118,7 @@ struct Followed {
     /// The keyspace to read.
     keyspace: String,
     /// Reads only the partition keys that start with this prefix. Default: all keys.
-    #[serde(default)]
-    key_prefix: String,
+    key_prefix: Option<String>,
     /// Webhook: a table of top-level fields of JSON values, each with one accepted value or a list of them. A change
     /// must match every field. A delete has no value, so it never matches. Default: all changes.
     #[serde(rename = "match")]
@@ -154,9 +153,24 @@ impl Sink {
         Source {
             name: self.name.clone(),
             keyspace: self.from.keyspace.clone(),
-            key_prefix: self.from.key_prefix.clone(),
+            key_prefix: self.from.key_prefix.clone().unwrap_or_default(),
             health: Health::new(&self.name),
         }
+    }
+
+    /// Describes the filters that are set but select everything, as after an unset variable in a template.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let (from, mut warnings) = (&self.from, Vec::new());
+        if from.key_prefix.as_deref() == Some("") {
+            warnings.push(format!(
+                "warning: `key_prefix` is empty, so the sink reads the whole keyspace `{}`",
+                from.keyspace
+            ));
+        }
+        if from.fields.as_ref().is_some_and(BTreeMap::is_empty) {
+            warnings.push("warning: `match` is empty, so it accepts every change".to_owned());
+        }
+        warnings
     }
 
     pub(super) fn work(&self, source: &Source) -> anyhow::Result<SinkKind> {
@@ -213,7 +227,8 @@ impl Sink {
 
     fn rule(&self, count: &Count, alerts: &str) -> anyhow::Result<SinkKind> {
         self.takes_only("alerts", &[])?;
-        let (own, prefix) = (format!("{}/", self.name), &self.from.key_prefix);
+        let own = format!("{}/", self.name);
+        let prefix = self.from.key_prefix.as_deref().unwrap_or_default();
         let overlaps = own.starts_with(prefix) || prefix.starts_with(&own);
         ensure!(
             alerts != self.from.keyspace || !overlaps,
@@ -296,7 +311,7 @@ impl Sink {
             Beginning::Rows => Start::Rows,
         };
         let mut spec = ConsumerSpec::new(&from.keyspace)
-            .key_prefix(from.key_prefix.clone())
+            .key_prefix(from.key_prefix.clone().unwrap_or_default())
             .from(start);
         if let Some(slices) = from.slices {
             spec = spec.slices(slices);

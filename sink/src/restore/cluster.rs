@@ -178,6 +178,15 @@ async fn make_plan(
         Some(time_ms) => time_ms,
         None => choose_time(options, &selector, archive).await?,
     };
+    for (name, Record { goal, .. }) in &records {
+        ensure!(
+            goal.time_ms == time_ms && goal.cluster_id == old_id,
+            "keyspace `{name}` already holds a restore of cluster `{}` to {}; to finish that restore, pass its backup and its time; \
+             for another restore, deploy a new, empty cluster",
+            goal.cluster_id,
+            format_time(goal.time_ms)
+        );
+    }
     eprintln!("restoring cluster `{old_id}` to {}", describe(time_ms));
     let (catalog, topology) = (archive.catalog(), archive.topology_at(time_ms).await?);
     for (kind, what) in [(Kind::Topology, "topology"), (Kind::Rules, "access rules")] {
@@ -272,6 +281,10 @@ async fn prepare(options: &ClusterOptions) -> anyhow::Result<(Archive, Nodes, Pl
 pub(crate) async fn restore_cluster(options: ClusterOptions) -> anyhow::Result<()> {
     let prepared = prepare(&options).await;
     let (archive, nodes, plan) = prepared.context("this command restored no rows")?;
+    let actor = match plan.jobs.iter().all(Job::is_complete) {
+        true => "wrote no rows now: an earlier command ",
+        false => "",
+    };
     for job in plan.jobs {
         job.run(&options.backup, &archive, &nodes).await?;
     }
@@ -286,7 +299,7 @@ pub(crate) async fn restore_cluster(options: ClusterOptions) -> anyhow::Result<(
         println!("restored the access rules");
     }
     println!(
-        "restored cluster `{}` as of {} into cluster `{}`",
+        "{actor}restored cluster `{}` as of {} into cluster `{}`",
         archive.catalog().cluster_id,
         format_time(plan.time_ms),
         nodes.cluster_id

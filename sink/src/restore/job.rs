@@ -1,6 +1,5 @@
 //! The restore of one keyspace or part, which `restore` and `restore-cluster` share.
 
-use anyhow::Context as _;
 use hansa_client::admin::KeyspaceInfo;
 
 use super::basis::Basis;
@@ -84,20 +83,31 @@ impl Job {
         archive: &Archive,
         nodes: &Nodes,
     ) -> anyhow::Result<()> {
-        let finished = self.finish(options, archive, nodes).await;
-        finished.with_context(|| {
-            format!(
-                "the restore into `{}` is incomplete; run the same command again to resume it",
-                self.target
-            )
-        })?;
+        let was_complete = self.is_complete();
+        if let Err(error) = self.finish(options, archive, nodes).await {
+            let advice = match options.open().await {
+                Ok(current) if !self.can_resume(&current) => {
+                    "it cannot be resumed, because its files have expired; restore a time from `hansa-sink backup list` into a new \
+                     keyspace or cluster, and raise `keep` if that time may also expire"
+                }
+                _ => "run the same command again to resume it",
+            };
+            let target = &self.target;
+            return Err(error.context(format!(
+                "the restore into `{target}` is incomplete; {advice}"
+            )));
+        }
+        let actor = match was_complete {
+            true => "wrote nothing now: an earlier command ",
+            false => "",
+        };
         let Counts {
             restored,
             erased,
             expired,
         } = self.record.counts;
         println!(
-            "restored {} of `{}` as of {} into `{}`",
+            "{actor}restored {} of `{}` as of {} into `{}`",
             row_count(restored),
             self.source.name,
             format_time(self.point.time_ms),
@@ -111,7 +121,27 @@ impl Job {
         for missing in self.record.basis.iter().flat_map(|it| &it.missing) {
             println!("  incomplete: {missing}");
         }
+        if was_complete {
+            println!(
+                "  to restore the rows again, use `hansa-sink restore --into` with a new keyspace"
+            );
+        }
         Ok(())
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.record.is_complete
+    }
+
+    /// Whether a command that opens this archive could continue the restore.
+    fn can_resume(&self, archive: &Archive) -> bool {
+        let Record { goal, basis, .. } = &self.record;
+        let Ok(mut point) = archive.point(&goal.keyspace, goal.time_ms) else {
+            return false;
+        };
+        basis
+            .as_ref()
+            .is_none_or(|it| it.limit(archive, &mut point).is_ok())
     }
 
     async fn finish(

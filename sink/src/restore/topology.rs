@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::time::{TimeArgument, now_ms};
 use super::valid_name;
 use crate::archive::{Archive, ArchiveLocation};
+use crate::clock::format_time;
 
 /// The end of the default ID of the new cluster.
 const RESTORED: &str = "-restored";
@@ -133,6 +134,19 @@ pub(crate) async fn topology_file(options: &TopologyOptions) -> anyhow::Result<S
     let time_ms = options.at.resolve(now_ms())?.unwrap_or(u64::MAX);
     let archive = Archive::open(&options.location).await?;
     let topology = archive.topology_at(time_ms).await?;
+    // A full backup of version 0.2.0 is older than the first saved topology.
+    let catalog = archive.catalog();
+    let fulls = catalog.chains.iter().flat_map(|it| &it.fulls);
+    let saved = catalog.topologies.iter().map(|it| it.since_ms);
+    let first_ms = saved.chain(fulls.map(|it| it.complete_ms)).min();
+    if let Some(first_ms) = first_ms {
+        ensure!(
+            first_ms <= time_ms,
+            "the backup has no topology for {}, because it begins at {}; choose a later time",
+            format_time(time_ms),
+            format_time(first_ms)
+        );
+    }
     let old_id = &topology.cluster_id;
     let new_id = options.cluster_id.clone().unwrap_or_else(|| {
         let start = old_id.chars().take(NAME_BYTES_MAX - RESTORED.len());

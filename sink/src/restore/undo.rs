@@ -397,6 +397,12 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
     );
     let prefix = options.key_prefix.as_deref().unwrap_or_default();
     let mut names = source.selected(&archive)?;
+    if options.key_prefix.as_deref() == Some("") {
+        eprintln!(
+            "warning: --key-prefix is empty, so the undo covers the whole keyspace `{}`",
+            source.keyspace
+        );
+    }
     for part in &nodes.topology.keyspaces {
         let is_left_out = part.part_of == source.keyspace && !names.contains(&part.name);
         if is_left_out && may_hold(&part.name, prefix, &nodes) {

@@ -210,6 +210,8 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
     site.hansa("tune apply data strong --yes").await;
     site.hansa("kv put data ada Oslo").await;
     site.expect(restore, 0, "already completed");
+    let other_time = format!("restore-cluster archive --at {early}");
+    site.expect(&other_time, 1, "deploy a new, empty cluster");
     assert_eq!(site.get("data").await, "Oslo");
     assert_eq!(site.keyspace("data").await["default_level"], "strong");
     site.hansa("access token checkout").await;

@@ -222,6 +222,7 @@ async fn restore_and_undo_bring_back_every_type() {
     let elsewhere = format!("restore archive map --at {from} --endpoints {new_node}");
     cases.push((elsewhere, "restored 2 rows"));
     check_all(&world, 0, &cases);
+    check(&world, 0, restore("register"), "wrote nothing now");
     // A resumed restore keeps its instant, and counts nothing twice.
     forget_progress(&world, "counter-old").await;
     let latest = "restore archive counter --at latest --into counter-old";
@@ -252,6 +253,10 @@ async fn restore_and_undo_bring_back_every_type() {
         (at("2020-07-01T00:00"), "2020-06-30T22:00:00"),
         (at("2020-03-29T02:30"), "does not exist"),
         (at("2020-10-25T02:30"), "02:30:00+02:00 for the earlier"),
+        (
+            "backup topology archive --at 2020-01-01T00:00:00Z".to_owned(),
+            "because it begins at",
+        ),
         (undo("distinct"), "cannot be lowered"),
         (undo("counter"), "no terminal"),
     ];
@@ -259,6 +264,8 @@ async fn restore_and_undo_bring_back_every_type() {
     let plan = format!("{} --key-prefix row/01 --dry-run", undo("register"));
     let listed = "plan: put back 99 rows, remove 0 rows\n  left alone: 1 row (written after";
     check(&world, 0, plan, listed);
+    let widened = format!("{} --key-prefix= --dry-run", undo("register"));
+    check(&world, 0, widened, "the whole keyspace `register`");
     assert_eq!(rows(&world, "register").len(), 1002);
 
     let others = ["counter", "quota", "set", "map", "multi", "bundle"];
@@ -327,6 +334,10 @@ async fn restore_and_undo_respect_encryption_residency_and_erasure() {
         (format!("{undo} {unlock}"), "restricted to eu-central"),
     ];
     check_all(&world, 1, &rejected);
+    let mut anonymous = command(&world, &format!("{restore} {unlock}"));
+    let output = anonymous.env_remove("HANSA_USER").output().unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.contains("--user root"), "{printed}");
     let erased = "1 row (subject erased)";
     let accepted = [
         (format!("{restore} {unlock} --endpoints {eu}"), erased),

@@ -58,6 +58,10 @@ async fn paused_stream_keeps_its_last_time_and_full_backups_continue() {
     let catalog = world.check().await;
     assert_eq!(*catalog.ranges(KEYSPACE)[0].end(), paused_ms);
     assert!(catalog.chains[0].fulls.len() <= 5);
+    for (time_ms, is_behind) in [(paused_ms + 1, true), (START_MS, false)] {
+        let error = catalog.point(KEYSPACE, time_ms).unwrap_err().to_string();
+        assert_eq!(error.contains("is behind"), is_behind, "{error}");
+    }
     assert!(instance.health.backup().full_ms + 200_000 > world.model.now_ms());
     world.model.conditions().paused_at_ms = None;
     pass(60).await;

@@ -93,12 +93,54 @@ async fn new_archive_becomes_restorable_while_a_region_is_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_backup_waits_for_a_node_that_has_the_cursor() {
+async fn full_backups_start_from_the_anchor_if_only_a_lost_region_has_the_cursor() {
+    let world = World::new();
+    let instance = world.start();
+    pass(60).await;
+    // The backup has saved writes that no other region has received.
+    let since_ms = world.model.now_ms() - 14_000;
+    world.model.conditions().away_since_ms = Some(since_ms);
+    drop(instance);
+    let _standby = world.start();
+    pass(2 * KEEP_S).await;
+    let catalog = world.check().await;
+    assert!(missing(&catalog)[0].since_ms > since_ms && world.at_risk(&catalog) < 15);
+    let fulls = &catalog.chains[0].fulls;
+    assert!(fulls.len() >= 2 && oldest_ms(&catalog) > since_ms);
+    assert!(fulls.iter().all(|it| it.started_ms <= since_ms));
+
+    world.model.conditions().away_since_ms = None;
+    pass(2 * KEEP_S).await;
+    let catalog = world.check().await;
+    assert!(missing(&catalog).is_empty() && catalog.chains[0].fulls[0].started_ms > since_ms);
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_without_a_full_backup_begins_again_if_no_node_has_its_start() {
+    let world = World::new();
+    let _instance = world.start();
+    let has_chain = |it: Archive| !it.catalog().chains.is_empty();
+    while !Archive::load(world.storage.clone())
+        .await
+        .is_ok_and(has_chain)
+    {
+        assert!(world.model.now_ms() < START_MS + 60_000);
+        pass(1).await;
+    }
+    world.model.conditions().away_since_ms = Some(START_MS - 10_000);
+    pass(KEEP_S).await;
+    let catalog = world.check().await;
+    assert!(world.at_risk(&catalog) < 15 && catalog.gaps(KEYSPACE).is_empty());
+    assert_eq!(missing(&catalog)[0].since_ms, START_MS - 10_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_backup_waits_for_a_node_that_has_the_anchor() {
     let world = World::new();
     let _instance = world.start();
     pass(60).await;
-    // The backup has saved writes that no other region has received.
-    world.model.conditions().away_since_ms = Some(START_MS + 30_000);
+    // The other regions have received nothing since before the backup began.
+    world.model.conditions().away_since_ms = Some(START_MS - 10_000);
     pass(2 * KEEP_S).await;
     let catalog = world.check().await;
     assert!(catalog.chains[0].fulls.len() == 1 && world.at_risk(&catalog) < 15);
