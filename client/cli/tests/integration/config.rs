@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use hansa_node::configuration::fetched_file;
 use hansa_node::identity::Identity;
 use hansa_node::settings::{Names, TopologySettings};
 use rustix::process::{Pid, Signal, kill_process};
@@ -154,6 +155,60 @@ fn config_check_rejects_a_mismatched_data_directory_and_ipv6_without_brackets() 
         let (code, said) = checked(folder.path(), &data);
         assert!(code == Some(2) && said.contains(part), "{said}");
     }
+}
+
+#[test]
+fn config_check_warns_of_a_region_without_a_join_url() {
+    let folder = tempfile::tempdir().unwrap();
+    hansa(folder.path(), &["config", "init", "new"]);
+    let topology = "cluster_id = \"alone\"\nepoch = 1\n[[regions]]\nname = \"here\"\n\
+                    nodes = [{ name = \"us-east-1\", peer_address = \"a:1\", client_address = \"a:2\" }]\n";
+    fs::write(folder.path().join("new/topology.toml"), topology).unwrap();
+    let (code, said) = checked(folder.path(), &[]);
+    assert_eq!(code, Some(0), "{said}");
+    assert!(
+        said.contains(", 1 region, ") && !said.contains("warning"),
+        "{said}"
+    );
+    let (code, said) = checked(folder.path(), &[("HANSA_REGION", "eu")]);
+    assert_eq!(code, Some(0), "{said}");
+    assert!(
+        said.contains("warning: region: the node ignores `eu`"),
+        "{said}"
+    );
+}
+
+#[test]
+fn config_check_rejects_an_unsupported_join_scheme_unless_the_node_starts_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    hansa(folder.path(), &["config", "init", "new"]);
+    let data = folder.path().join("data");
+    let check = |url: &str| {
+        let variables = [
+            ("HANSA_JOIN", url),
+            ("HANSA_REGION", "eu"),
+            ("HANSA_ADVERTISE", "localhost"),
+            ("HANSA_DATA_DIR", data.to_str().unwrap()),
+        ];
+        checked(folder.path(), &variables)
+    };
+    for url in ["http://127.0.0.1:1", "127.0.0.1:1"] {
+        let (code, said) = check(url);
+        assert!(code == Some(0) && !said.contains("warning"), "{said}");
+    }
+    let (code, said) = check("ftp://127.0.0.1:1");
+    assert!(
+        code == Some(2) && said.contains("unsupported scheme"),
+        "{said}"
+    );
+    let fetched = fetched_file(&data);
+    fs::create_dir_all(fetched.parent().unwrap()).unwrap();
+    fs::write(fetched, "").unwrap();
+    let (code, said) = check("ftp://127.0.0.1:1");
+    assert!(
+        code == Some(0) && said.contains("warning: join: "),
+        "{said}"
+    );
 }
 
 #[test]

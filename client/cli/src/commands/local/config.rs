@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use clap::Subcommand;
 use hansa_certs::files::Folder;
 use hansa_node::cipher::fresh_secret;
-use hansa_node::configuration::initial_names;
+use hansa_node::configuration::{fetched_file, initial_names};
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
     FIELDS, Join, KEYS_TYPE, NODE_EXAMPLE, Origin, Partial, TOPOLOGY_EXAMPLE,
@@ -155,12 +155,18 @@ pub(crate) fn run(
             check_certs(settings)?;
             check_keys(settings)?;
             let topology = &settings.topology;
-            let regions = topology.regions.len();
+            if let Some(region) = settings.region.as_ref().filter(|it| !it.is_empty()) {
+                output.remark(&format!(
+                    "warning: region: the node ignores `{region}`, because this setting applies only to a node that joins by URL; \
+                     remove it, or set `join` to the URL of a running node"
+                ));
+            }
             let line = format!(
-                "ok: node {} of cluster {}, {regions} regions, {} keyspaces\n",
+                "ok: node {} of cluster {}, {}, {}\n",
                 settings.node,
                 topology.cluster_id,
-                topology.keyspaces.len()
+                counted(topology.regions.len(), "region"),
+                counted(topology.keyspaces.len(), "keyspace")
             );
             match output.is_json() {
                 true => output.json(&json!({"ok": true, "node": settings.node}))?,
@@ -182,8 +188,36 @@ pub(crate) fn run(
     Ok(Code::Ok)
 }
 
+fn counted(count: usize, noun: &str) -> String {
+    match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    }
+}
+
+/// Reports a join URL with an unsupported scheme. A node that has already fetched its topology starts despite such a URL, so the
+/// problem is an error only if the node has certainly not fetched it.
+fn check_join_scheme(output: Output, url: &str, settings: &Settings) -> Result<(), Failure> {
+    let is_supported = |scheme: &str| scheme == "https" || scheme.eq_ignore_ascii_case("http");
+    if url
+        .split_once("://")
+        .is_none_or(|(scheme, _)| is_supported(scheme))
+    {
+        return Ok(());
+    }
+    let problem = format!(
+        "join: `{url}` has an unsupported scheme; use http://host:port, or https://host:port with certificates"
+    );
+    if matches!(fetched_file(&settings.data_dir).try_exists(), Ok(false)) {
+        return Err(Failure::local(problem));
+    }
+    output.remark(&format!("warning: {problem}"));
+    Ok(())
+}
+
 /// Runs the checks that do not need the topology, which a joining node fetches from the cluster.
 fn check_joining(output: Output, url: &str, settings: &Settings) -> Result<Code, Failure> {
+    check_join_scheme(output, url, settings)?;
     Joiner::new(url, settings)?;
     check_certs(settings)?;
     check_keys(settings)?;
