@@ -155,6 +155,10 @@ impl Health {
             );
         }
         match self.spare_regions() {
+            // Without a quorum, even running nodes count as down, so a count of zero would wrongly suggest that all nodes have stopped.
+            None if up == 0 => {
+                "no quorum of regions is available: strong requests are refused".to_owned()
+            }
             None => format!("{there}: strong requests are refused"),
             Some(0) => format!("{there}: strong requests will fail if one more region is lost"),
             Some(1) => format!("{there}: strong requests can tolerate the loss of one more region"),
@@ -373,6 +377,10 @@ mod tests {
     fn a_lost_majority_is_critical() {
         let alone = [says(0, &[])];
         assert_eq!(health(&alone), (Severity::Critical, None, 0));
+        assert_eq!(
+            Health::of(&alone, STALE).can_lose(),
+            "no quorum of regions is available: strong requests are refused"
+        );
         assert_eq!(health(&[]), (Severity::Critical, None, 0));
     }
 

@@ -86,7 +86,30 @@ pub(crate) async fn run(
         true if holds => Code::Ok,
         true => Code::No,
     };
-    code_after_printing(print(output, &answers), code)
+    let printed = print(output, &answers);
+    if !matches!(command, RepairCommand::Status) {
+        let replies = answers
+            .iter()
+            .filter_map(|(_, answer)| answer.as_ref().ok());
+        for line in replies.flat_map(incomplete_comparisons) {
+            output.remark(&line);
+        }
+    }
+    code_after_printing(printed, code)
+}
+
+/// Explains each comparison that a finished repair did not complete.
+fn incomplete_comparisons(reply: &RepairReply) -> Vec<String> {
+    let explain = |pair: &RepairPair| {
+        format!(
+            "{} did not finish comparing its rows with {peer}: {peer} did not respond, or one of the two nodes is too far behind; \
+             run `hansa check` to find out which, and retry when both nodes are up and have caught up",
+            reply.node,
+            peer = pair.peer
+        )
+    };
+    let incomplete = reply.pairs.iter().filter(|pair| !is_compared(pair));
+    incomplete.map(explain).collect()
 }
 
 fn is_compared(pair: &RepairPair) -> bool {
@@ -269,4 +292,24 @@ fn node_json((url, answer): &RepairAnswer) -> Json {
         "damaged_rows": reply.damaged_rows,
         "pairs": reply.pairs.iter().map(pair).collect::<Vec<_>>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_incomplete_comparison_is_explained() {
+        let mut reply = RepairReply::default();
+        reply.node.push('a');
+        reply.pairs.resize_with(2, RepairPair::default);
+        for (pair, (peer, compared)) in reply.pairs.iter_mut().zip([('b', 8), ('c', 0)]) {
+            pair.peer.push(peer);
+            (pair.shards, pair.shards_compared) = (8, compared);
+        }
+        let lines = incomplete_comparisons(&reply);
+        assert_eq!(lines.len(), 1);
+        let expected = "a did not finish comparing its rows with c: c did not respond";
+        assert!(lines[0].starts_with(expected), "{lines:?}");
+    }
 }
