@@ -1,5 +1,7 @@
 //! Tests of planned simulator runs: scenarios are deterministic, faults have their stated effect, and failures shrink.
 
+use std::process::Command;
+
 use hansa_consistency::rules::Rules;
 use hansa_jepsen::history::{Datum, Level, Op, Record, Status};
 use hansa_jepsen::nemesis::Nemesis;
@@ -60,6 +62,25 @@ fn unsupported_faults_are_reported() {
     let run = run(&choice(Workload::Register, Levels::Strong, &[Nemesis::ClonedNode]).draw(1));
     let why = &run.refused[&Nemesis::ClonedNode];
     assert!(why.contains("one process per node"), "{why}");
+}
+
+#[test]
+fn sim_fails_if_a_named_fault_cannot_be_injected() {
+    let output = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"))
+        .args(["sim", "--workload", "register", "--levels", "strong"])
+        .args([
+            "--nemesis",
+            "cloned-node",
+            "--load-seconds",
+            "8",
+            "--seed",
+            "1",
+        ])
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{said}");
+    assert!(said.contains("cannot inject cloned-node"), "{said}");
 }
 
 /// The time, kind, phase and isolated regions of a fault line, and whether a majority is connected.

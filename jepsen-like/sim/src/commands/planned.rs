@@ -1,5 +1,6 @@
 //! `hansa-jepsen sim` with a chosen workload, levels and faults, or with a fault plan from a file.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -40,7 +41,8 @@ pub struct PlannedRuns {
 /// Writes the history of the shrunk run, or of the last run if none fails.
 ///
 /// # Errors
-/// Fails if the plan cannot be read, a file cannot be written, or the mutant does not exist.
+/// Fails if the plan cannot be read, a file cannot be written, or the mutant does not exist. Also fails if no property
+/// was violated, but the simulator could not inject one of the chosen faults.
 pub fn planned(runs: &PlannedRuns, history: Option<File>) -> anyhow::Result<bool> {
     let begun = Instant::now();
     sim::quiet_panics();
@@ -61,8 +63,10 @@ pub fn planned(runs: &PlannedRuns, history: Option<File>) -> anyhow::Result<bool
     };
     let mut totals = Totals::default();
     let mut kept: Option<Run> = None;
+    let mut refused: BTreeMap<Nemesis, String> = BTreeMap::new();
     for (place, (scenario, run)) in (0..).zip(parallel::in_order(count, make)) {
         totals.add(&run);
+        refused.extend(run.refused.clone());
         let failed_before = kept
             .as_ref()
             .is_some_and(|kept| !kept.violations.is_empty());
@@ -93,6 +97,17 @@ pub fn planned(runs: &PlannedRuns, history: Option<File>) -> anyhow::Result<bool
         run.history.write(file)?;
     }
     totals.print(begun.elapsed().as_secs_f64());
+    // A violation is the more important result, and a plan file does not name its faults on the command line.
+    if totals.violated == 0 && runs.plan.is_none() && !refused.is_empty() {
+        let faults: Vec<String> = refused
+            .iter()
+            .map(|(nemesis, why)| format!("{} ({why})", nemesis.name()))
+            .collect();
+        anyhow::bail!(
+            "the simulator cannot inject {}: choose other faults with --nemesis, or use `hansa-jepsen run`",
+            faults.join(", ")
+        );
+    }
     Ok(totals.violated == 0)
 }
 
