@@ -224,7 +224,12 @@ impl Failure {
     /// Converts the error of another node that was queried for changes. Most errors become `NOT_HERE`, so that a client does not
     /// conclude, for example, that this node is stopping.
     pub(crate) fn of_neighbour(error: v1::Error) -> Failure {
-        let same = [Reason::Invalid, Reason::TooStale, Reason::QuorumUnreachable];
+        let same = [
+            Reason::Invalid,
+            Reason::TooStale,
+            Reason::QuorumUnreachable,
+            Reason::Damaged,
+        ];
         match same.into_iter().find(|it| it.name() == error.reason) {
             Some(reason) => Failure::rejected(reason, error.message),
             None if error.reason == "CURSOR_TOO_OLD" => {
@@ -581,6 +586,18 @@ mod tests {
     use hansa_consistency::session::Context;
 
     use super::*;
+
+    #[test]
+    fn damage_at_a_neighbour_keeps_its_reason_but_a_shutdown_does_not() {
+        let forwarded = |reason: &str| {
+            Failure::of_neighbour(v1::Error {
+                reason: reason.to_owned(),
+                ..v1::Error::default()
+            })
+        };
+        assert!(forwarded(Reason::KeyspaceLost.name()).has_reason(Reason::Damaged));
+        assert!(forwarded("SHUTTING_DOWN").has_reason(Reason::NotHere));
+    }
 
     #[test]
     fn failed_condition_carries_etag_token_and_applied_in_status_and_pipe_error() {
