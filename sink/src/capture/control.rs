@@ -199,7 +199,7 @@ pub(super) async fn prune_at(destination: &Destination, process_ms: u64) -> anyh
     Ok(format!("pruned\n{}", inspect::list_text(&catalog)))
 }
 
-/// The newest time in the archive stands in for the cluster's clock.
+/// Uses the newest time in the archive as the cluster's current time.
 async fn prune_without_writer(
     destination: &Destination,
     mut catalog: Catalog,
