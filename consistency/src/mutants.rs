@@ -817,6 +817,8 @@ rules! {
     StableWaitsForAll: Simulator, Script("a_stable_stream_continues_with_a_majority_of_each_region");
     /// The stable timestamp continues with the fastest replica of a region, without a majority.
     StableByOne: Simulator, Script("a_stable_stream_waits_for_a_majority_of_each_region");
+    /// A replica does not ask other replicas for the closed timestamp of a writer that it cannot reach.
+    ClosedTimestampNotRelayed: Simulator, Script("a_stable_stream_continues_while_a_replica_reaches_only_its_region");
     /// A strong write that another node logs for its failed proposer counts from the time of that entry.
     RecoveredWriteDatedLater: Simulator, Script("a_recovered_strong_write_keeps_its_time");
     /// A backup's replay keeps a tombstone that the cluster has collected, so the tombstone hides later writes.

@@ -510,6 +510,11 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::Listening(true)));
     }
 
+    /// Makes the driver publish a tip as soon as this region's resolved timestamp has reached `time`, even if no row has changed.
+    pub(crate) fn request_tip(&self, source: ChangeSource, time: hansa_consistency::clock::Hlc) {
+        self.mailbox.put(Mail::TipWanted(source, time));
+    }
+
     /// Waits until the node learns that its region was evicted, which makes its store outdated.
     pub async fn outdated(&self) -> Eviction {
         let mut condition = self.condition.clone();

@@ -177,8 +177,9 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for the answer to a keep-alive ping.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a stream that starts with the existing rows asks for newer resolved timestamps, until they cover its arrival.
-pub(crate) const CHANGES_RESOLVED_AGAIN: Duration = Duration::from_millis(20);
+/// A node whose stable time is this old because of unreachable nodes serves `stable` streams through its neighbors. The stable time
+/// continues without a failed replica sooner than that.
+pub(crate) const STABLE_ELSEWHERE_AFTER: Duration = Duration::from_secs(15);
 
 /// The interval of keep-alive pings on a client's connection.
 pub(crate) const CLIENT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -342,6 +342,7 @@ impl Replica {
         self.shorten_history(turn);
         self.advance_repairs(turn);
         self.advance_chain(turn);
+        self.pull_closed_timestamps(turn);
         self.report_progress(turn);
         self.schedule_maintenance(turn);
     }

@@ -64,7 +64,7 @@
 //!
 //! 1. `waiting.rs`: the coverage check, waiting and forwarding. `waiters.rs` queues the waiting requests.
 //! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
-//! 3. `vouching.rs`: the closed timestamp of an unresponsive writer.
+//! 3. `vouching.rs`: the closed timestamp of an unresponsive writer. `relaying.rs` gets it for a writer that only some replicas reach.
 //! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
 //! 5. `stable.rs`: the stable timestamp, which extends them to the other replicas. `progress.rs` exchanges their reports.
 //! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
@@ -75,6 +75,7 @@ pub(super) mod heartbeat;
 mod leaving;
 mod losses;
 mod progress;
+mod relaying;
 pub(super) mod resolved;
 mod stable;
 pub(super) mod time;

@@ -49,6 +49,8 @@ pub(super) enum Mail {
     Event(Event),
     /// A subscription to the tips of a keyspace: the positions up to which its change streams may read (`tips.rs`).
     Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
+    /// A request for a tip as soon as this region's resolved timestamp has reached the time.
+    TipWanted(ChangeSource, hansa_consistency::clock::Hlc),
     /// A group commit could not be made durable.
     Failed(Failure),
     /// The sender is notified when the effects of all earlier events have been carried out.

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, Page};
-use hansa_consistency::clock::Now;
+use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::port::Reader;
 use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
@@ -145,6 +145,8 @@ struct Listener {
     /// entries. From then on, a tip is sent in any case.
     told: Context,
     idle_until: Duration,
+    /// A tip is also due when this region's resolved timestamp has reached this time.
+    awaited: Option<Hlc>,
 }
 
 /// The subscribers to tips.
@@ -162,7 +164,15 @@ impl Listeners {
             to,
             told: Context::new(),
             idle_until: Duration::ZERO,
+            awaited: None,
         });
+    }
+
+    pub(super) fn await_time(&mut self, source: ChangeSource, time: Hlc) {
+        for listener in self.all.iter_mut().filter(|it| it.source == source) {
+            listener.awaited = listener.awaited.max(Some(time));
+        }
+        self.may_have_moved = true;
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -186,11 +196,13 @@ impl Listeners {
                 return None;
             }
             let resolved = replica.resolved_times(now, keyspace, level);
-            if !is_idle
-                && !resolved
-                    .as_ref()
-                    .is_ok_and(|it| it.has_news(&listener.told))
-            {
+            let is_reached = |time: &mut Hlc| {
+                let resolved = resolved.as_ref().ok();
+                resolved.is_none_or(|it| it.has_local_writes_until(*time))
+            };
+            let has_news = |it: &Resolved| it.has_news(&listener.told);
+            let was_awaited = listener.awaited.take_if(is_reached).is_some();
+            if !is_idle && !was_awaited && !resolved.as_ref().is_ok_and(has_news) {
                 return None;
             }
             listener.told = resolved

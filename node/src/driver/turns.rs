@@ -231,6 +231,10 @@ impl Turns {
             }
             Mail::Event(event) => self.on_event(event),
             Mail::Listen(source, to) => self.listeners.add(source, to),
+            Mail::TipWanted(source, time) => {
+                self.listeners.await_time(source, time);
+                self.on_event(Event::Listening(true));
+            }
             Mail::Failed(failure) => self.on_failed(failure),
             Mail::Flush(done) => self.flushes.push_back((self.prefetch.barrier(), done)),
             Mail::Stop => self.stopping = true,

@@ -55,6 +55,8 @@ pub struct Resolved {
     pub is_strong: bool,
     /// The lagging nodes that hold back the stable timestamp.
     pub waits_for: Vec<NodeId>,
+    /// This node's region.
+    region: RegionId,
     /// At level stable, the time up to which even the replicas that are far behind hold all writes.
     pub(super) on_every_replica: Hlc,
     /// At level strong, the shards whose quorum this node cannot reach.
@@ -91,6 +93,12 @@ impl Resolved {
     /// Whether a region may write these shards.
     pub fn is_written_by(&self, region: RegionId) -> bool {
         self.writers.contains(&region)
+    }
+
+    /// Whether the timestamps cover all writes of this node's region up to `time`.
+    #[doc(hidden)]
+    pub fn has_local_writes_until(&self, time: Hlc) -> bool {
+        !self.is_written_by(self.region) || self.times.get(self.region) >= time
     }
 
     /// At level strong, the shards whose quorum this node cannot reach, in order. Other regions may choose new versions in these
@@ -210,6 +218,7 @@ impl Replica {
             is_stable: false,
             is_strong: false,
             waits_for: Vec::new(),
+            region: self.me.region,
             on_every_replica: Hlc::ZERO,
             without_quorum: Vec::new(),
             applied: Context::new(),

@@ -23,6 +23,7 @@ use crate::quorum::majority;
 use super::resolved::{ChangeLevel, Resolved};
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
+use crate::replica::shard::Shard;
 
 /// How far the stable timestamp is behind, for monitoring.
 #[derive(Debug, Default)]
@@ -100,10 +101,14 @@ impl Replica {
         replicas.iter().copied().filter(is_near).collect()
     }
 
+    fn shards_read_for<'a>(&'a self, resolved: &'a Resolved) -> impl Iterator<Item = &'a Shard> {
+        resolved.shards.iter().filter_map(|it| self.shards.get(it))
+    }
+
     /// Raises the resolved timestamp of each region in which all writers of the shards are settled. Removes the writers of the other
     /// regions from `settled`, because the stream still waits for them.
     fn skip_settled_regions(&self, resolved: &mut Resolved, settled: &mut BTreeSet<NodeId>) {
-        let held = resolved.shards.iter().filter_map(|it| self.shards.get(it));
+        let held = self.shards_read_for(resolved);
         let writers = held.flat_map(|it| it.placement.writers().nodes());
         let unsettled = writers.filter(|it| !settled.contains(it));
         let awaited: BTreeSet<RegionId> = unsettled
@@ -137,8 +142,8 @@ impl Replica {
             }
             _ => own,
         };
-        let held = resolved.shards.iter().filter_map(|it| self.shards.get(it));
-        let sets: BTreeSet<&Vec<NodeId>> = held
+        let sets: BTreeSet<&Vec<NodeId>> = self
+            .shards_read_for(&resolved)
             .flat_map(|it| it.placement.readers().regions().values())
             .collect();
         // An older node, and an older backup process, assume that every replica has the stable changes.
@@ -161,10 +166,10 @@ impl Replica {
         let reached =
             |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| report(*it)).fold(own, Hlc::min);
         let (time, on_every_replica) = (reached(&awaited), reached(&all));
-        if resolved.moment.ms() > time.ms() + STABLE_LATE_MS {
+        if self.is_report_late(time) {
             // Report the unresponsive nodes first. They are the likely cause, because they also hold back every node that waits for their
             // writes. If there are none, report the slowest replicas.
-            let held = || resolved.shards.iter().filter_map(|it| self.shards.get(it));
+            let held = || self.shards_read_for(&resolved);
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
                 let matters =

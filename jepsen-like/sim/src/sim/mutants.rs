@@ -297,6 +297,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::CollectedPutIsCurrent => Some(Focus::Streams),
         Mutant::StableByOne
         | Mutant::StableWaitsForAll
+        | Mutant::ClosedTimestampNotRelayed
         | Mutant::ProgressIgnoresWriters
         | Mutant::ProgressNotByKeyspace => Some(Focus::Outages),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),

@@ -51,7 +51,7 @@ pub(super) fn schedule(world: &mut World, outage: &[Action]) {
     }
 }
 
-/// One replica in the first region, and in some other regions, is killed or cut off.
+/// One replica in the first region, and in some other regions, is killed, cut off from all nodes, or cut off from the other regions.
 fn failed_minority(profile: &mut Profile, random: &mut Random) -> Vec<Action> {
     profile.replicas = SIZE as u16;
     let mut actions = Vec::new();
@@ -60,12 +60,18 @@ fn failed_minority(profile: &mut Profile, random: &mut Random) -> Vec<Action> {
         if region > 0 && random.chance(500) {
             continue;
         }
-        match random.chance(500) {
-            true => actions.push(Action::Kill(node)),
-            false => {
-                actions.extend(others(node).map(|it| Action::Wire(it, node, CUT)));
-                actions.extend(others(node).map(|it| Action::Wire(node, it, CUT)));
+        let keeps_neighbors = match random.below(3) {
+            0 => {
+                actions.push(Action::Kill(node));
+                continue;
             }
+            kind => kind == 1,
+        };
+        for other in others(node).filter(|it| !keeps_neighbors || it / SIZE != region) {
+            actions.extend([
+                Action::Wire(other, node, CUT),
+                Action::Wire(node, other, CUT),
+            ]);
         }
     }
     actions

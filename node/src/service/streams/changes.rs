@@ -39,11 +39,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::wire::ReplyOptions;
 pub(in crate::service) use self::wire::allow_for_waiting;
-use crate::driver::{Tip, plain};
+use crate::driver::{ChangeSource, Tip, plain};
 use crate::failure::Failure;
 use crate::feed::{Feed, Feeds};
 use crate::limits::{
-    CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, CHANGES_RESOLVED_AGAIN,
+    CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, STABLE_ELSEWHERE_AFTER,
 };
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
@@ -115,18 +115,44 @@ impl Edge {
         within: TransportTimeout,
     ) -> Result<v1::ChangesReply, Failure> {
         let (asked, wanted) = self.parse_changes_request(&request, within)?;
-        let served = match self.read_here(&asked, wanted.clone()).await {
-            // Box this large future, so that it does not enlarge the future of every waiting call.
-            Err(failure) if is_specific_to_node(&failure) => {
-                Box::pin(self.gather(&request, &asked, &wanted, failure)).await
-            }
-            served => served,
+        // Box the large futures of `gather`, so that they do not enlarge the future of every waiting call.
+        let elsewhere = match self.cut_off_from_stable(&asked) {
+            Some(why) => Box::pin(self.gather(&request, &asked, &wanted, why))
+                .await
+                .ok(),
+            None => None,
+        };
+        let served = match elsewhere {
+            Some(served) => Ok(served),
+            None => match self.read_here(&asked, wanted.clone()).await {
+                Err(failure) if is_specific_to_node(&failure) => {
+                    Box::pin(self.gather(&request, &asked, &wanted, failure)).await
+                }
+                served => served,
+            },
         };
         self.count_if_stalled(&asked, &wanted.start, &served);
         let served = served?;
         let told = served.page.changes.len();
         self.metrics.streams.told.inc_by(told as u64);
         self.changes_reply(&asked, served)
+    }
+
+    /// Returns the reason if the stable time has stopped at this node because it cannot reach some replicas. Other nodes of its region may
+    /// still reach them.
+    fn cut_off_from_stable(&self, asked: &ReplyOptions) -> Option<Failure> {
+        if asked.source.1 != ChangeLevel::Stable {
+            return None;
+        }
+        let (tip, status) = (self.feed(asked).look(None).0?.ok()?, self.driver.status());
+        let (stable_ms, waits_for) = (tip.resolved.times.newest().ms(), &tip.resolved.waits_for);
+        let age = Duration::from_millis(self.driver.now().wall_ms.saturating_sub(stable_ms));
+        let mut awaited = status
+            .peers
+            .iter()
+            .filter(|it| waits_for.contains(&it.node));
+        (age > STABLE_ELSEWHERE_AFTER && awaited.any(|it| !it.reachable))
+            .then(|| self.no_tip(waits_for))
     }
 
     async fn read_here(
@@ -148,7 +174,8 @@ impl Edge {
         }
         let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
         if matches!(wanted.start, Start::Rows) && asked.source.1 == ChangeLevel::Eventual {
-            self.await_recent_writes(&feed, wanted.covered_by).await;
+            self.await_recent_writes(&feed, asked.source, wanted.covered_by)
+                .await;
         }
         let (page, tip) = match &asked.strong_read {
             Some(row) => Box::pin(self.strong_row(&feed, &mut wanted, row)).await?,
@@ -159,28 +186,19 @@ impl Edge {
 
     /// Waits until the feed has the writes that this region has acknowledged so far, or until `until`. Otherwise a listing of the existing
     /// rows could end without a row that its reader has just written, and the row would follow as a change.
-    async fn await_recent_writes(&self, feed: &Feed, until: Instant) {
-        let (arrived, region) = (self.driver.now(), self.region());
-        let is_recent = |tip: &Tip| {
-            let resolved = &tip.resolved;
-            !resolved.is_written_by(region)
-                || (tip.is_after(arrived) && resolved.times.get(region).ms() >= arrived.wall_ms)
-        };
-        while Instant::now() < until {
-            self.driver.resolve_now();
-            let again = until.min(Instant::now() + CHANGES_RESOLVED_AGAIN);
-            loop {
-                let moved = feed.moved.notified();
-                if feed
-                    .look(None)
-                    .0
-                    .is_some_and(|tip| tip.map_or(true, |it| is_recent(&it)))
-                {
-                    return;
-                }
-                if timeout_at(again, moved).await.is_err() {
-                    break;
-                }
+    async fn await_recent_writes(&self, feed: &Feed, source: ChangeSource, until: Instant) {
+        let arrived = self.driver.now();
+        let time = Hlc::from_ms(arrived.wall_ms);
+        let is_recent =
+            |tip: &Tip| tip.is_after(arrived) && tip.resolved.has_local_writes_until(time);
+        self.driver.request_tip(source, time);
+        loop {
+            let moved = feed.moved.notified();
+            let newest = feed.look(None).0;
+            if newest.is_some_and(|tip| tip.map_or(true, |it| is_recent(&it)))
+                || timeout_at(until, moved).await.is_err()
+            {
+                return;
             }
         }
     }

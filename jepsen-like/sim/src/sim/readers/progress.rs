@@ -1,13 +1,13 @@
 //! Checks that the stable timestamp advances while every region has a working majority (R14).
 //!
 //! The check uses the simulator's own faults, and ignores the nodes that store none of a keyspace. Each replica must have been in one of
-//! two states for the whole period:
+//! three states for the whole period:
 //!
 //! - A *working* replica runs, votes, and has open wires to all other working replicas.
 //! - A *silent* replica is down or paused, or none of its messages reach another replica.
+//! - A *regional* replica runs, votes, has open wires to the other replicas of its region, and none to other regions.
 //!
-//! A replica between these states may stop the streams. Its neighbors do not seal its logs while they can hear it, and the stable
-//! timestamp waits again for a replica that has just restarted.
+//! A replica between these states may stop the streams. For example, the stable timestamp waits again for a replica that has just restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ pub(in crate::sim) struct StableProgress(BTreeMap<KeyspaceId, Replicas>);
 struct Replicas {
     /// The replica sets of all shards in all regions.
     sets: BTreeSet<Vec<NodeId>>,
-    /// `None` unless every set has a working majority, and all other replicas are silent.
+    /// `None` unless every set has a working majority, and all other replicas are silent or regional.
     state: Option<Availability>,
     /// When `state` last changed, in microseconds of the run.
     since_us: u64,
@@ -113,14 +113,28 @@ impl Replicas {
                 && ids.iter().any(|to| *to != node.id && !is_cut(*to))
         };
         let heard: Vec<&Node> = nodes.iter().copied().filter(|it| is_heard(it)).collect();
-        let working: BTreeSet<NodeId> = heard.iter().map(|it| it.id).collect();
+        let region = |node: NodeId| {
+            let status = statuses.iter().find(|it| it.node == node);
+            status.map(|it| it.region)
+        };
+        let is_regional = |node: NodeId| {
+            let far = heard.iter().filter(|it| region(it.id) != region(node));
+            let mut wires = far.flat_map(|it| [(node, it.id), (it.id, node)]).peekable();
+            wires.peek().is_some() && wires.all(|(from, to)| network.wire(from, to) == CUT)
+        };
+        let heard_ids = heard.iter().map(|it| it.id);
+        let working: BTreeSet<NodeId> = heard_ids.filter(|it| !is_regional(*it)).collect();
         let works = |node: &&Node| {
             let votes = |it: &Status| it.node == node.id && it.standing == Standing::Voting;
-            let is_open = |to: &NodeId| *to == node.id || network.wire(node.id, *to) == Wire::Open;
+            let is_needed = |to: &NodeId| {
+                region(*to) == region(node.id)
+                    || (working.contains(to) && working.contains(&node.id))
+            };
+            let is_open = |to: NodeId| to == node.id || network.wire(node.id, to) == Wire::Open;
             node.processor == 100
                 && node.disk_fault == Disk::Healthy
                 && statuses.iter().any(votes)
-                && working.iter().all(is_open)
+                && heard.iter().map(|it| it.id).filter(is_needed).all(is_open)
         };
         let has_majority = |set: &Vec<NodeId>| is_majority(set, |it| working.contains(&it));
         let is_available = heard.iter().all(works) && self.sets.iter().all(has_majority);
