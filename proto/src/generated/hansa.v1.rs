@@ -9328,3 +9328,898 @@ pub mod security_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A request for the caller's links.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeSiteRequest {}
+/// What a site needs to know about its hub.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeSiteReply {
+    /// The hub's cluster ID.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The site's name, which is the name of the calling user.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The keyspaces that the user's grants link, ordered by name.
+    #[prost(message, repeated, tag = "3")]
+    pub links: ::prost::alloc::vec::Vec<KeyspaceLink>,
+    /// The hub's hybrid clock, or 0 if this node cannot confirm its clock with a majority of regions.
+    #[prost(uint64, tag = "4")]
+    pub server_hlc: u64,
+    /// The version of the access rules from which `links` was computed.
+    #[prost(uint64, tag = "5")]
+    pub rules_version: u64,
+}
+/// The part of one keyspace that a site downloads or uploads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceLink {
+    /// The keyspace's name, which is the same at the hub and at the site.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// `register`, `counter`, `set` or `map`.
+    #[prost(string, tag = "2")]
+    pub r#type: ::prost::alloc::string::String,
+    /// The keyspace's number at the hub. It changes if the keyspace is dropped, purged and created again.
+    #[prost(uint32, tag = "3")]
+    pub number: u32,
+    /// The partition key prefixes to download, in order. None of them is a prefix of another.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub downloads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The partition key prefixes to upload, in the same form.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub uploads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The reason why the link cannot be used now, or empty. The site keeps its rows and its unsent writes meanwhile.
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// A row, or a change to a row.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteRow {
+    /// The partition key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sort: ::prost::bytes::Bytes,
+    /// The element of a set, or the encoded field of a map.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub element: ::core::option::Option<::prost::bytes::Bytes>,
+    /// When a downloaded row expires, in Unix milliseconds, or 0 for never.
+    #[prost(uint64, tag = "7")]
+    pub expires_at_ms: u64,
+    /// Whether this row was written atomically with the previous row.
+    #[prost(bool, tag = "8")]
+    pub joins_previous: bool,
+    /// Absent if the row was deleted.
+    #[prost(oneof = "site_row::Content", tags = "4, 5, 6")]
+    pub content: ::core::option::Option<site_row::Content>,
+}
+/// Nested message and enum types in `SiteRow`.
+pub mod site_row {
+    /// Absent if the row was deleted.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Content {
+        /// A register's value.
+        #[prost(bytes, tag = "4")]
+        Value(::prost::bytes::Bytes),
+        /// The element is in its set, or the flag is on.
+        #[prost(bool, tag = "5")]
+        Member(bool),
+        /// A counter.
+        #[prost(message, tag = "6")]
+        Counter(super::SiteCounter),
+    }
+}
+/// A counter as one site sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteCounter {
+    /// The sum of the site's own increments. In a download, the part of it that the hub has.
+    #[prost(uint64, tag = "1")]
+    pub increments: u64,
+    /// The sum of the site's own decrements, in the same way.
+    #[prost(uint64, tag = "2")]
+    pub decrements: u64,
+    /// In a download, the counter's value minus the site's own net total.
+    #[prost(sint64, tag = "3")]
+    pub others: i64,
+    /// In a download, whether the counter is deleted or was never written.
+    #[prost(bool, tag = "4")]
+    pub deleted: bool,
+}
+/// A request for rows and changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DownloadRequest {
+    /// The random ID of the site's data.
+    #[prost(fixed64, tag = "1")]
+    pub site_id: u64,
+    /// The keyspace's name.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The keyspace's number at the site. A keyspace that the site creates again has new counter totals.
+    #[prost(uint32, tag = "3")]
+    pub instance: u32,
+    /// The partition key prefix.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The cursor of the previous reply, or empty to start with the existing rows.
+    #[prost(string, tag = "5")]
+    pub cursor: ::prost::alloc::string::String,
+    /// How long to wait for a change, in milliseconds. At most 30,000.
+    #[prost(uint32, tag = "6")]
+    pub wait_ms: u32,
+    /// If not empty, the reply has exactly these counters, also the deleted ones, and no cursor. At most 1,000.
+    #[prost(message, repeated, tag = "7")]
+    pub counters: ::prost::alloc::vec::Vec<SiteRow>,
+}
+/// A page of rows and changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DownloadReply {
+    /// The current versions of rows, in the order in which to apply them.
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<SiteRow>,
+    /// The cursor for the next request.
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Whether more rows or changes are available immediately.
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+    /// Whether some existing rows have not been listed yet.
+    #[prost(bool, tag = "4")]
+    pub listing: bool,
+    /// Whether the hub has lost writes that the site may have received. The site must start again with the existing rows.
+    #[prost(bool, tag = "5")]
+    pub lost: bool,
+    /// The site now has every write that the hub had acknowledged this many milliseconds after it received the request.
+    /// Negative for an earlier time, and absent if unknown.
+    #[prost(sint64, optional, tag = "6")]
+    pub complete_after_ms: ::core::option::Option<i64>,
+    /// The hub's time, in Unix milliseconds.
+    #[prost(uint64, tag = "7")]
+    pub server_ms: u64,
+}
+/// A page of a site's writes to one keyspace.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UploadPage {
+    /// A random ID, which the site stores before it sends the page.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// The keyspace's name. Empty for a page without rows, which only reports a contact.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// As in DownloadRequest.
+    #[prost(uint32, tag = "3")]
+    pub instance: u32,
+    /// The timestamp of the first row, from `DescribeSiteReply.server_hlc`. Each further row has the next timestamp.
+    #[prost(uint64, tag = "4")]
+    pub hlc: u64,
+    /// The writes, oldest first. At most 10,000.
+    #[prost(message, repeated, tag = "5")]
+    pub rows: ::prost::alloc::vec::Vec<SiteRow>,
+}
+/// The pages of one keyspace that the hub may have recorded last, according to a site.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UploadPosition {
+    /// As in UploadPage.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The ID of the last acknowledged page, and of any page that was stored since.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub pages: ::prost::alloc::vec::Vec<u64>,
+}
+/// A page to apply.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UploadRequest {
+    /// As in DownloadRequest.
+    #[prost(fixed64, tag = "1")]
+    pub site_id: u64,
+    /// The name under which the site's data was created. It must be the caller's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The page.
+    #[prost(message, optional, tag = "3")]
+    pub page: ::core::option::Option<UploadPage>,
+    /// The site's positions in all keyspaces.
+    #[prost(message, repeated, tag = "4")]
+    pub positions: ::prost::alloc::vec::Vec<UploadPosition>,
+    /// The size of the site's unsent writes after this page, in bytes.
+    #[prost(uint64, tag = "5")]
+    pub unsent_bytes: u64,
+    /// How far the site's downloads are behind, in milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub lag_ms: u64,
+}
+/// The acknowledgment of a page.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UploadReply {}
+/// A request for the sites.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSitesRequest {}
+/// The sites of a hub, and the link of a site.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSitesReply {
+    /// One entry for each user with a `download` or `upload` grant, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub sites: ::prost::alloc::vec::Vec<SiteStatus>,
+    /// The link to this cluster's own hub. Absent unless this cluster is a site.
+    #[prost(message, optional, tag = "2")]
+    pub hub: ::core::option::Option<HubStatus>,
+}
+/// A site, as its hub sees it. Times are in Unix milliseconds, and 0 means never.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SiteStatus {
+    /// The name of the site's user.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `new` before the first contact, `online`, `offline` after 90 s without a contact, or `reset` until a new data
+    /// directory has connected.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// The time of the last accepted contact.
+    #[prost(uint64, tag = "3")]
+    pub last_contact_ms: u64,
+    /// The time at which the last page with rows was applied.
+    #[prost(uint64, tag = "4")]
+    pub last_page_ms: u64,
+    /// The number of pages with rows that were applied.
+    #[prost(uint64, tag = "5")]
+    pub pages: u64,
+    /// The size of the site's unsent writes at the last contact, in bytes.
+    #[prost(uint64, tag = "6")]
+    pub unsent_bytes: u64,
+    /// How far the site's downloads were behind at the last contact, in milliseconds.
+    #[prost(uint64, tag = "7")]
+    pub lag_ms: u64,
+}
+/// The link of a site, as the site sees it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HubStatus {
+    /// The URL that the site uses now.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// The site's name, or empty before the hub has accepted the site.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// `connecting`, `online`, `offline`, `rejected` if the hub does not accept the token, or `diverged`.
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
+    /// The reason for a state other than `online`.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    /// The time since the hub last answered, in milliseconds. Absent if it has not answered since the site started.
+    #[prost(uint64, optional, tag = "5")]
+    pub last_contact_age_ms: ::core::option::Option<u64>,
+    /// The size of the unsent writes of all keyspaces, in bytes.
+    #[prost(uint64, tag = "6")]
+    pub unsent_bytes: u64,
+    /// The size of unsent writes at which the site rejects writes with BACKLOG_FULL.
+    #[prost(uint64, tag = "7")]
+    pub backlog_limit_bytes: u64,
+    /// The greatest `lag_ms` of the keyspaces.
+    #[prost(uint64, tag = "8")]
+    pub lag_ms: u64,
+    /// The linked keyspaces, ordered by name.
+    #[prost(message, repeated, tag = "9")]
+    pub keyspaces: ::prost::alloc::vec::Vec<LinkStatus>,
+}
+/// One linked keyspace at a site.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkStatus {
+    /// The keyspace's name.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The prefixes that the site downloads.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub downloads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The prefixes that the site uploads.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub uploads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether the site is reading the hub's existing rows.
+    #[prost(bool, tag = "4")]
+    pub loading: bool,
+    /// The time since the downloads had last caught up, or since the site started, in milliseconds. An idle link reports up
+    /// to 20,000.
+    #[prost(uint64, tag = "5")]
+    pub lag_ms: u64,
+    /// The size of the unsent writes, in bytes.
+    #[prost(uint64, tag = "6")]
+    pub unsent_bytes: u64,
+    /// The reason why downloads or uploads do not work although the hub answers, or empty.
+    #[prost(string, tag = "7")]
+    pub error: ::prost::alloc::string::String,
+}
+/// Names the site to reset.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetSiteRequest {
+    /// The name of the site's user.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The site after a reset.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetSiteReply {
+    /// Its state is `reset`, or `new` if the site has never connected.
+    #[prost(message, optional, tag = "1")]
+    pub site: ::core::option::Option<SiteStatus>,
+}
+/// Generated client implementations.
+pub mod sites_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Links edge sites to this cluster.
+    #[derive(Debug, Clone)]
+    pub struct SitesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SitesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SitesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SitesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SitesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the caller's links and the hub's time. Requires a `download` or `upload` grant.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeSiteReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Describe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Describe"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the rows under a prefix, and then their changes. Requires a `download` grant for the prefix.
+        pub async fn download(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DownloadRequest>,
+        ) -> std::result::Result<tonic::Response<super::DownloadReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Download");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Download"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Applies a page of a site's writes at most once, and records the contact. It needs a majority of regions, and an
+        /// `upload` grant for every row. Fails with SITE_DIVERGED if the site's data does not continue the last page.
+        pub async fn upload(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UploadRequest>,
+        ) -> std::result::Result<tonic::Response<super::UploadReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Upload");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Upload"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the sites of this cluster and, if this cluster is a site, the state of its link. Requires `status`.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSitesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ListSitesReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/List");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Allows one new data directory to replace that of a site. Until it connects, the old one keeps working.
+        /// Requires `operate`.
+        pub async fn reset(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetSiteRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResetSiteReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Reset");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Reset"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod sites_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SitesServer.
+    #[async_trait]
+    pub trait Sites: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the caller's links and the hub's time. Requires a `download` or `upload` grant.
+        async fn describe(
+            &self,
+            request: tonic::Request<super::DescribeSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeSiteReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the rows under a prefix, and then their changes. Requires a `download` grant for the prefix.
+        async fn download(
+            &self,
+            request: tonic::Request<super::DownloadRequest>,
+        ) -> std::result::Result<tonic::Response<super::DownloadReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Applies a page of a site's writes at most once, and records the contact. It needs a majority of regions, and an
+        /// `upload` grant for every row. Fails with SITE_DIVERGED if the site's data does not continue the last page.
+        async fn upload(
+            &self,
+            request: tonic::Request<super::UploadRequest>,
+        ) -> std::result::Result<tonic::Response<super::UploadReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the sites of this cluster and, if this cluster is a site, the state of its link. Requires `status`.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListSitesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ListSitesReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Allows one new data directory to replace that of a site. Until it connects, the old one keeps working.
+        /// Requires `operate`.
+        async fn reset(
+            &self,
+            request: tonic::Request<super::ResetSiteRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResetSiteReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+    }
+    /// Links edge sites to this cluster.
+    #[derive(Debug)]
+    pub struct SitesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SitesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SitesServer<T>
+    where
+        T: Sites,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/hansa.v1.Sites/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: Sites>(pub Arc<T>);
+                    impl<
+                        T: Sites,
+                    > tonic::server::UnaryService<super::DescribeSiteRequest>
+                    for DescribeSvc<T> {
+                        type Response = super::DescribeSiteReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeSiteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sites>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Sites/Download" => {
+                    #[allow(non_camel_case_types)]
+                    struct DownloadSvc<T: Sites>(pub Arc<T>);
+                    impl<T: Sites> tonic::server::UnaryService<super::DownloadRequest>
+                    for DownloadSvc<T> {
+                        type Response = super::DownloadReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DownloadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sites>::download(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DownloadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Sites/Upload" => {
+                    #[allow(non_camel_case_types)]
+                    struct UploadSvc<T: Sites>(pub Arc<T>);
+                    impl<T: Sites> tonic::server::UnaryService<super::UploadRequest>
+                    for UploadSvc<T> {
+                        type Response = super::UploadReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UploadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sites>::upload(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UploadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Sites/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Sites>(pub Arc<T>);
+                    impl<T: Sites> tonic::server::UnaryService<super::ListSitesRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListSitesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSitesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sites>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Sites/Reset" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetSvc<T: Sites>(pub Arc<T>);
+                    impl<T: Sites> tonic::server::UnaryService<super::ResetSiteRequest>
+                    for ResetSvc<T> {
+                        type Response = super::ResetSiteReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetSiteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sites>::reset(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SitesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "hansa.v1.Sites";
+    impl<T> tonic::server::NamedService for SitesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}

@@ -26,6 +26,7 @@ const PACKAGES: [Package; 2] = [
             "hansa/v1/admin.proto",
             "hansa/v1/security.proto",
             "hansa/v1/cluster.proto",
+            "hansa/v1/sites.proto",
         ],
         generated: ("src/generated", &["hansa.v1.rs", "hansa.v1.bin"]),
         served: true,
