@@ -448,34 +448,19 @@ impl<R> Call<R> {
                 progress.queued.store(true, Ordering::Relaxed);
                 let mut state = session.state.lock().await;
                 progress.queued.store(false, Ordering::Relaxed);
-                if names {
-                    plan.request = Some(state.lane.take());
-                }
                 plan.token = state.token.clone();
-                plan.issued = state.issued;
-                let mut outcome = execute(session.client(), &plan, progress).await;
-                if progress.was_clock_ahead.load(Ordering::Relaxed) {
-                    session.client().lanes().discard_idle();
-                    (state.lane, state.issued) = (Lane::random(), 0);
-                    (plan.request, plan.issued) = (Some(state.lane.take()), 0);
-                    outcome = Box::pin(execute(session.client(), &plan, progress)).await;
-                }
+                let SessionState { lane, issued, .. } = &mut *state;
+                let lane = names.then_some(lane);
+                let outcome =
+                    execute_in_lane(session.client(), &mut plan, progress, lane, issued).await;
                 remember(session.client(), &mut state, &outcome);
                 outcome
             }
             Caller::Client(client) => {
                 let mut loan = names.then(|| client.lanes().borrow(&progress.unknown));
+                let lane = loan.as_mut().map(|it| &mut it.lane);
+                let outcome = execute_in_lane(client, &mut plan, progress, lane, &mut 0).await;
                 if let Some(loan) = &mut loan {
-                    plan.request = Some(loan.lane.take());
-                }
-                let mut outcome = execute(client, &plan, progress).await;
-                if let Some(loan) = &mut loan {
-                    if progress.was_clock_ahead.load(Ordering::Relaxed) {
-                        client.lanes().discard_idle();
-                        loan.lane = Lane::random();
-                        plan.request = Some(loan.lane.take());
-                        outcome = Box::pin(execute(client, &plan, progress)).await;
-                    }
                     loan.is_outcome_known = !outcome
                         .as_ref()
                         .is_err_and(|it| it.applied() == Applied::Maybe);
@@ -548,6 +533,33 @@ impl Call<Written> {
         self.naming = RequestIdPolicy::Again(before.clone());
         self
     }
+}
+
+/// Executes a call, with the next request ID of `lane` if there is a lane. `issued` is the session's newest server clock value, or 0
+/// outside a session.
+///
+/// A node rejects a request ID whose clock value came from a node whose clock was ahead. The write is then sent once more in a new lane,
+/// because the clock values within a lane must not fall.
+async fn execute_in_lane(
+    client: &Client,
+    plan: &mut CallPlan,
+    progress: &CallProgress,
+    lane: Option<&mut Lane>,
+    issued: &mut u64,
+) -> Result<ReplyBody, Error> {
+    plan.issued = *issued;
+    let Some(lane) = lane else {
+        return execute(client, plan, progress).await;
+    };
+    plan.request = Some(lane.take());
+    let outcome = execute(client, plan, progress).await;
+    if !progress.was_clock_ahead.load(Ordering::Relaxed) {
+        return outcome;
+    }
+    client.lanes().discard_idle();
+    (*lane, *issued) = (Lane::random(), 0);
+    (plan.request, plan.issued) = (Some(lane.take()), 0);
+    Box::pin(execute(client, plan, progress)).await
 }
 
 /// Updates the session's clock value and token from a reply or a failed condition.

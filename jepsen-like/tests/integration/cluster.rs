@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use hansa_client::Admin;
+use hansa_client::{Admin, Client, Consistency};
 use hansa_jepsen::checker;
 use hansa_jepsen::cluster::Spec;
 use hansa_jepsen::history::{
@@ -592,6 +592,69 @@ async fn wall_clocks_jump_and_are_corrected_while_the_node_runs() {
 fn wall_ms() -> f64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.unwrap().as_secs_f64() * 1000.0
+}
+
+/// Restarts node 0 with a clock that is ten minutes ahead, and waits until the node reports that time to clients. The node is cut off
+/// first, because a node that hears its peers ignores a wrong clock.
+async fn restart_with_fast_clock(target: &mut HansaTarget) {
+    for action in [
+        Action::Kill(0),
+        Action::Wire(0, 1, Wire::Blackhole),
+        Action::Wire(1, 0, Wire::Blackhole),
+        Action::Wire(0, 2, Wire::Blackhole),
+        Action::Wire(2, 0, Wire::Blackhole),
+        Action::Clock(0, Clock::Offset(600_000)),
+        Action::Start(0),
+    ] {
+        target.act(action).await.unwrap();
+    }
+    let url = target.cluster().url(0);
+    eventually("the node reports its fast clock", async || {
+        let Ok(admin) = Admin::connect(&url, DEADLINE).await else {
+            return false;
+        };
+        let status = admin.status().await;
+        status.is_ok_and(|it| (it.server_hlc >> 16) as f64 > wall_ms() + 300_000.0)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_has_seen_a_fast_clock_still_writes_through_a_healthy_node() {
+    let spec = Spec {
+        clocks: true,
+        ..spec()
+    };
+    let home = spec.region_name(1);
+    let Some(mut target) = if_possible(spec).await else {
+        return;
+    };
+    restart_with_fast_clock(&mut target).await;
+    for (in_session, total) in [(false, 1), (true, 2)] {
+        let builder = Client::builder()
+            .region(home.as_str())
+            .endpoint(home.as_str(), target.cluster().url(1))
+            .endpoint_anywhere(target.cluster().url(0))
+            .deadline(DEADLINE);
+        let client = builder.build().await.unwrap();
+        // A handshake carries the node's clock.
+        eventually("both nodes have answered", async || {
+            client.endpoints().iter().all(|it| it.node.is_some())
+        })
+        .await;
+        let session = client.session();
+        let write = match in_session {
+            true => session.increment("counters", "c", 1),
+            false => client.increment("counters", "c", 1),
+        };
+        let written = write.level(Consistency::Eventual).await.unwrap();
+        assert_eq!(written.total, Some(total));
+        let receipt = written.receipt;
+        assert_eq!(receipt.served_in, home);
+        assert!(receipt.attempts > 1, "the first attempt was not rejected");
+    }
+    target.act(Action::Kill(0)).await.unwrap();
+    assert_eq!(target.stop().await, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
