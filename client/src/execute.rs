@@ -14,6 +14,7 @@ use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::{Instant, sleep};
 
+use self::failover::QuorumFailover;
 use crate::client::Client;
 use crate::consistency::{Consistency, Wish};
 use crate::endpoint::Endpoint;
@@ -201,8 +202,7 @@ struct CallExecution<'a> {
     residency: Option<Error>,
     /// Whether the call has been retried after `UNAUTHENTICATED`.
     has_reauthenticated: bool,
-    /// The regions that have reported that they cannot reach a quorum.
-    without_quorum: BTreeSet<String>,
+    failover: QuorumFailover,
 }
 
 /// Makes attempts until one succeeds or no more are allowed. The caller bounds the time.
@@ -220,14 +220,9 @@ pub(crate) async fn execute(
         // A process that has just started does not know yet which endpoint belongs to which node.
         client.find_node(&before.node).await;
     }
-    let (mut place, mut too_old, mut no_quorum) = (RetryTarget::Anywhere, None, None);
+    let (mut place, mut too_old) = (RetryTarget::Anywhere, None);
     loop {
-        let chosen = match &no_quorum {
-            Some(error) => execution
-                .choose_other_region()
-                .ok_or_else(|| Error::clone(error)),
-            None => execution.choose(place).await,
-        };
+        let chosen = execution.choose(place).await;
         let index = chosen.map_err(|error| progress.of_call(plan.safety, error))?;
         let attempt = progress.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let endpoint = &client.endpoint(index);
@@ -238,11 +233,11 @@ pub(crate) async fn execute(
         progress.not_reached(index, &error);
         let unknown = progress.unknown.load(Ordering::Relaxed);
         let is_blocked_by_residency = execution.is_blocked_by_residency(index, &error);
+        let error = error.at(&endpoint.url, attempt);
         if execution.leaves_region(index, &error) {
-            no_quorum.get_or_insert_with(|| error.at(&endpoint.url, attempt));
             continue;
         }
-        let error = progress.of_call(plan.safety, error.at(&endpoint.url, attempt));
+        let error = progress.of_call(plan.safety, error);
         place = next(plan.safety, ended, unknown);
         if error.reason() == wire::changes::TOO_OLD {
             too_old = Some(error.clone());
@@ -257,16 +252,7 @@ pub(crate) async fn execute(
         if place != RetryTarget::GiveUp && execution.retries_here(index, ended, &error).await {
             continue;
         }
-        if unknown && ended == AttemptFailure::Broken {
-            // The usual retries have the best chance of learning the outcome.
-            no_quorum = None;
-        }
-        if no_quorum.is_some()
-            && matches!(
-                ended,
-                AttemptFailure::NotSent | AttemptFailure::RejectedByNode
-            )
-        {
+        if execution.continues_failover(ended, unknown) {
             continue;
         }
         if place == RetryTarget::GiveUp
@@ -325,12 +311,15 @@ impl<'a> CallExecution<'a> {
             pauses: 0,
             residency: None,
             has_reauthenticated: false,
-            without_quorum: BTreeSet::new(),
+            failover: QuorumFailover::default(),
         }
     }
 
     /// Returns the nearest allowed endpoint not yet tried in this pass. If there is none, pauses and starts a new pass.
     async fn choose(&mut self, place: RetryTarget) -> Result<usize, Error> {
+        if let Some(chosen) = self.choose_other_region() {
+            return chosen;
+        }
         let allowed = self.allowed(place);
         if allowed.is_empty() {
             return Err(self.no_endpoint_error(place));
@@ -609,12 +598,9 @@ impl<'a> CallExecution<'a> {
             Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => Err(unsupported()),
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, true);
-                let ended = match (&self.plan.body, error.reason()) {
-                    // A cursor is valid in every region, and a stream that kept retrying in a cut-off region would never advance.
-                    (RequestBody::Changes(_), "QUORUM_UNREACHABLE") => {
-                        AttemptFailure::RejectedByNode
-                    }
-                    (_, reason) => rejected(endpoint, &stream, reason),
+                let ended = match self.moves_change_stream(&error) {
+                    true => AttemptFailure::RejectedByNode,
+                    false => rejected(endpoint, &stream, error.reason()),
                 };
                 Err((ended, error))
             }

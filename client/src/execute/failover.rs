@@ -1,5 +1,6 @@
 //! Moves a call away from an endpoint that is connected but cannot serve it: its stream has died unnoticed, or its region has no quorum.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use hansa_proto::v1::pipe_request::Body as RequestBody;
@@ -9,7 +10,19 @@ use super::CallExecution;
 use crate::consistency::Consistency;
 use crate::error::{Applied, Error};
 use crate::pipe::{SILENT_AFTER, Stream};
-use crate::retry::{RetrySafety, RetryTarget};
+use crate::retry::{AttemptFailure, RetrySafety, RetryTarget};
+
+/// The reason of the error with which a node reports that its region has no quorum.
+const NO_QUORUM: &str = "QUORUM_UNREACHABLE";
+
+/// A call's search for a region that has a quorum.
+#[derive(Default)]
+pub(super) struct QuorumFailover {
+    /// The regions that have reported that they cannot reach a quorum.
+    without_quorum: BTreeSet<String>,
+    /// The error that began the search, which the call returns if no region is left. `None` unless a search is in progress.
+    error: Option<Error>,
+}
 
 impl CallExecution<'_> {
     /// Returns the endpoint's stream, once it is known to have worked recently (`pipe/confirmation.rs`).
@@ -59,26 +72,53 @@ impl CallExecution<'_> {
             Consistency::Strong | Consistency::KeyspaceDefault
         );
         let is_unknown = self.first.is_some() || plan.repeats.is_some();
-        let leaves = error.reason() == "QUORUM_UNREACHABLE"
+        let leaves = error.reason() == NO_QUORUM
             && error.applied() == Applied::No
             && may_be_strong
             && plan.ack_regions == 0
-            // A change stream has its own rule, and only one node can resolve the retry of a write that may not be strong.
+            // A change stream has its own rule (`moves_change_stream`), and only one node can resolve the retry of a write that may not
+            // be strong.
             && !matches!(plan.body, RequestBody::Changes(_))
             && (plan.safety == RetrySafety::Strong || !is_unknown);
         if leaves {
-            self.without_quorum.extend(self.client.region_of(index));
+            let failover = &mut self.failover;
+            failover.without_quorum.extend(self.client.region_of(index));
+            failover.error.get_or_insert_with(|| error.clone());
         }
         leaves
     }
 
-    /// Returns the nearest responsive endpoint in a region that may have a quorum.
-    pub(super) fn choose_other_region(&mut self) -> Option<usize> {
+    /// Whether the call is a change stream whose node has no quorum. The stream tries every other node: a cursor is valid in every
+    /// region, and a stream that kept retrying in a cut-off region would never advance.
+    pub(super) fn moves_change_stream(&self, error: &Error) -> bool {
+        matches!(self.plan.body, RequestBody::Changes(_)) && error.reason() == NO_QUORUM
+    }
+
+    /// Returns whether the search for a quorum continues after an attempt that has failed for another reason. `unknown` is true if an
+    /// attempt may have been applied.
+    pub(super) fn continues_failover(&mut self, ended: AttemptFailure, unknown: bool) -> bool {
+        match ended {
+            AttemptFailure::NotSent | AttemptFailure::RejectedByNode => {
+                self.failover.error.is_some()
+            }
+            AttemptFailure::Broken if unknown => {
+                // The usual retries have the best chance of learning the outcome.
+                self.failover.error = None;
+                false
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the nearest responsive endpoint in a region that may have a quorum, or the call's error if there is no such endpoint.
+    /// Returns `None` unless the call is searching for a quorum.
+    pub(super) fn choose_other_region(&mut self) -> Option<Result<usize, Error>> {
+        let error = self.failover.error.as_ref()?;
         let index = self.responsive(RetryTarget::Anywhere).find(|index| {
             let region = self.client.region_of(*index);
-            region.is_none_or(|it| !self.without_quorum.contains(&it))
-        })?;
-        self.tried.insert(index);
-        Some(index)
+            region.is_none_or(|it| !self.failover.without_quorum.contains(&it))
+        });
+        self.tried.extend(index);
+        Some(index.ok_or_else(|| error.clone()))
     }
 }
