@@ -304,9 +304,9 @@ impl Builder {
     /// prints such a list for the variable `HANSA_ENDPOINTS`.
     pub fn endpoint_list(self, list: &str) -> Builder {
         let items = list.split(',').map(str::trim).filter(|it| !it.is_empty());
-        items.fold(self, |builder, item| match item.split_once('=') {
-            Some((region, url)) => builder.endpoint(region.trim(), url.trim()),
-            None => builder.endpoint_anywhere(item),
+        items.fold(self, |builder, item| match split_endpoint(item) {
+            (Some(region), url) => builder.endpoint(region, url),
+            (None, url) => builder.endpoint_anywhere(url),
         })
     }
 
@@ -497,5 +497,14 @@ impl Client {
                 }
             }
         }
+    }
+}
+
+/// Splits `URL` or `REGION=URL` into the region and the URL, and trims both. For Hansa's own programs; not part of the stable API.
+#[doc(hidden)]
+pub fn split_endpoint(text: &str) -> (Option<&str>, &str) {
+    match text.split_once('=') {
+        Some((region, url)) => (Some(region.trim()), url.trim()),
+        None => (None, text.trim()),
     }
 }

@@ -186,6 +186,8 @@ pub use bytes::Bytes;
 pub use cache::{Cache, Cached};
 pub use call::Call;
 pub use changes::{Changes, Start};
+#[doc(hidden)]
+pub use client::split_endpoint;
 pub use client::{Builder, Client, DEADLINE_MAX, EndpointInfo, TTL_MIN};
 pub use consistency::{Consistency, UnknownLevel, Wish};
 pub use consumer::{Consumer, ConsumerSpec, Failed};

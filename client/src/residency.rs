@@ -8,42 +8,39 @@ use hansa_proto::v1::Hello;
 use hansa_proto::v1::pipe_request::Body;
 
 use crate::error::{Applied, Error, ErrorKind};
+use crate::wire;
 
 /// Checks that a request may go to the node that sent this handshake.
 pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
+    let keyspace = wire::keyspace(body);
+    let check_key = |key: &[u8]| of_key(hello, keyspace, key);
     match body {
-        Body::Get(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Put(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Delete(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Clear(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::CompareAndSet(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Update(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Atomic(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Members(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::BatchGet(batch) => batch
-            .keys
-            .iter()
-            .try_for_each(|it| of_key(hello, &batch.keyspace, &it.key)),
-        Body::Changes(it) if it.key.is_empty() => of_key(hello, &it.keyspace, &it.key_prefix),
-        Body::Changes(it) => of_key(hello, &it.keyspace, &it.key),
-        Body::Pull(it) => of_key(hello, &it.keyspace, b""),
-        Body::Ack(it) => of_key(hello, &it.keyspace, b""),
+        Body::Get(it) => check_key(&it.key),
+        Body::Put(it) => check_key(&it.key),
+        Body::Delete(it) => check_key(&it.key),
+        Body::Clear(it) => check_key(&it.key),
+        Body::CompareAndSet(it) => check_key(&it.key),
+        Body::Update(it) => check_key(&it.key),
+        Body::Atomic(it) => check_key(&it.key),
+        Body::Members(it) => check_key(&it.key),
+        Body::BatchGet(batch) => batch.keys.iter().try_for_each(|it| check_key(&it.key)),
+        Body::Changes(it) if it.key.is_empty() => check_key(&it.key_prefix),
+        Body::Changes(it) => check_key(&it.key),
+        Body::Pull(_) | Body::Ack(_) => check_key(b""),
         Body::Consumers(_) => Ok(()),
-        Body::Overlap(it) => {
-            of_key(hello, &it.keyspace, &it.key).and(of_key(hello, &it.keyspace, &it.other_key))
-        }
-        Body::Scan(it) if !it.key.is_empty() => of_key(hello, &it.keyspace, &it.key),
+        Body::Overlap(it) => check_key(&it.key).and(check_key(&it.other_key)),
+        Body::Scan(it) if !it.key.is_empty() => check_key(&it.key),
         Body::Scan(it) => {
             let mut parts = hello
                 .homes
                 .iter()
-                .filter(|home| home.keyspace == it.keyspace && home.prefix != it.key_prefix);
+                .filter(|home| home.keyspace == keyspace && home.prefix != it.key_prefix);
             // Only nodes know which part a later page belongs to.
             match !it.page_token.is_empty()
                 && parts.any(|home| home.prefix.starts_with(&it.key_prefix))
             {
                 true => Ok(()),
-                false => of_key(hello, &it.keyspace, &it.key_prefix),
+                false => check_key(&it.key_prefix),
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use hansa_client::{Builder, Certs, Client, Error};
+use hansa_client::{Builder, Certs, Client, Error, split_endpoint};
 
 /// Whether a node has rejected the credentials, or their absence.
 pub(crate) fn is_unauthenticated(error: &anyhow::Error) -> bool {
@@ -39,9 +39,9 @@ impl ConnectionOptions {
     pub(crate) fn builder(&self) -> anyhow::Result<Builder> {
         let mut builder = Client::builder();
         for endpoint in &self.endpoints {
-            builder = match endpoint.split_once('=') {
-                Some((region, url)) => builder.endpoint(region.trim(), self.url(url)),
-                None => builder.endpoint_anywhere(self.url(endpoint)),
+            builder = match split_endpoint(endpoint) {
+                (Some(region), url) => builder.endpoint(region, self.url(url)),
+                (None, url) => builder.endpoint_anywhere(self.url(url)),
             };
         }
         if let Some(region) = &self.region {
@@ -66,7 +66,7 @@ impl ConnectionOptions {
 
     /// The URLs of the endpoints, without their regions.
     pub(crate) fn urls(&self) -> Vec<String> {
-        let url = |it: &String| self.url(it.split_once('=').map_or(it.as_str(), |(_, url)| url));
+        let url = |it: &String| self.url(split_endpoint(it).1);
         self.endpoints.iter().map(url).collect()
     }
 

@@ -35,7 +35,7 @@ use std::time::{Duration, SystemTime};
 
 use hansa_certs::chain::Chain;
 use hansa_client::admin::StatusReply;
-use hansa_client::{Admin, Builder, Certs, Client, Error, Session};
+use hansa_client::{Admin, Builder, Certs, Client, Error, Session, split_endpoint};
 use hansa_node::health::{Answer, Health};
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
@@ -60,11 +60,8 @@ pub(crate) fn endpoint(text: &str) -> (Option<String>, String) {
 }
 
 fn with_scheme(has_certs: bool, text: &str) -> (Option<String>, String) {
-    let (region, address) = match text.split_once('=') {
-        Some((region, address)) => (Some(region.trim().to_owned()), address.trim()),
-        None => (None, text.trim()),
-    };
-    (region, url_of(address, has_certs))
+    let (region, address) = split_endpoint(text);
+    (region.map(str::to_owned), url_of(address, has_certs))
 }
 
 /// Adds a scheme to an address that has none: `https` if there are certificates, and `http` otherwise.

@@ -12,6 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use hansa_client::split_endpoint;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -83,7 +84,7 @@ Example:
 /// Validates an address of the form `[REGION=]http://HOST:PORT`. The scheme is optional.
 fn address(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let url = text.split_once('=').map_or(text, |(_, url)| url.trim());
+    let (_, url) = split_endpoint(text);
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let good = rest
         .trim_end_matches('/')
