@@ -360,3 +360,25 @@ pub(super) fn time(
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warnings(filters: &str) -> Vec<String> {
+        let text = format!("name = 'hook'\n[from]\nkeyspace = 'orders'\n{filters}");
+        toml::from_str::<Sink>(&text).unwrap().warnings()
+    }
+
+    #[test]
+    fn empty_filters_cause_warnings() {
+        let prefix =
+            "warning: `key_prefix` is empty, so the sink reads the whole keyspace `orders`";
+        let fields = "warning: `match` is empty, so it accepts every change";
+        assert_eq!(warnings("key_prefix = ''"), [prefix]);
+        assert_eq!(warnings("match = {}"), [fields]);
+        assert_eq!(warnings("key_prefix = ''\nmatch = {}"), [prefix, fields]);
+        assert!(warnings("").is_empty());
+        assert!(warnings("key_prefix = 'eu/'\nmatch = { state = 'paid' }").is_empty());
+    }
+}

@@ -85,13 +85,7 @@ impl Job {
     ) -> anyhow::Result<()> {
         let was_complete = self.is_complete();
         if let Err(error) = self.finish(options, archive, nodes).await {
-            let advice = match options.open().await {
-                Ok(current) if !self.can_resume(&current) => {
-                    "it cannot be resumed, because its files have expired; restore a time from `hansa-sink backup list` into a new \
-                     keyspace or cluster, and raise `keep` if that time may also expire"
-                }
-                _ => "run the same command again to resume it",
-            };
+            let advice = self.advice(options.open().await.ok().as_ref());
             let target = &self.target;
             return Err(error.context(format!(
                 "the restore into `{target}` is incomplete; {advice}"
@@ -133,6 +127,15 @@ impl Job {
         self.record.is_complete
     }
 
+    /// The user's next step after a failure. `current` is the archive as it is now, or `None` if it cannot be opened.
+    fn advice(&self, current: Option<&Archive>) -> &'static str {
+        if current.is_none_or(|it| self.can_resume(it)) {
+            return "run the same command again to resume it";
+        }
+        "it cannot be resumed, because its files have expired; restore a time from `hansa-sink backup list` into a new keyspace or \
+         cluster, and raise `keep` if that time may also expire"
+    }
+
     /// Whether a command that opens this archive could continue the restore.
     fn can_resume(&self, archive: &Archive) -> bool {
         let Record { goal, basis, .. } = &self.record;
@@ -172,5 +175,69 @@ impl Job {
         }
         let (point, temporary) = (&self.point, options.temporary_directory());
         copy_rows(&archive, point, &temporary, target, &mut store, record).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use object_store::memory::InMemory;
+    use object_store::{ObjectStore, ObjectStoreExt as _};
+
+    use super::*;
+    use crate::archive::storage::Storage;
+    use crate::archive::{Catalog, Chain, Full, layout};
+
+    /// An archive that contains only this catalog.
+    async fn archive_of(catalog: &Catalog) -> Archive {
+        let objects: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+        let (path, text) = (layout::catalog(0), catalog.encode().unwrap());
+        objects.put(&path, text.into()).await.unwrap();
+        let storage = Storage {
+            objects,
+            folder: None,
+        };
+        Archive::load(storage).await.unwrap()
+    }
+
+    fn full(id: u64, complete_ms: u64) -> Full {
+        Full {
+            id,
+            complete_ms,
+            ..Full::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_restore_advises_resuming_unless_its_files_have_expired() {
+        let source = KeyspaceInfo {
+            name: "data".to_owned(),
+            shards: 1,
+            ..KeyspaceInfo::default()
+        };
+        let (mut catalog, mut chain) = (Catalog::new("home".to_owned(), None), Chain::new(1));
+        chain.define(&source);
+        chain.through_ms = 50;
+        chain.fulls.push(full(1, 20));
+        catalog.chains.push(chain);
+        let archive = archive_of(&catalog).await;
+        let point = archive.point("data", 30).unwrap();
+        let job = Job::new(&archive, point, source, "copy".to_owned(), "latest", None).unwrap();
+        let resume = "run the same command again to resume it";
+        assert_eq!(job.advice(Some(&archive)), resume);
+        assert_eq!(job.advice(None), resume);
+
+        // Another full backup has replaced the first. It cannot be used if it is too new, or if a change has arrived out of order.
+        for (complete_ms, late_ms, has_expired) in [(25, 0, false), (40, 0, true), (25, 1, true)] {
+            catalog.chains[0].fulls = vec![full(2, complete_ms)];
+            catalog.chains[0].late_ms = late_ms;
+            let advice = job.advice(Some(&archive_of(&catalog).await));
+            assert_eq!(
+                advice.contains("its files have expired"),
+                has_expired,
+                "{advice}"
+            );
+        }
     }
 }

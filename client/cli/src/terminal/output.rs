@@ -528,6 +528,33 @@ mod tests {
     use hansa_client::{Consistency, Path, RequestId};
 
     use super::*;
+    use crate::terminal::exit::Stopped;
+
+    #[test]
+    fn the_hint_of_a_stopped_import_gives_the_remaining_lines() {
+        let hint = |applied: u64, maybe: &[u64]| {
+            next(&Failure::Import(Box::new(Stopped {
+                worst: Failure::local("invalid line"),
+                unit: "line",
+                applied,
+                failed: vec![2, 3, 7],
+                maybe: maybe.iter().map(|line| (*line, None)).collect(),
+                last: 7,
+            })))
+        };
+        let resume = "resume by running the same command with --lines 2-3,7-";
+        assert_eq!(hint(4, &[]).as_deref(), Some(resume));
+
+        // Line 5 is not among the remaining lines, because importing it again could apply it twice.
+        let text = hint(3, &[5]).unwrap();
+        assert!(
+            text.starts_with(resume) && text.contains("--request-id"),
+            "{text}"
+        );
+
+        // An import that has applied nothing is repeated from its start.
+        assert_eq!(hint(0, &[]), None);
+    }
 
     #[test]
     fn a_receipt_has_the_documented_fields() {
