@@ -1,6 +1,7 @@
 //! The commands of docs/operate/backup.md against a demo cluster. `history.rs` checks the restored data.
 
 use std::fs;
+use std::path::Path;
 
 use object_store::ObjectStoreExt as _;
 use serde_json::Value;
@@ -9,10 +10,21 @@ use crate::node::Node;
 use crate::weed::{KEYS, Weed};
 use crate::world::{World, sink, until};
 
+/// Runs `hansa-sink backup COMMAND` on the folder `archive`.
 fn inspect(world: &World, command: &str) -> (Option<i32>, Value) {
-    let mut program = sink(world.folder.path());
-    let output = program
-        .args(["backup", command, "archive", "--json"])
+    inspect_at(world.folder.path(), command, "archive", &[])
+}
+
+/// Runs `hansa-sink backup COMMAND ARCHIVE` in a folder. Returns its exit code and its report.
+fn inspect_at(
+    folder: &Path,
+    command: &str,
+    archive: &str,
+    environment: &[(&str, &str)],
+) -> (Option<i32>, Value) {
+    let output = sink(folder)
+        .envs(environment.iter().copied())
+        .args(["backup", command, archive, "--json"])
         .output()
         .unwrap();
     (
@@ -142,15 +154,11 @@ pub(crate) async fn check_multipart_upload(node: &Node, store: &Weed, bucket_nam
     let (folder, archive) = (node.folder.path(), format!("s3://{bucket_name}/hansa"));
     // One partition key keeps the rows in one shard. They fill two parts of 8 MiB and begin a third.
     for number in 0..18_u8 {
-        let key = ("large", format!("{number:02}"));
-        let value = vec![number; 1_000_000];
-        let put = async || {
-            node.client
-                .put("alerts", key.clone(), value.clone())
-                .await
-                .is_ok()
-        };
-        until("a write", put).await;
+        until("a write", async || {
+            let (key, value) = (("large", format!("{number:02}")), vec![number; 1_000_000]);
+            node.client.put("alerts", key, value).await.is_ok()
+        })
+        .await;
     }
     let bucket = store.bucket(bucket_name).await;
     let environment = [
@@ -163,17 +171,16 @@ pub(crate) async fn check_multipart_upload(node: &Node, store: &Weed, bucket_nam
         "[[backup]]\nname = 'main'\nto = '{archive}'\nkeyspaces = ['alerts']\nevery = '1s'\n"
     );
     let backup = node.run(&settings, &environment);
-    let report = |command: &str| -> Value {
-        let mut program = sink(folder);
-        program.envs(environment);
-        program.args(["backup", command, archive.as_str(), "--json"]);
-        serde_json::from_slice(&program.output().unwrap().stdout).unwrap_or_default()
-    };
-    let full = || report("list")["keyspaces"][0]["full_backups"][0].clone();
-    until("the full backup", async || full().is_object()).await;
+    let mut full = Value::Null;
+    until("the full backup", async || {
+        let (_, list) = inspect_at(folder, "list", &archive, &environment);
+        full = list["keyspaces"][0]["full_backups"][0].clone();
+        full.is_object()
+    })
+    .await;
     drop(backup);
 
-    let (verified, full) = (report("verify"), full());
+    let (_, verified) = inspect_at(folder, "verify", &archive, &environment);
     assert_eq!(verified["whole"], true, "{verified}");
     assert_eq!(full["rows"], 18);
     let (directory, mut tags) = (full["directory"].as_str().unwrap(), Vec::new());
