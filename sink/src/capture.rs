@@ -21,7 +21,7 @@
 //! 4. `capture/lease.rs`: commits and takeover. `capture/admission.rs` checks the settings first, and `capture/identity.rs` the
 //!    cluster.
 //! 5. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
-//! 6. `capture/changes.rs`: copying changes into a segment.
+//! 6. `capture/changes.rs`: copying changes into a segment. `capture/skip.rs` passes the changes that no node has any more.
 //! 7. `capture/full.rs`: taking a full backup, with `capture/pieces.rs` and `capture/upload.rs`.
 //! 8. `capture/settings.rs` and `capture/keys.rs`: saving the topology, the access rules and the keys of data subjects.
 //! 9. `capture/retention.rs`: deleting what the retention window does not need.
@@ -40,6 +40,7 @@ mod lease;
 mod pieces;
 mod retention;
 mod settings;
+mod skip;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -217,7 +218,7 @@ impl<C> Job<C> {
         for name in &names {
             let mut chains = catalog.chains_of(name).into_iter();
             let chain = chains.rfind(|it| it.range().is_some());
-            complete.push(chain.map_or(0, |it| it.through_ms));
+            complete.push(chain.map_or(0, |it| it.last_complete_ms(u64::MAX)));
             for absent in chain.into_iter().flat_map(|it| it.missing_at(it.end_ms())) {
                 let since_ms = missing.entry(absent.region).or_insert(u64::MAX);
                 *since_ms = absent.since_ms.min(*since_ms);

@@ -179,6 +179,15 @@ impl Cursor {
         out.into()
     }
 
+    /// The keyspace that an encoded cursor names. Only [`Cursor::decode`] checks that the cursor is valid.
+    #[doc(hidden)]
+    pub fn keyspace_of(cursor: &[u8]) -> Option<KeyspaceId> {
+        match *cursor {
+            [VERSION, high, low, ..] => Some(KeyspaceId(u16::from_be_bytes([high, low]))),
+            _ => None,
+        }
+    }
+
     /// Decodes a cursor from a client.
     ///
     /// # Errors

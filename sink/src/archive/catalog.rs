@@ -15,7 +15,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::anchor::Anchor;
-use super::coverage::RegionTimes;
+use super::coverage::{Hole, RegionTimes};
 use super::keys::SavedKeys;
 use super::policy::Policy;
 use super::request::Answer;
@@ -106,6 +106,9 @@ pub(crate) struct Chain {
     /// The newest time that the other regions have reached while a region was missing. See `archive/coverage.rs`.
     #[serde(default)]
     pub(crate) reached_ms: u64,
+    /// The writes that the segments lack, and that only later full backups contain. Oldest first.
+    #[serde(default)]
+    pub(crate) holes: Vec<Hole>,
     /// A strong write can be logged late. No change is this far or further before the `through_ms` of an earlier segment.
     #[serde(default)]
     pub(crate) late_ms: u64,

@@ -2,6 +2,9 @@
 //!
 //! A time is *complete* if the chain has the writes of all regions up to that time. A region is *missing* if its time is far behind that of
 //! the newest region. The times that the other regions have reached are then restorable, but *incomplete*.
+//!
+//! A region's changes normally arrive when it returns. If the cluster cannot supply them, the chain has a *hole*: the times stay incomplete
+//! until the end of the next full backup, which contains the region's rows.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +26,14 @@ pub(crate) struct Missing {
     pub(crate) region: String,
     /// The backup has the region's writes up to this time. 0 if it is unknown.
     pub(crate) since_ms: u64,
+}
+
+/// Writes of one region that the segments will never contain at their own time.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Hole {
+    pub(crate) missing: Missing,
+    /// The full backups with this ID or a higher ID began after the hole.
+    pub(crate) filled_from: u64,
 }
 
 impl fmt::Display for Missing {
@@ -49,14 +60,75 @@ impl Chain {
         self.regions.values().copied().max()
     }
 
+    /// The regions in which the cursor is before this time.
+    pub(crate) fn regions_before(&self, time_ms: u64) -> RegionTimes {
+        let mut behind = self.regions.clone();
+        behind.retain(|_, it| *it < time_ms);
+        behind
+    }
+
+    /// The holes that a restore to this time is in, if it starts from the full backup with this ID.
+    fn holes_at(&self, full: u64, time_ms: u64) -> impl Iterator<Item = &Missing> {
+        let unfilled = self.holes.iter().filter(move |it| full < it.filled_from);
+        unfilled
+            .map(|it| &it.missing)
+            .filter(move |it| it.since_ms < time_ms)
+    }
+
+    /// The ID of the newest full backup that was complete at this time, or 0.
+    fn full_at(&self, time_ms: u64) -> u64 {
+        let full = self.fulls.iter().rfind(|it| it.complete_ms <= time_ms);
+        full.map_or(0, |it| it.id)
+    }
+
     /// The regions whose writes up to this time the chain may lack.
     pub(crate) fn missing_at(&self, time_ms: u64) -> Vec<Missing> {
-        let behind = self.regions.iter().filter(|it| *it.1 < time_ms);
-        let missing = behind.map(|(region, since_ms)| Missing {
-            region: region.clone(),
-            since_ms: *since_ms,
+        self.missing_from(self.full_at(time_ms), time_ms)
+    }
+
+    /// Like [`Chain::missing_at`], for a restore that starts from the full backup with this ID.
+    pub(crate) fn missing_from(&self, full: u64, time_ms: u64) -> Vec<Missing> {
+        let mut times = self.regions_before(time_ms);
+        for hole in self.holes_at(full, time_ms) {
+            let since_ms = times.entry(hole.region.clone()).or_insert(u64::MAX);
+            *since_ms = hole.since_ms.min(*since_ms);
+        }
+        let missing = times.into_iter();
+        missing
+            .map(|(region, since_ms)| Missing { region, since_ms })
+            .collect()
+    }
+
+    /// The last complete time that is not after `time_ms`.
+    pub(crate) fn last_complete_ms(&self, time_ms: u64) -> u64 {
+        let mut time_ms = time_ms.min(self.through_ms);
+        while let Some(hole) = self.holes_at(self.full_at(time_ms), time_ms).next() {
+            time_ms = hole.since_ms;
+        }
+        time_ms
+    }
+
+    /// The time from which a full backup fills a hole. `None` until that full backup has finished.
+    pub(crate) fn filled_ms(&self, hole: &Hole) -> Option<u64> {
+        let full = self.fulls.iter().find(|it| it.id >= hole.filled_from);
+        full.map(|it| it.complete_ms)
+    }
+
+    /// Makes a full backup due, because the earlier ones and the segments no longer give the cluster's state. `next_id` is the ID of the
+    /// catalog's next chain or full backup.
+    pub(crate) fn outdate_fulls(&mut self, next_id: u64) {
+        self.outdated_before = next_id;
+        // The new full backup must not start from an earlier position.
+        (self.anchor, self.next_anchor) = (None, None);
+    }
+
+    /// Records that the segments lack some writes of a region, and makes a full backup due.
+    pub(crate) fn add_hole(&mut self, missing: Missing, next_id: u64) {
+        self.outdate_fulls(next_id);
+        self.holes.push(Hole {
+            missing,
+            filled_from: next_id,
         });
-        missing.collect()
     }
 
     /// Records how far a read of the stream has come, and the earliest time of its changes. No time moves back.
@@ -95,7 +167,15 @@ impl Chain {
 
 impl RestorePoint {
     pub(crate) fn missing(&self) -> Vec<Missing> {
-        self.chain.missing_at(self.time_ms)
+        self.chain.missing_from(self.full.id, self.time_ms)
+    }
+
+    /// The time up to which the point's full backup and the later segments have the writes of all regions.
+    pub(crate) fn complete_ms(&self) -> u64 {
+        let holes = self.chain.holes_at(self.full.id, u64::MAX);
+        holes.fold(self.chain.through_ms, |time_ms, it| {
+            time_ms.min(it.since_ms)
+        })
     }
 }
 
@@ -143,6 +223,33 @@ mod tests {
         assert_eq!(chain.missing_at(200_000)[0].since_ms, 150_000);
         chain.advance(210_000, &RegionTimes::new(), None);
         assert!(chain.missing_at(210_000).is_empty());
+    }
+
+    #[test]
+    fn hole_keeps_times_incomplete_until_a_later_full_backup() {
+        let full = |id: u64, complete_ms: u64| crate::archive::Full {
+            id,
+            complete_ms,
+            ..Default::default()
+        };
+        let hole = Missing {
+            region: "c".to_owned(),
+            since_ms: 100_000,
+        };
+        let mut chain = Chain::new(1);
+        chain.fulls = vec![full(2, 50_000), full(3, 150_000)];
+        advance(&mut chain, &[300, 300, 300]);
+        chain.add_hole(hole.clone(), 4);
+        assert_eq!(chain.last_complete_ms(u64::MAX), 100_000);
+
+        chain.fulls.push(full(4, 250_000));
+        for (time_ms, count) in [(100_000, 0), (100_001, 1), (249_999, 1), (250_000, 0)] {
+            assert_eq!(chain.missing_at(time_ms).len(), count, "{time_ms}");
+        }
+        assert_eq!(chain.last_complete_ms(u64::MAX), 300_000);
+        assert_eq!(chain.last_complete_ms(249_999), 100_000);
+        // A restore falls back to an older full backup if the newest is damaged.
+        assert_eq!(chain.missing_from(3, 300_000), [hole]);
     }
 
     #[test]

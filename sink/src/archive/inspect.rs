@@ -81,15 +81,33 @@ fn period_json(from_ms: u64, to_ms: Option<u64>) -> Value {
     json!({"from_ms": from_ms, "to_ms": to_ms, "from": format_time(from_ms), "to": to_ms.map(format_time)})
 }
 
+/// The holes of a chain that a full backup has filled by this time, each with the first time after it.
+fn filled_holes(chain: &Chain, by_ms: u64) -> Vec<(&Missing, u64)> {
+    let mut filled = Vec::new();
+    for hole in &chain.holes {
+        if let Some(filled_ms) = chain.filled_ms(hole).filter(|it| *it <= by_ms) {
+            filled.push((&hole.missing, filled_ms));
+        }
+    }
+    filled
+}
+
 /// The restorable times of a chain, or `None` if it has none.
 fn range_json(chain: &Chain) -> Option<Value> {
     let (from_ms, to_ms) = chain.range_with_keys()?.into_inner();
-    let complete_to_ms = (from_ms <= chain.through_ms).then_some(chain.through_ms.min(to_ms));
+    let complete_to_ms = Some(chain.last_complete_ms(to_ms)).filter(|it| from_ms <= *it);
     let missing = |it: Missing| json!({"region": it.region, "since_ms": it.since_ms, "since": format_time(it.since_ms)});
     let mut json = period_json(from_ms, Some(to_ms));
     json["complete_to_ms"] = json!(complete_to_ms);
     json["complete_to"] = json!(complete_to_ms.map(format_time));
     json["missing_regions"] = chain.missing_at(to_ms).into_iter().map(missing).collect();
+    let mut incomplete = Vec::new();
+    for (hole, filled_ms) in filled_holes(chain, to_ms) {
+        let mut period = period_json(hole.since_ms, Some(filled_ms));
+        period["region"] = hole.region.as_str().into();
+        incomplete.push(period);
+    }
+    json["incomplete_periods"] = incomplete.into();
     Some(json)
 }
 
@@ -156,6 +174,10 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
         for chain in &chains {
             if let Some(range) = chain.range_with_keys() {
                 lines.push(format!("restorable {}", format_range(&range)));
+                for (hole, filled_ms) in filled_holes(chain, *range.end()) {
+                    let filled = format_time(filled_ms);
+                    lines.push(format!("incomplete before {filled}: {hole}"));
+                }
                 let missing = chain.missing_at(*range.end());
                 lines.extend(missing.iter().map(|it| format!("incomplete: {it}")));
             }

@@ -12,12 +12,14 @@ use super::Job;
 use super::cluster::{Cluster, LogError};
 use super::destination::is_temporary;
 use crate::archive::catalog::LostWrites;
-use crate::archive::coverage::RegionTimes;
+use crate::archive::coverage::{Missing, RegionTimes};
 use crate::archive::segment::{self, SEGMENT_BYTES};
 
 /// The position of a chain, and the place of its next segment.
 pub(super) struct Position {
     pub(super) cursor: String,
+    /// The missing regions whose changes may be skipped if no node accepts the cursor.
+    pub(super) skippable: RegionTimes,
     pub(super) archive: u64,
     pub(super) path: Path,
     pub(super) key: Arc<Key>,
@@ -37,6 +39,8 @@ pub(super) struct Batch {
     pub(super) more: bool,
     pub(super) waits_for: Vec<String>,
     pub(super) lost: Vec<LostWrites>,
+    /// The regions whose changes were skipped.
+    pub(super) skipped: Vec<Missing>,
 }
 
 /// Counts a segment as being written, until this is dropped.
@@ -72,6 +76,31 @@ pub(super) async fn begin<C: Cluster>(job: &Job<C>, keyspace: &str) -> Result<Ba
     })
 }
 
+/// Returns the page after the changes of the missing regions, and the regions whose changes were skipped. Returns `None` if the cursor was
+/// rejected for a reason that skipping cannot remove.
+async fn read_after_missing<C: Cluster>(
+    cluster: &C,
+    keyspace: &str,
+    cursor: &str,
+    missing: &RegionTimes,
+) -> Result<Option<(ReadLogReply, Vec<Missing>)>, LogError> {
+    let Some(missing_ms) = missing.values().copied().max() else {
+        return Ok(None);
+    };
+    let position = cluster.read_log(keyspace, "").await?;
+    let mut skipped = Vec::new();
+    for (region, time_ms) in region_times(&position) {
+        if let Some(since_ms) = missing.get(&region).copied().filter(|it| *it < time_ms) {
+            skipped.push(Missing { region, since_ms });
+        }
+    }
+    let next = cluster.skip_regions(cursor, &position, missing_ms);
+    let Some(next) = next.filter(|_| !skipped.is_empty()) else {
+        return Ok(None);
+    };
+    Ok(Some((cluster.read_log(keyspace, &next).await?, skipped)))
+}
+
 /// Reads changes until the stream has no more or the segment is full, and stores them.
 ///
 /// The outer error ends the term, because the segment may have been written, and a term writes each path only once.
@@ -91,6 +120,18 @@ pub(super) async fn copy<C: Cluster>(
             Ok(reply) => reply,
             // The earlier pages are kept. The next call reports the error if it persists.
             Err(_) if batch.more => break,
+            Err(rejected @ LogError::CursorRejected(_)) => {
+                let missing = &position.skippable;
+                let read = read_after_missing(&job.cluster, keyspace, &batch.cursor, missing).await;
+                match read {
+                    Ok(Some((reply, skipped))) => {
+                        batch.skipped = skipped;
+                        reply
+                    }
+                    Ok(None) => return Ok(Err(rejected)),
+                    Err(error) => return Ok(Err(error)),
+                }
+            }
             Err(error) => return Ok(Err(error)),
         };
         batch.more = reply.more && reply.cursor != batch.cursor;

@@ -15,9 +15,11 @@ use hansa_client::admin::{
 };
 use hansa_client::{Error, ErrorKind};
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::ClusterId;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
 use super::choice::Choice;
+use super::skip;
 use crate::archive::Chain;
 use crate::archive::catalog::{Incarnations, Reach};
 use crate::connect::ConnectionOptions;
@@ -96,6 +98,14 @@ pub(super) trait Cluster: Send + Sync + 'static {
         keyspace: &str,
         cursor: &str,
     ) -> impl Future<Output = Result<ReadLogReply, LogError>> + Send;
+
+    /// See [`skip::skip_regions`].
+    fn skip_regions(
+        &self,
+        cursor: &str,
+        position: &ReadLogReply,
+        missing_ms: u64,
+    ) -> Option<String>;
 
     /// Starts to read a shard from a replica that has every change that the chain's cursor has passed. Each attempt prefers another node.
     fn read_shard(
@@ -253,6 +263,16 @@ impl Cluster for LiveCluster {
             Some(reason) if !failures.is_temporary => LogError::CursorRejected(reason),
             _ => LogError::Unavailable(failures.into_error()),
         })
+    }
+
+    fn skip_regions(
+        &self,
+        cursor: &str,
+        position: &ReadLogReply,
+        missing_ms: u64,
+    ) -> Option<String> {
+        let cluster = ClusterId::of(&self.nodes()?.cluster_id);
+        skip::skip_regions(cluster, cursor, position, missing_ms)
     }
 
     async fn read_shard(

@@ -119,6 +119,8 @@ fn trim(chain: &mut Chain, cutoff_ms: u64, running_ms: u64) -> bool {
     let first_term = chain.term_of(chain.first_segment);
     chain.terms.retain(|it| it.term >= first_term);
 
+    let oldest_id = chain.fulls.first().map_or(0, |it| it.id);
+    chain.holes.retain(|it| oldest_id < it.filled_from);
     let oldest_ms = chain.range().map_or(0, |it| *it.start());
     chain
         .lost_writes

@@ -75,6 +75,8 @@ struct Conditions {
     /// Whether the nodes that serve shards know the keyspace as restricted to another region.
     is_restricted: bool,
     history_from_ms: u64,
+    /// The nodes have received the earlier writes of the far region as rows, and have no changes for them.
+    far_history_from_ms: u64,
     idle_from_ms: Option<u64>,
     lost: Vec<LostWrites>,
     /// How far the clock in a survey, and the clock of the process, are ahead.
@@ -250,7 +252,8 @@ impl Cluster for Model {
         let far_ms = near_ms.min(conditions.away_since_ms.unwrap_or(u64::MAX));
         let resolved = [if conditions.is_old { far_ms } else { near_ms }, far_ms];
         let from = times_of(cursor).unwrap_or(resolved);
-        if from[0] < conditions.history_from_ms {
+        let lacks_far = from[1] < conditions.far_history_from_ms.min(resolved[1]);
+        if from[0] < conditions.history_from_ms || lacks_far {
             return Err(LogError::CursorRejected("the history ran out"));
         }
         let behind = [0, 1]
@@ -277,6 +280,20 @@ impl Cluster for Model {
             set_regions(&mut reply, to);
         }
         Ok(reply)
+    }
+
+    fn skip_regions(
+        &self,
+        cursor: &str,
+        position: &ReadLogReply,
+        missing_ms: u64,
+    ) -> Option<String> {
+        let (old, new) = (times_of(cursor)?, times_of(&position.cursor)?);
+        let times = [0, 1].map(|it: usize| match old[it] <= missing_ms {
+            true => new[it],
+            false => old[it],
+        });
+        Some(format!("{} {}", times[0], times[1]))
     }
 
     async fn read_shard(
@@ -510,11 +527,17 @@ impl World {
             let last = *range.end();
             for time_ms in range.step_by(37_777).chain([last]) {
                 let restored = restore(&archive, time_ms).await.unwrap();
-                let missing = archive.point(KEYSPACE, time_ms).unwrap().missing();
-                let far_ms = missing.first().map_or(time_ms, |it| it.since_ms);
-                let mut expected = self.model.rows_at(0, time_ms);
-                expected.extend(self.model.rows_at(1, far_ms));
-                assert_eq!(restored, expected, "{time_ms}");
+                let point = archive.point(KEYSPACE, time_ms).unwrap();
+                let far_ms = point.missing().first().map_or(time_ms, |it| it.since_ms);
+                let expected = |far_ms: u64| {
+                    let mut rows = self.model.rows_at(0, time_ms);
+                    rows.extend(self.model.rows_at(1, far_ms));
+                    rows
+                };
+                // The first change after a hole contains the counter's whole total.
+                if point.chain.holes.is_empty() || restored != expected(time_ms) {
+                    assert_eq!(restored, expected(far_ms), "{time_ms}");
+                }
             }
         }
         archive.catalog().clone()

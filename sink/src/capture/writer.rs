@@ -28,7 +28,7 @@ use super::identity::{Identity, UNRECOGNIZED, record_nodes};
 use super::keys::PassReport;
 use super::lease::Lease;
 use super::{Job, Selection, retention};
-use crate::archive::coverage::Missing;
+use crate::archive::coverage::{Missing, RegionTimes};
 use crate::archive::settings::{Kind, Version};
 use crate::archive::timeline::Clocks;
 use crate::archive::{Chain, Full, layout};
@@ -43,7 +43,8 @@ const COPIES_AT_ONCE: usize = 8;
 /// The number of full backups that run at once. A large keyspace then does not delay all others.
 const FULLS_AT_ONCE: usize = 2;
 
-/// A chain ends after its cursor was rejected in this many intervals. The nodes with a longer history may be restarting.
+/// A chain skips its missing regions, or else ends, after its cursor was rejected in this many intervals. The nodes with a longer history
+/// may be restarting.
 const REJECTIONS_MAX: u32 = 3;
 
 /// The pause after a failed sweep, which lists the whole archive.
@@ -344,9 +345,15 @@ impl<C: Cluster> Writer<C> {
         if std::mem::replace(&mut progress.is_copying, true) {
             return;
         }
+        let is_last_attempt = progress.rejections + 1 >= REJECTIONS_MAX;
+        let may_skip = is_last_attempt && self.has_quorum && self.survey_trouble.is_none();
         let (catalog, open) = (&self.lease.catalog, self.open_chain(&keyspace.name));
         let position = open.map(|chain| Position {
             cursor: chain.cursor.clone(),
+            skippable: match may_skip {
+                true => chain.regions_before(chain.end_ms()),
+                false => RegionTimes::new(),
+            },
             archive: catalog.id,
             path: layout::segment(chain, chain.next_segment, catalog.term),
             key: Arc::clone(&self.lease.key),
@@ -447,6 +454,13 @@ impl<C: Cluster> Writer<C> {
             chain.add_segment(catalog.term);
             self.job.health.delivered(batch.changes);
         }
+        for skipped in batch.skipped {
+            self.job.health.log(&format!(
+                "keyspace `{}`: region {} has returned, but its changes are no longer in the change history: taking a full backup",
+                keyspace.name, skipped.region
+            ));
+            chain.add_hole(skipped, catalog.next_id);
+        }
         for lost in batch.lost {
             self.job.health.log(&format!(
                 "keyspace `{}`: region {} lost some writes that it acknowledged before {}: taking a full backup",
@@ -454,10 +468,9 @@ impl<C: Cluster> Writer<C> {
                 lost.region,
                 format_time(lost.to_ms)
             ));
-            chain.outdated_before = catalog.next_id;
-            chain.lost_writes.push(lost);
             // A replay from an earlier position would bring the lost writes back.
-            (chain.anchor, chain.next_anchor) = (None, None);
+            chain.outdate_fulls(catalog.next_id);
+            chain.lost_writes.push(lost);
         }
         chain.advance_anchor();
         let missing = chain.missing_at(chain.end_ms());

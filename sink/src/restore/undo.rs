@@ -265,9 +265,9 @@ impl Window {
         temporary: &Path,
     ) -> anyhow::Result<(Sorted, BTreeSet<u32>)> {
         let (window, mut shards) = (point.time_ms + 1..=self.to_ms, BTreeSet::new());
-        let newest_ms = point.chain.end_ms();
+        let (newest_ms, complete_ms) = (point.chain.end_ms(), point.complete_ms());
         let changes = sort_changes(archive, point, newest_ms, temporary, |key, change| {
-            date_by_write(change, point.chain.through_ms);
+            date_by_write(change, complete_ms);
             let is_selected = change.row.partition.starts_with(prefix.as_bytes());
             if is_selected && window.contains(&change.logged.ms()) {
                 shards.insert(u32::from(key.shard().index));
@@ -278,9 +278,9 @@ impl Window {
         Ok((changes, shards))
     }
 
-    /// Adds the window's rows to the plan, and returns those that are to be written.
+    /// Adds the window's rows to the plan, and returns those that are to be written. Moves to an older full backup if one is damaged.
     async fn plan(
-        &self,
+        &mut self,
         archive: &Archive,
         options: &UndoOptions,
         plan: &mut Plan,
@@ -296,6 +296,7 @@ impl Window {
                 break (changes, shards);
             }
         };
+        self.point.full = point.full.clone();
         let mut history = History::open(archive, &point, shards, changes).await?;
         let (mut writes, mut batch) = (Spool::create(&temporary)?, Batch::default());
         let now = Hlc::from_ms(now_ms());
@@ -434,7 +435,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         },
     };
     let mut work = Vec::new();
-    for window in windows {
+    for mut window in windows {
         let writes = window.plan(&archive, options, &mut plan).await?;
         work.push((window, writes));
     }
@@ -448,7 +449,8 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         "plan: put back {put_back}, remove {removed}{rest}"
     )?;
     for (window, _) in &work {
-        for missing in window.point.chain.missing_at(window.to_ms) {
+        let point = &window.point;
+        for missing in point.chain.missing_from(point.full.id, window.to_ms) {
             let keyspace = &window.keyspace;
             writeln!(stdout(), "  incomplete: in `{keyspace}`, {missing}")?;
         }

@@ -60,6 +60,63 @@ async fn backup_continues_without_a_region_and_is_completed_when_it_returns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn region_that_returns_without_its_changes_leaves_incomplete_times_but_no_gap() {
+    let world = World::new();
+    let instance = world.start();
+    pass(60).await;
+    let since_ms = lose_region(&world);
+    pass(140).await;
+    let returned_ms = world.model.now_ms();
+    *world.model.conditions() = Conditions {
+        far_history_from_ms: returned_ms - 1000,
+        ..Conditions::default()
+    };
+    pass(90).await;
+    let catalog = world.check().await;
+    assert!(catalog.chains.len() == 1 && world.at_risk(&catalog) < 15);
+    assert!(missing(&catalog).is_empty() && instance.health.backup().complete_ms > returned_ms);
+    assert!(verify(&world.archive().await).await.unwrap().is_intact());
+    let filled_ms = catalog.chains[0].fulls.last().unwrap().complete_ms;
+    for (time_ms, count) in [
+        (since_ms, 0),
+        (since_ms + 1, 1),
+        (filled_ms - 1, 1),
+        (filled_ms, 0),
+    ] {
+        let point = catalog.point(KEYSPACE, time_ms).unwrap();
+        assert_eq!(point.missing().len(), count, "{time_ms}");
+    }
+    let text = inspect::list_text(&catalog);
+    assert!(text.contains("incomplete before"), "{text}");
+    let json = inspect::list_json(&catalog);
+    let period = &json["keyspaces"][0]["restorable"][0]["incomplete_periods"][0];
+    assert_eq!(period["from_ms"], since_ms);
+    assert_eq!(period["to_ms"], filled_ms);
+
+    pass(KEEP_S + 100).await;
+    assert!(world.check().await.chains[0].holes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_region_does_not_hide_a_gap_in_the_other_regions() {
+    let world = World::new();
+    let instance = world.start();
+    pass(60).await;
+    lose_region(&world);
+    pass(60).await;
+    drop(instance);
+    pass(100).await;
+    *world.model.conditions() = Conditions {
+        history_from_ms: world.model.now_ms(),
+        ..Conditions::default()
+    };
+    let _instance = world.start();
+    pass(120).await;
+    let catalog = world.check().await;
+    assert!(catalog.gaps(KEYSPACE).len() == 1 && catalog.chains[0].holes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn retention_continues_while_a_region_is_away() {
     let world = World::new();
     let _instance = world.start();
