@@ -173,7 +173,8 @@ pub(crate) struct Full {
     pub(crate) held_until_running_ms: u64,
 }
 
-/// A period in which a region acknowledged writes that the cluster then lost.
+/// A period in which a node acknowledged writes that the cluster then lacked. The nodes report a disk loss and an eviction in the same way,
+/// although an evicted node merges its writes afterwards.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct LostWrites {
     pub(crate) region: String,
@@ -365,6 +366,23 @@ pub(super) fn format_range(range: &RangeInclusive<u64>) -> String {
         format_time(*range.start()),
         format_time(*range.end())
     )
+}
+
+impl std::fmt::Display for LostWrites {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (region, to) = (&self.region, format_time(self.to_ms));
+        match self.from_ms {
+            0 => write!(
+                f,
+                "region {region} may have lost writes that it acknowledged before {to}"
+            ),
+            _ => write!(
+                f,
+                "a node of region {region} replaced its store at {to} (its unreplicated writes are merged after an eviction, \
+                 and lost after a disk loss)"
+            ),
+        }
+    }
 }
 
 impl std::fmt::Display for Gap {

@@ -187,10 +187,7 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
         }
         lines.extend(catalog.gaps(name).iter().map(Gap::to_string));
         for lost in chains.iter().flat_map(|it| &it.lost_writes) {
-            let (region, to) = (&lost.region, format_time(lost.to_ms));
-            lines.push(format!(
-                "region {region} lost some writes that it acknowledged before {to}"
-            ));
+            lines.push(lost.to_string());
         }
         let newest = chains
             .iter()

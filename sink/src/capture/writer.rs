@@ -463,13 +463,19 @@ impl<C: Cluster> Writer<C> {
         }
         for lost in batch.lost {
             self.job.health.log(&format!(
-                "keyspace `{}`: region {} lost some writes that it acknowledged before {}: taking a full backup",
-                keyspace.name,
-                lost.region,
-                format_time(lost.to_ms)
+                "keyspace `{}`: {lost}: taking a full backup",
+                keyspace.name
             ));
             // A replay from an earlier position would bring the lost writes back.
             chain.outdate_fulls(catalog.next_id);
+            // The cursor has passed these writes. If an evicted node merges them, they count at the time of the merge.
+            if lost.from_ms > 0 {
+                let missing = Missing {
+                    region: lost.region.clone(),
+                    since_ms: lost.from_ms - 1,
+                };
+                chain.add_hole(missing, catalog.next_id);
+            }
             chain.lost_writes.push(lost);
         }
         chain.advance_anchor();

@@ -98,6 +98,31 @@ async fn region_that_returns_without_its_changes_leaves_incomplete_times_but_no_
 }
 
 #[tokio::test(start_paused = true)]
+async fn outage_of_an_evicted_region_with_late_writes_stays_incomplete() {
+    let world = World::new();
+    let _instance = world.start();
+    pass(45).await;
+    let since_ms = lose_region(&world);
+    pass(45).await;
+    let to_ms = world.model.now_ms();
+    *world.model.conditions() = Conditions {
+        lost: vec![LostWrites {
+            region: "far".to_owned(),
+            from_ms: since_ms + 1,
+            to_ms,
+        }],
+        ..Conditions::default()
+    };
+    pass(55).await;
+    let catalog = world.check().await;
+    assert!(catalog.gaps(KEYSPACE).is_empty() && missing(&catalog).is_empty());
+    let (point, region) = (catalog.point(KEYSPACE, to_ms).unwrap(), "far".to_owned());
+    assert_eq!(point.missing(), [Missing { region, since_ms }]);
+    let text = inspect::list_text(&catalog);
+    assert!(text.contains("merged after an eviction"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn missing_region_does_not_hide_a_gap_in_the_other_regions() {
     let world = World::new();
     let instance = world.start();
