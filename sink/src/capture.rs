@@ -21,7 +21,7 @@
 //! 4. `capture/lease.rs`: commits and takeover. `capture/admission.rs` checks the settings first, and `capture/identity.rs` the
 //!    cluster.
 //! 5. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
-//! 6. `capture/changes.rs`: copying changes into a segment. `capture/skip.rs` passes the changes that no node has any more.
+//! 6. `capture/changes.rs`: copying changes into a segment. `capture/cursors.rs` skips the changes that no node has any more.
 //! 7. `capture/full.rs`: taking a full backup, with `capture/pieces.rs` and `capture/upload.rs`.
 //! 8. `capture/settings.rs` and `capture/keys.rs`: saving the topology, the access rules and the keys of data subjects.
 //! 9. `capture/retention.rs`: deleting what the retention window does not need.
@@ -32,6 +32,7 @@ mod changes;
 mod choice;
 mod cluster;
 pub(crate) mod control;
+mod cursors;
 mod destination;
 mod full;
 mod identity;
@@ -40,7 +41,6 @@ mod lease;
 mod pieces;
 mod retention;
 mod settings;
-mod skip;
 #[cfg(test)]
 mod tests;
 mod upload;

@@ -19,7 +19,7 @@ use hansa_consistency::key::ClusterId;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
 use super::choice::Choice;
-use super::skip;
+use super::cursors;
 use crate::archive::Chain;
 use crate::archive::catalog::{Incarnations, Reach};
 use crate::connect::ConnectionOptions;
@@ -99,7 +99,7 @@ pub(super) trait Cluster: Send + Sync + 'static {
         cursor: &str,
     ) -> impl Future<Output = Result<ReadLogReply, LogError>> + Send;
 
-    /// See [`skip::skip_regions`].
+    /// See [`cursors::skip_regions`].
     fn skip_regions(
         &self,
         cursor: &str,
@@ -272,7 +272,7 @@ impl Cluster for LiveCluster {
         missing_ms: u64,
     ) -> Option<String> {
         let cluster = ClusterId::of(&self.nodes()?.cluster_id);
-        skip::skip_regions(cluster, cursor, position, missing_ms)
+        cursors::skip_regions(cluster, cursor, position, missing_ms)
     }
 
     async fn read_shard(
@@ -284,9 +284,10 @@ impl Cluster for LiveCluster {
         let (mut nodes, mut failures) = (self.within(&chain.keyspace.name), Failures::default());
         let first = attempt.checked_rem(nodes.len()).unwrap_or(0);
         nodes.rotate_left(first);
-        let mut is_behind = false;
+        let surveyed = self.nodes().context("no node is responding")?;
+        let (cluster, mut is_behind) = (ClusterId::of(&surveyed.cluster_id), false);
         for node in nodes {
-            match snapshot(&node, chain, shard).await {
+            match snapshot(&node, cluster, chain, shard).await {
                 Ok(Some(snapshot)) => return Ok(snapshot),
                 Ok(None) => is_behind = true,
                 Err(error) => failures.add(error),
@@ -324,7 +325,7 @@ impl Cluster for LiveCluster {
 }
 
 /// Whether a node has every change that the chain's cursor has passed.
-async fn has_cursor(node: &Node, chain: &Chain) -> Result<bool, Error> {
+async fn has_cursor(node: &Node, cluster: ClusterId, chain: &Chain) -> Result<bool, Error> {
     let keyspace = chain.keyspace.name.as_str();
     let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
     if chain.regions.is_empty() {
@@ -333,14 +334,16 @@ async fn has_cursor(node: &Node, chain: &Chain) -> Result<bool, Error> {
         return Ok(node.status.strong_available
             || admin.read_log(keyspace, "").await?.through_ms >= chain.through_ms);
     }
+    // The position usually suffices. A read from the cursor would also return a page of changes for each shard.
+    let position = admin.read_log_by_region(keyspace, "").await?;
+    if cursors::is_reached(cluster, &chain.cursor, &position) {
+        return Ok(true);
+    }
     match admin.read_log_by_region(keyspace, &chain.cursor).await {
         Ok(reply) if !reply.regions.is_empty() => Ok(reply.has_cursor),
         Err(error) if error.reason() != "CURSOR_TOO_OLD" => Err(error),
         // The node runs version 0.2.0, or the full backup has outlasted the change history.
-        _ => {
-            let position = admin.read_log_by_region(keyspace, "").await?;
-            Ok(is_beyond(&position, chain))
-        }
+        _ => Ok(is_beyond(&position, chain)),
     }
 }
 
@@ -353,8 +356,13 @@ pub(super) fn is_beyond(position: &ReadLogReply, chain: &Chain) -> bool {
 }
 
 /// Returns `None` if the node may lack a change that the chain's cursor has passed.
-async fn snapshot(node: &Node, chain: &Chain, shard: u32) -> Result<Option<Snapshot>, Error> {
-    if !has_cursor(node, chain).await? {
+async fn snapshot(
+    node: &Node,
+    cluster: ClusterId,
+    chain: &Chain,
+    shard: u32,
+) -> Result<Option<Snapshot>, Error> {
+    if !has_cursor(node, cluster, chain).await? {
         return Ok(None);
     }
     let keyspace = chain.keyspace.name.as_str();
