@@ -30,6 +30,9 @@ use crate::nodes::Nodes;
 /// The number of rows that the plan lists without `--dry-run`.
 const LISTED_MAX: usize = 20;
 
+/// The action for a quota that cannot be undone now. Every such row is listed.
+const DEFER: &str = "defer";
+
 /// Options of the undo command.
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -70,6 +73,7 @@ struct Tally {
     written_later: u64,
     erased: u64,
     irreversible: u64,
+    deferred: u64,
 }
 
 impl Tally {
@@ -80,12 +84,25 @@ impl Tally {
             UndoOutcome::Unchanged => &mut self.unchanged,
             UndoOutcome::WrittenLater => &mut self.written_later,
             UndoOutcome::Erased => &mut self.erased,
+            UndoOutcome::Deferred => &mut self.deferred,
             UndoOutcome::Irreversible | UndoOutcome::Unspecified => &mut self.irreversible,
         } += 1;
     }
 
     fn writes(&self) -> u64 {
         self.put_back + self.removed
+    }
+
+    /// Fails if the command must be repeated for some rows.
+    fn check_finished(&self, same_window: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.deferred == 0,
+            "the undo is unfinished, because an unreachable node may hold units or writes of the \
+             quotas that are marked `{DEFER}` ({}); when all nodes are reachable, run the command \
+             again with {same_window}",
+            row_count(self.deferred)
+        );
+        Ok(())
     }
 
     /// The rows that are left alone, by reason.
@@ -95,6 +112,7 @@ impl Tally {
             (self.unchanged, "already as before the window"),
             (self.erased, "subject erased"),
             (self.irreversible, "total overflowed"),
+            (self.deferred, "quota needs an unreachable node"),
         ];
         let reasons = reasons.iter().filter(|(count, _)| *count > 0);
         let lines =
@@ -139,26 +157,14 @@ impl Plan {
             UndoOutcome::PutBack => "put back",
             UndoOutcome::Removed => "remove",
             UndoOutcome::WrittenLater | UndoOutcome::Irreversible => "leave",
+            UndoOutcome::Deferred => return window.print(DEFER, row),
             _ => return Ok(()),
         };
         if self.lines_left == 0 {
             return Ok(());
         }
         self.lines_left -= 1;
-        let mut words = vec![quoted(&row.key)];
-        if !row.sort.is_empty() {
-            words.push(format!("sort {}", quoted(&row.sort)));
-        }
-        let mut element = row.element.clone();
-        if let Some(field) = element.as_deref().and_then(Field::decode)
-            && window.is_map
-        {
-            words.push(format!("field {}", quoted(&field.name)));
-            element = Some(field.element).filter(|it| !it.is_empty());
-        }
-        words.extend(element.map(|it| format!("element {}", quoted(&it))));
-        let (keyspace, name) = (&window.keyspace, words.join(" "));
-        Ok(writeln!(stdout(), "{action:<8}  {keyspace}  {name}")?)
+        window.print(action, row)
     }
 }
 
@@ -228,6 +234,24 @@ impl Window {
             point,
             to_ms,
         })
+    }
+
+    /// Prints the line that names a row and its action.
+    fn print(&self, action: &str, row: &ArchivedRow) -> anyhow::Result<()> {
+        let mut words = vec![quoted(&row.key)];
+        if !row.sort.is_empty() {
+            words.push(format!("sort {}", quoted(&row.sort)));
+        }
+        let mut element = row.element.clone();
+        if let Some(field) = element.as_deref().and_then(Field::decode)
+            && self.is_map
+        {
+            words.push(format!("field {}", quoted(&field.name)));
+            element = Some(field.element).filter(|it| !it.is_empty());
+        }
+        words.extend(element.map(|it| format!("element {}", quoted(&it))));
+        let (keyspace, name) = (&self.keyspace, words.join(" "));
+        Ok(writeln!(stdout(), "{action:<8}  {keyspace}  {name}")?)
     }
 
     async fn send(
@@ -365,7 +389,11 @@ impl Window {
             if rows.is_empty() {
                 return Ok(());
             }
-            for (outcome, intended) in self.send(&rows, false).await?.into_iter().zip(intended) {
+            let outcomes = self.send(&rows, false).await?;
+            for ((row, outcome), intended) in rows.iter().zip(outcomes).zip(intended) {
+                if outcome == UndoOutcome::Deferred {
+                    self.print(DEFER, row)?;
+                }
                 tally.count(match outcome {
                     // A retry finds the rows that its first attempt has written.
                     UndoOutcome::Unchanged => intended,
@@ -475,15 +503,21 @@ fn confirm(same_window: &str) -> anyhow::Result<()> {
 pub(crate) async fn undo(options: UndoOptions) -> anyhow::Result<()> {
     let (plan, work) = make_plan(&options).await.context("nothing was written")?;
     let planned = plan.tally.writes();
-    let Some((first, _)) = work.first().filter(|_| planned > 0 && !options.dry_run) else {
+    let Some((first, _)) = work.first().filter(|_| !options.dry_run) else {
         return Ok(());
     };
     let [from, to] = [first.point.time_ms, first.to_ms].map(format_time);
     let same_window = format!("--from {from} --to {to}");
+    let mut tally = Tally {
+        deferred: plan.tally.deferred,
+        ..Tally::default()
+    };
+    if planned == 0 {
+        return tally.check_finished(&same_window);
+    }
     if !options.yes {
         confirm(&same_window)?;
     }
-    let mut tally = Tally::default();
     for (window, writes) in work {
         let applied = window.apply(writes, &mut tally, planned).await;
         applied.with_context(|| {
@@ -495,8 +529,9 @@ pub(crate) async fn undo(options: UndoOptions) -> anyhow::Result<()> {
     }
     let [put_back, removed] = [tally.put_back, tally.removed].map(row_count);
     let rest = tally.left_alone();
-    Ok(writeln!(
+    writeln!(
         stdout(),
         "done: put back {put_back}, removed {removed}{rest}"
-    )?)
+    )?;
+    tally.check_finished(&same_window)
 }

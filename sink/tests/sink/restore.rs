@@ -301,6 +301,49 @@ async fn restore_and_undo_bring_back_every_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn undo_defers_only_the_quotas_that_need_an_absent_region() {
+    let world = World::start(false).await;
+    let edits = "--set keyspaces.quota.type=quota --set keyspaces.quota.shards=2";
+    world.shell(&format!("hansa topology apply --wait 60s {edits}"));
+    let _backup = back_up(&world, &["quota"], "").await;
+    world.shell("hansa kv incr quota raised 90 && hansa kv incr quota spent 90");
+    let from = mark().await;
+    // The undo needs all units of `created`, and the region that will be cut off holds some of them.
+    let far = format!("--endpoint {}", url_at(&world, 2));
+    world.shell(&format!(
+        "hansa kv incr quota raised 3 && hansa kv incr quota spent -- -20 && hansa kv incr quota created 900 {far}"
+    ));
+    let to = mark().await;
+    let totals_are = |totals: &str| {
+        world.shell("for key in created raised spent; do hansa kv get quota $key --level eventual || true; done > totals");
+        let text = fs::read_to_string(world.folder.path().join("totals")).unwrap();
+        text.split_whitespace().eq(totals.split(' '))
+    };
+    until("the replication", async || totals_are("900 93 70")).await;
+    let undo = format!("undo archive quota --from {from} --to {to}");
+    check(&world, 0, format!("{undo} --dry-run"), "put back 3 rows");
+
+    let links = Admin::connect(&url_at(&world, -1), Duration::from_secs(30)).await;
+    let (links, both) = (links.unwrap(), LinkDirection::Unspecified);
+    let set_link = async |state| links.set_link("ap-northeast", state, both).await.unwrap();
+    set_link(LinkState::Cut).await;
+    world.says("region ap-northeast after").await;
+    let named = "defer     quota  \"created\"\ndone: put back 2 rows";
+    check(&world, 1, format!("{undo} --yes"), named);
+    until("the undo", async || totals_are("900 90 90")).await;
+    let repeat = format!("again with --from {from} --to {to}");
+    check(&world, 1, format!("{undo} --yes"), &repeat);
+
+    set_link(LinkState::Healed).await;
+    until("the deferred quota", async || {
+        let output = command(&world, &format!("{undo} --yes")).output();
+        output.unwrap().status.success()
+    })
+    .await;
+    until("the second undo", async || totals_are("0 90 90")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_and_undo_respect_encryption_residency_and_erasure() {
     let world = World::start(true).await;
     let key = world.folder.path().join("backup.key");

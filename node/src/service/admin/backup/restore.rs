@@ -3,8 +3,10 @@
 //! The command computes the past states of rows from its archive, and sends them here. A [`Restorer`] turns each state into a
 //! change that can be merged any number of times. See `docs/operate/backup.md`. The tests are in `sink/tests/sink/restore.rs`.
 //!
-//! A *quota* is a counter that never goes below zero. Each node holds a *share* of it, which the node can spend on its own. A *data
-//! subject* is a partition key whose values have their own encryption key, and is *erased* by destroying that key.
+//! A *quota* is a counter that never goes below zero. `restore/quota.rs` undoes its changes. A *data subject* is a partition key whose
+//! values have their own encryption key, and is *erased* by destroying that key.
+
+mod quota;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +20,12 @@ use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::register::{Bundle, Expect};
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::{Keyspace, ValueType};
-use hansa_consistency::unstable::{Answer, Command, Reason, Request};
+use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_consistency::value::{Restorer, State};
 use hansa_proto::v1;
 use hansa_proto::v1::UndoOutcome;
-use xxhash_rust::xxh3::xxh3_128;
 
+use self::quota::QUOTA_STALENESS;
 use super::{partly_applied, scan_first_row};
 use crate::access::Asker;
 use crate::driver::plain;
@@ -35,14 +37,6 @@ use crate::wire::{self, Target};
 
 /// The name of the internal row, in shard 0, that records the progress of a restore into its keyspace.
 const PROGRESS_ROW: &[u8] = b"restore";
-
-/// The staleness bound for reading a quota. An undo waits this long before it reads, so that it sees any amount that an earlier attempt
-/// has subtracted.
-const QUOTA_STALENESS: Duration = Duration::from_secs(2);
-
-/// How long one request has the exclusive right to lower a quota. The lease outlasts the longest deadline, so it expires only after
-/// that request has ended, and after any other request that has already read the quota has ended.
-const QUOTA_LEASE: Duration = Duration::from_millis(DEADLINE_MAX_MS + 5000);
 
 /// The number of shards that are checked for rows concurrently.
 const SHARDS_AT_ONCE: usize = 64;
@@ -88,16 +82,14 @@ fn is_value_of(found: &Found, state: Option<&State>) -> bool {
     }
 }
 
-/// Whether a row is still in the state `after`, in which the writes to undo left it, given the value and the etag that a read returned.
-fn is_unchanged_since(after: &State, found: &Found, etag: &Bytes, now: Hlc) -> bool {
-    match after {
-        // Compare the totals of a quota, because its etag also changes when shares move between nodes.
-        State::Quota(_) => is_value_of(found, Some(after)),
-        _ if etag.is_empty() => !after.is_found(now),
-        // Compare only the start, because the etag of a read may have a suffix, which marks an expired row or holds the causal context of
-        // concurrent values.
-        _ => etag.starts_with(&after.etag()),
+/// Whether a row is still in the state `after`, in which the writes to undo left it, given the etag that a read returned.
+fn is_unchanged_since(after: &State, etag: &Bytes, now: Hlc) -> bool {
+    if etag.is_empty() {
+        return !after.is_found(now);
     }
+    // Compare only the start, because the etag of a read may have a suffix, which marks an expired row or holds the causal context of
+    // concurrent values.
+    etag.starts_with(&after.etag())
 }
 
 impl Edge {
@@ -226,7 +218,7 @@ impl Edge {
             index: 0,
         };
         let row = Row::internal(shard, PROGRESS_ROW);
-        let mut record = self.read_progress(&row, deadline).await?;
+        let mut record = self.read_internal(&row, deadline).await?;
         let is_in_use = record.is_empty() && self.has_rows(target, deadline).await?;
         if !is_in_use && !request.next.is_empty() && record == request.previous {
             let expect = match record.is_empty() {
@@ -237,7 +229,7 @@ impl Edge {
             record = match self.ask(plain(swap, Level::Strong, 0, deadline)).await {
                 Ok(_) => request.next.clone(),
                 Err(lost) if lost.has_reason(Reason::ConditionFailed) => {
-                    self.read_progress(&row, deadline).await?
+                    self.read_internal(&row, deadline).await?
                 }
                 Err(failure) => return Err(failure),
             };
@@ -245,7 +237,8 @@ impl Edge {
         Ok(v1::RestoreProgressReply { record, is_in_use })
     }
 
-    async fn read_progress(&self, row: &Row, deadline: Duration) -> Result<Bytes, Failure> {
+    /// Reads an internal register at level strong. The result is empty if the register has no value.
+    async fn read_internal(&self, row: &Row, deadline: Duration) -> Result<Bytes, Failure> {
         let get = plain(Command::Get(row.clone()), Level::Strong, 0, deadline);
         Ok(match self.ask(get).await?.answer {
             Answer::Read {
@@ -359,14 +352,10 @@ impl Edge {
             }
         }
         let before = before.as_ref();
-        let get = Command::Get(row.clone());
         let read = match &after {
             State::Distinct(_) => return Ok(UndoOutcome::Irreversible),
-            State::Quota(_) => Request {
-                max_staleness: Some(QUOTA_STALENESS),
-                ..plain(get, Level::Eventual, 0, to.deadline)
-            },
-            _ => plain(get, Level::Strong, 0, to.deadline),
+            State::Quota(_) => return self.undo_quota(to, row, &after, before, plan_only).await,
+            _ => plain(Command::Get(row.clone()), Level::Strong, 0, to.deadline),
         };
         let (found, etag) = match self.ask(read).await.map(|it| it.answer) {
             Ok(Answer::Read { found, etag, .. }) => (found, etag),
@@ -376,32 +365,25 @@ impl Edge {
             }
             Err(failure) => return Err(failure),
         };
-        if !is_unchanged_since(&after, &found, &etag, now) {
+        if !is_unchanged_since(&after, &etag, now) {
             return Ok(match is_value_of(&found, before) {
                 true => UndoOutcome::Unchanged,
                 false => UndoOutcome::WrittenLater,
             });
         }
-        let outcome = match (before, &after) {
-            (None, _) if !after.is_found(now) => return Ok(UndoOutcome::Unchanged),
-            (_, State::Quota(_)) if is_value_of(&found, before) => {
-                return Ok(UndoOutcome::Unchanged);
-            }
-            // A quota cannot be deleted, so it returns to 0.
-            (Some(_), _) | (None, State::Quota(_)) => UndoOutcome::PutBack,
-            (None, _) => UndoOutcome::Removed,
+        let outcome = match before {
+            None if !after.is_found(now) => return Ok(UndoOutcome::Unchanged),
+            None => UndoOutcome::Removed,
+            Some(_) => UndoOutcome::PutBack,
         };
         if plan_only {
             return Ok(outcome);
         }
         let Some(change) = to.restorer.revert(&after, before, etag.is_empty()) else {
-            return self.lower_quota(to, row, &after, before).await;
+            return Ok(UndoOutcome::Irreversible);
         };
         let written = change.stamp().map(|_| change.etag());
         self.merge_restored(to, row.clone(), change).await?;
-        if matches!(after, State::Quota(_)) {
-            return Ok(outcome);
-        }
         // A proposer may skip the prepare phase with a ballot that it reserved during its previous strong write, and would then miss the
         // merge. A strong read invalidates that ballot. The etag of the read also shows whether another write has replaced the merged
         // value.
@@ -412,45 +394,6 @@ impl Edge {
             }
             _ => outcome,
         })
-    }
-
-    /// Subtracts the amount that the undone writes added to a quota. This is an ordinary write, so the quota does not go below zero.
-    async fn lower_quota(
-        &self,
-        to: &Destination,
-        row: Row,
-        after: &State,
-        before: Option<&State>,
-    ) -> Result<UndoOutcome, Failure> {
-        let (Ok(old), Ok(new)) = (before.map_or(Ok(0), State::total), after.total()) else {
-            return Ok(UndoOutcome::Irreversible);
-        };
-        self.lease_quota(&row, to.deadline).await?;
-        let take = Command::Increment(row, old - new);
-        match self.ask(plain(take, Level::Eventual, 0, to.deadline)).await {
-            Ok(_) => Ok(UndoOutcome::PutBack),
-            Err(failure) if failure.has_reason(Reason::BelowZero) => Ok(UndoOutcome::WrittenLater),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// Acquires the lease for lowering a quota, or fails if another request holds it. Without the lease, two requests could read
-    /// the same total and both subtract from it.
-    async fn lease_quota(&self, row: &Row, deadline: Duration) -> Result<(), Failure> {
-        let name = format!("undo/{:032x}", xxh3_128(row.as_bytes()));
-        let lease = Row::internal(row.shard(), name.as_bytes());
-        let acquire = Command::CompareAndSet(lease, Expect::Absent, Some(Bytes::from("held")));
-        let acquire = Request {
-            ttl: Some(QUOTA_LEASE),
-            ..plain(acquire, Level::Strong, 0, deadline)
-        };
-        match self.ask(acquire).await {
-            Err(held) if held.has_reason(Reason::ConditionFailed) => Err(Failure::rejected(
-                Reason::Overloaded,
-                "another undo is lowering the same quota; retry in a minute",
-            )),
-            outcome => outcome.map(drop),
-        }
     }
 
     fn archived_row(&self, to: &Destination, archived: &v1::ArchivedRow) -> Result<Row, Failure> {
