@@ -16,13 +16,17 @@
 //! 2. `access/grant.rs`: one grant and the requests that it covers.
 //! 3. `access/credentials.rs`: the certificate and token that a caller presents.
 //! 4. `access/asker.rs`: the caller's identity and the authorization decision.
+//! 5. `access/links.rs`: the `download` and `upload` grants of edge sites.
 
 mod asker;
 mod credentials;
-mod grant;
+pub(crate) mod grant;
+#[cfg(test)]
+mod legacy_tests;
+mod links;
 #[cfg(test)]
 mod round_trip;
-mod rules;
+pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 
@@ -37,8 +41,11 @@ use tokio::sync::watch;
 use self::asker::Users;
 pub(crate) use self::asker::{Asker, Denial};
 pub(crate) use self::credentials::{Credentials, Who, credentials_of};
-pub use self::grant::{Grant, GrantLevel, Need, Verb};
-pub use self::rules::{ANONYMOUS, ROOT, Rules, Token, User};
+pub use self::grant::GrantLevel;
+pub use self::rules::{ANONYMOUS, ROOT, Token};
+#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::access::{Grant, Need, Rules, User, Verb};
 use crate::limits::CONFIRM_EVERY;
 use crate::settings::LiveNames;
 use crate::store::directory::replace_file;
@@ -72,7 +79,7 @@ impl Access {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             read => Some(
                 read.map_err(|it| it.to_string())
-                    .and_then(|it| Rules::from_json(&it)),
+                    .and_then(|it| rules::Rules::from_json(&it)),
             ),
         };
         let (on_disk, known) = match read {
@@ -106,7 +113,7 @@ impl Access {
     }
 
     /// The rules, if they are known.
-    pub(crate) fn rules(&self) -> Option<Rules> {
+    pub(crate) fn rules(&self) -> Option<rules::Rules> {
         self.users().map(|it| it.rules.clone())
     }
 
@@ -181,7 +188,7 @@ impl Access {
     ///
     /// # Errors
     /// If the rules cannot be saved. They are still in effect, and the next call tries again.
-    pub(crate) fn take(&self, rules: &Rules) -> io::Result<()> {
+    pub(crate) fn take(&self, rules: &rules::Rules) -> io::Result<()> {
         // Ignore a poisoned lock, because the saved version number stays valid even if another thread panicked.
         let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
         if Some(rules.version) > self.version() {

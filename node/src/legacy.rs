@@ -4,6 +4,7 @@
 #![allow(missing_docs, reason = "the successors are documented")]
 #![allow(deprecated, reason = "these items use the released types of the core")]
 
+pub(crate) mod access;
 mod described;
 pub(crate) mod driver;
 mod failure;

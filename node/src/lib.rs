@@ -132,5 +132,7 @@ mod wire;
 /// The interface between the node and the other crates of Hansa. It is not covered by the compatibility promise.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::access::grant::{Grant, Need, Verb};
+    pub use crate::access::rules::{Rules, User};
     pub use crate::settings::node::Settings;
 }

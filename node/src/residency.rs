@@ -5,7 +5,7 @@
 //! | Path | Enforced by |
 //! | --- | --- |
 //! | Messages to and from peers | `Border`, in this file |
-//! | Replies to clients and operators | [`barred_by`], called from `service/request/gate.rs` |
+//! | Replies to clients and operators | `Need::barred_by`, called from `service/request/gate.rs` |
 //!
 //! No call can override the rule, and no other node can lift a restriction in a node's own topology file.
 //!
@@ -27,7 +27,9 @@ use hansa_consistency::unstable::Message;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::erasure::eraser;
-use crate::access::Need;
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::access::barred_by;
 use crate::limits::FOREIGN_RECORDS_COUNTED;
 use crate::metrics::{Crossing, Metrics};
 use crate::mutant::{DiskMutant, DiskRules};
@@ -40,19 +42,6 @@ pub fn permits(names: &Names, keyspace: KeyspaceId, region: RegionId) -> bool {
         .keyspace_names(keyspace)
         .is_some_and(|it| it.restricted);
     !is_restricted || names.holders(keyspace).contains(&region)
-}
-
-/// Returns the keyspace whose restriction forbids a call, given the regions of the node and the caller. If a keyspace's values are
-/// encrypted with keys that another keyspace holds (`encrypted_by`), a call that reads or writes those values must satisfy the
-/// restrictions of both keyspaces.
-pub fn barred_by(names: &Names, need: Need<'_>, regions: [RegionId; 2]) -> Option<KeyspaceId> {
-    let (id, _) = need.rows?;
-    let mut needed = names
-        .keys_of(id)
-        .filter(|_| need.is_of_values())
-        .into_iter()
-        .chain([id]);
-    needed.find(|it| !regions.iter().all(|region| permits(names, *it, *region)))
 }
 
 /// A node's signed report on the restricted keyspaces.

@@ -46,7 +46,7 @@ use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
 use self::streams::StreamState;
 use self::topology::TopologyState;
-use crate::access::Rules;
+use crate::access::rules::Rules;
 use crate::defaults::DefaultLevels;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;

@@ -11,7 +11,7 @@ use hansa_consistency::clock::Now;
 use hansa_consistency::key::RegionId;
 
 use super::credentials::{Credentials, Who};
-use super::grant::Need;
+use super::grant::{Need, Verb};
 use super::rules::{ANONYMOUS, ROOT, Rules, User};
 use super::{Access, KnownRules};
 use crate::driver::Caller;
@@ -48,6 +48,8 @@ pub(crate) enum Denial {
 pub(super) struct Users {
     pub(super) rules: Rules,
     pub(super) shortest_offline: Option<Duration>,
+    /// The names of the users with a `download` or `upload` grant, in order.
+    pub(super) site_names: Vec<String>,
     accounts: Vec<Account>,
     by_label: HashMap<String, usize>,
     /// Maps the SHA-256 of a token to the index of its account and the token's expiry time.
@@ -87,6 +89,7 @@ impl Users {
         }
         let shortest_offline = accounts.iter().filter_map(|it| it.offline).min();
         Users {
+            site_names: rules.site_names(),
             rules,
             shortest_offline,
             accounts,
@@ -224,13 +227,25 @@ impl Asker {
             Rights::Of(users, at)
                 if users
                     .rules
-                    .granting(&users.accounts[*at].user, names, self.region, need)
+                    .granting(
+                        &self.name,
+                        &users.accounts[*at].user,
+                        names,
+                        self.region,
+                        need,
+                    )
                     .is_some() =>
             {
                 Ok(())
             }
             Rights::Refused(denial) => Err(denial.clone()),
             _ if *self.name == *ANONYMOUS => Err(Denial::Unauthenticated(AUTHENTICATION_ADVICE)),
+            _ if need.verb == Verb::Link => Err(Denial::NotGranted(format!(
+                "user `{}` has no `download` or `upload` grant that applies from region {}; an \
+                 edge site needs such a grant in the hub's access rules",
+                self.name,
+                names.region_name(self.region)
+            ))),
             _ => {
                 let (name, verb, from) = (&self.name, need.verb, names.region_name(self.region));
                 let rows = need
@@ -246,6 +261,14 @@ impl Asker {
         }
     }
 
+    /// The rules and the caller's entry in them, or `None` if the caller is rejected or is not a user of the rules.
+    pub(super) fn user(&self) -> Option<(&Rules, &User)> {
+        match &self.rights {
+            Rights::Of(users, at) => Some((&users.rules, &users.accounts[*at].user)),
+            Rights::All | Rights::None | Rights::Refused(_) => None,
+        }
+    }
+
     /// The smallest count that an *overlap* query, which counts the elements that two sets share, may reveal to the caller. The caller's
     /// most permissive grant applies.
     pub(crate) fn min_overlap(&self, names: &Names, need: Need<'_>) -> u32 {
@@ -254,7 +277,7 @@ impl Asker {
         };
         let roles = users.accounts[*at].user.roles.iter();
         let grants = roles.filter_map(|it| users.rules.roles.get(it)).flatten();
-        let covering = grants.filter(|it| it.covers(names, self.region, need));
+        let covering = grants.filter(|it| it.covers(&self.name, names, self.region, need));
         let least = covering.map(|it| it.at_least.unwrap_or(OVERLAP_LEAST));
         least.min().unwrap_or(u32::MAX)
     }

@@ -3,6 +3,7 @@
 //! A *part* is a keyspace that stores those keys of a parent keyspace that have a given prefix. A *data subject* is a partition key whose
 //! values are encrypted with their own key, so that they can be erased together.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
@@ -11,7 +12,11 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
 use crate::mutant::{DiskMutant, DiskRules};
+use crate::residency::permits;
 use crate::settings::Names;
+
+/// In the prefix of a `download` or `upload` grant, the placeholder for the user's name.
+pub(super) const USER_PLACEHOLDER: &str = "{user}";
 
 /// A permission.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,13 +53,20 @@ pub enum Verb {
     Audit,
     /// Read and change the access rules. A user with this permission can grant itself any other.
     Access,
+    /// As an edge site, copy rows from this cluster.
+    Download,
+    /// As an edge site, send local writes to this cluster.
+    Upload,
+    /// Connect as an edge site. Implied by `download` and `upload`, and cannot be granted directly.
+    #[serde(skip_deserializing)]
+    Link,
 }
 
 impl Verb {
     fn includes(self, needed: Verb) -> bool {
         use Verb::{
-            Access, Audit, Backup, Delete, Erase, Get, Operate, Overlap, Put, Read, Scan, Status,
-            Update, Write,
+            Access, Audit, Backup, Delete, Download, Erase, Get, Link, Operate, Overlap, Put, Read,
+            Scan, Status, Update, Upload, Write,
         };
         self == needed
             || matches!(
@@ -63,6 +75,7 @@ impl Verb {
                     | (Scan, Overlap)
                     | (Write, Put | Update | Delete)
                     | (Operate | Backup | Erase | Audit | Access, Status)
+                    | (Download | Upload, Link)
             )
     }
 
@@ -126,7 +139,7 @@ pub struct Grant {
     /// Only in this keyspace and its parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
-    /// Only for partition keys with this prefix.
+    /// Only for partition keys with this prefix. In a `download` or `upload` grant, `{user}` expands to the user's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// Only at these levels.
@@ -167,13 +180,26 @@ impl<'a> Need<'a> {
     }
 
     /// Whether the call accesses values as clients see them. Backups and erasures instead work on rows as they are stored.
-    pub(crate) fn is_of_values(self) -> bool {
+    fn is_of_values(self) -> bool {
         !matches!(self.verb, Verb::Backup | Verb::Erase)
     }
 
     /// Whether the call would give a client access to the encryption keys of data subjects, which no grant allows.
     pub fn touches_keys(self, names: &Names) -> bool {
         self.is_of_values() && self.rows.is_some_and(|(id, _)| names.holds_keys(id))
+    }
+
+    /// Returns the keyspace whose residency restriction forbids the call, given the regions of the node and the caller. If a keyspace's
+    /// values are encrypted with keys that another keyspace holds (`encrypted_by`), a call that reads or writes those values must satisfy
+    /// the restrictions of both keyspaces.
+    pub fn barred_by(self, names: &Names, regions: [RegionId; 2]) -> Option<KeyspaceId> {
+        let (id, _) = self.rows?;
+        let mut needed = names
+            .keys_of(id)
+            .filter(|_| self.is_of_values())
+            .into_iter()
+            .chain([id]);
+        needed.find(|it| !regions.iter().all(|region| permits(names, *it, *region)))
     }
 
     /// The same permission for these rows.
@@ -187,18 +213,41 @@ impl<'a> Need<'a> {
 }
 
 impl Grant {
-    /// Whether this grant allows `need` for a caller in the region `from`.
-    pub fn covers(&self, names: &Names, from: RegionId, need: Need<'_>) -> bool {
+    /// Whether this grant allows `need` for the user with the name `user`, who calls from the region `from`.
+    pub fn covers(&self, user: &str, names: &Names, from: RegionId, need: Need<'_>) -> bool {
         let levels = self.levels.as_ref().zip(need.level);
         self.may.iter().any(|verb| verb.includes(need.verb))
-            && is_among(names, from, self.from.as_deref())
+            && self.covers_caller(names, from)
             && levels.is_none_or(|(levels, level)| levels.contains(&level))
             && need.rows.is_none_or(|(keyspace, key)| {
-                self.covers_keyspace(names, keyspace) && self.covers_key(key)
+                self.covers_keyspace(names, keyspace) && self.covers_key(user, key)
             })
     }
 
-    fn covers_keyspace(&self, names: &Names, id: KeyspaceId) -> bool {
+    /// Whether the grant has `download` or `upload`, and so links a keyspace to an edge site.
+    pub(super) fn is_link(&self) -> bool {
+        self.may.iter().any(|verb| verb.includes(Verb::Link))
+    }
+
+    /// The prefix for the user with this name. Grants that are not links keep `{user}` as text, because they were released that way.
+    pub(super) fn prefix_for(&self, user: &str) -> Cow<'_, str> {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        match self.is_link() && self.has_placeholder() {
+            true => Cow::Owned(prefix.replace(USER_PLACEHOLDER, user)),
+            false => Cow::Borrowed(prefix),
+        }
+    }
+
+    pub(super) fn has_placeholder(&self) -> bool {
+        let prefix = self.prefix.as_deref();
+        prefix.is_some_and(|it| it.contains(USER_PLACEHOLDER))
+    }
+
+    pub(super) fn covers_caller(&self, names: &Names, from: RegionId) -> bool {
+        is_among(names, from, self.from.as_deref())
+    }
+
+    pub(super) fn covers_keyspace(&self, names: &Names, id: KeyspaceId) -> bool {
         let whole = names.whole_of(id);
         let is_named = |name| {
             [id, whole]
@@ -212,8 +261,9 @@ impl Grant {
                 .all(|region| is_among(names, *region, self.held_in.as_deref()))
     }
 
-    fn covers_key(&self, key: &[u8]) -> bool {
-        let prefix = self.prefix.as_deref().unwrap_or_default().as_bytes();
+    fn covers_key(&self, user: &str, key: &[u8]) -> bool {
+        let expanded = self.prefix_for(user);
+        let prefix = expanded.as_bytes();
         key.starts_with(prefix)
             || (DiskRules::of_process().broken(DiskMutant::PrefixEndIgnored)
                 && prefix.starts_with(key))

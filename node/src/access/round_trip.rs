@@ -3,9 +3,10 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{Grant, GrantLevel, Rules, Token, User, Verb};
+use super::grant::{Grant, GrantLevel, Verb};
+use super::rules::{Rules, Token, User};
 
-const VERBS: [Verb; 15] = [
+const VERBS: [Verb; 17] = [
     Verb::Get,
     Verb::Scan,
     Verb::Overlap,
@@ -21,6 +22,8 @@ const VERBS: [Verb; 15] = [
     Verb::Erase,
     Verb::Audit,
     Verb::Access,
+    Verb::Download,
+    Verb::Upload,
 ];
 
 const LEVELS: [GrantLevel; 3] = [

@@ -13,6 +13,7 @@ use hansa_consistency::key::RegionId;
 use serde::{Deserialize, Serialize};
 
 use super::grant::{Grant, Need, Verb};
+use super::links;
 use crate::cipher::{fresh_secret, sha256};
 use crate::limits::{
     ACCESS_BYTES_MAX, GRANTS_MAX, OFFLINE_MIN, OVERLAP_STEP, ROLES_MAX, TOKENS_MAX,
@@ -168,9 +169,10 @@ impl Rules {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Returns a role that allows `need` for the user in the region `from`, if there is one.
+    /// Returns a role that allows `need` for the user with this name in the region `from`, if there is one.
     pub fn granting<'a>(
         &self,
+        name: &str,
         user: &'a User,
         names: &Names,
         from: RegionId,
@@ -179,7 +181,7 @@ impl Rules {
         let grants = |role: &String| self.roles.get(role).into_iter().flatten();
         user.roles
             .iter()
-            .find(|role| grants(role).any(|it| it.covers(names, from, need)))
+            .find(|role| grants(role).any(|it| it.covers(name, names, from, need)))
     }
 
     /// Whether a caller without a certificate can change the rules at the Unix time `now`, in seconds.
@@ -191,7 +193,7 @@ impl Rules {
     ) -> bool {
         self.users.iter().any(|(name, user)| {
             let is_granted = |from| {
-                self.granting(user, names, from, Need::to(Verb::Access))
+                self.granting(name, user, names, from, Need::to(Verb::Access))
                     .is_some()
             };
             (name == ANONYMOUS || user.tokens.iter().any(|it| it.until > now))
@@ -273,6 +275,7 @@ impl Rules {
         for (name, user) in &self.users {
             found.user(name, user, self);
         }
+        found.problems.extend(links::problems(self, names));
         found.problems
     }
 }
@@ -366,11 +369,14 @@ impl RuleProblems<'_> {
             .as_ref()
             .filter(|it| self.names.keyspace(it).is_none())
         {
+            let alternative = match grant.is_link() {
+                true => "",
+                false => ", or omit this field to cover all keyspaces",
+            };
             self.add(
                 &format!("{field}.keyspace"),
                 format!("there is no keyspace `{name}`"),
-                "run `hansa keyspace list` to see the keyspaces, or omit this field to cover all \
-                 keyspaces",
+                format!("run `hansa keyspace list` to see the keyspaces{alternative}"),
             );
         }
         self.regions(&format!("{field}.from"), grant.from.iter().flatten());

@@ -5,10 +5,11 @@ use hansa_consistency::clock::Now;
 use hansa_consistency::key::{KeyspaceId, RegionId};
 use tempfile::TempDir;
 
+use super::grant::{Need, Verb};
+use super::rules::Rules;
 use super::*;
 use crate::limits::{GRANTS_MAX, ROLES_MAX, TOKENS_MAX};
 use crate::mutant::{DiskMutant, holds_unless};
-use crate::residency::barred_by;
 use crate::residency::tests::names;
 
 fn read(text: &str) -> Result<Rules, String> {
@@ -109,7 +110,7 @@ fn user_is_denied_only_while_its_region_is_missing_from_the_topology() {
     let caller = access.identify(&user(), at(0)).region;
     let restricted = Need::to(Verb::Get).of(KeyspaceId(1), b"de/1");
     assert_eq!(
-        barred_by(&names(), restricted, [RegionId(0), caller]),
+        restricted.barred_by(&names(), [RegionId(0), caller]),
         Some(KeyspaceId(1))
     );
 }

@@ -33,7 +33,8 @@ use hansa_proto::v1;
 
 use self::heard::PeerReports;
 use super::Edge;
-use crate::access::{Access, Asker, Need, Verb};
+use crate::access::grant::{Need, Verb};
+use crate::access::{Access, Asker};
 use crate::audit::Audit;
 use crate::certs::Certs;
 use crate::failure::Failure;

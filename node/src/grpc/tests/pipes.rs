@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::*;
-use crate::access::Rules;
+use crate::access::rules::Rules;
 use crate::mutant::{DiskMutant, holds_unless};
 use crate::service::request::serve;
 use crate::settings::TOPOLOGY_EXAMPLE;

@@ -35,7 +35,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::access::{Asker, Need, Verb};
+use crate::access::Asker;
+use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::BACKUP_PAGE_WITHIN;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use hansa_proto::v1;
 
-use crate::access::{Asker, Need, Verb};
+use crate::access::Asker;
+use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::maintenance::Compactions;
 use crate::service::Edge;

@@ -6,7 +6,8 @@ use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::replica::PairProgress;
 use hansa_proto::v1;
 
-use crate::access::{Asker, Need, Verb};
+use crate::access::Asker;
+use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::REPAIR_BEGINS_WITHIN;
 use crate::service::Edge;

@@ -9,7 +9,8 @@ use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_proto::v1;
 
 use super::TransportTimeout;
-use crate::access::{Asker, Need, Verb};
+use crate::access::Asker;
+use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::OVERLAP_STEP;
 use crate::service::Edge;

@@ -4,10 +4,10 @@
 
 use tokio::time::timeout;
 
-use crate::access::{Asker, Credentials, Denial, Need, Verb};
+use crate::access::grant::{Need, Verb};
+use crate::access::{Asker, Credentials, Denial};
 use crate::failure::Failure;
 use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
-use crate::residency::barred_by;
 use crate::service::Edge;
 
 /// Every call outside `Kv`: its path, its name in the audit log and over HTTP, and the minimum permission that it requires. Calls that
@@ -98,7 +98,7 @@ impl Edge {
             );
             return Err(Denial::NotGranted(why).into());
         }
-        match barred_by(names, need, [self.region(), asker.region]) {
+        match need.barred_by(names, [self.region(), asker.region]) {
             Some(elsewhere) => Err(Failure::residency(
                 &format!("keyspace `{name}`"),
                 names.holder_names(elsewhere),

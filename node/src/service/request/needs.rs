@@ -7,7 +7,8 @@ use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::consumers_request::Action;
 use hansa_proto::v1::pipe_request::Body as Ask;
 
-use crate::access::{GrantLevel, Need, Verb};
+use crate::access::GrantLevel;
+use crate::access::grant::{Need, Verb};
 use crate::limits::{BATCH_KEYS_MAX, WISHES_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;

@@ -13,7 +13,8 @@ use hansa_consistency::request::Level;
 use hansa_consistency::unstable::{Answer, Command, Request};
 use hansa_proto::v1;
 
-use crate::access::{Asker, Need, Verb};
+use crate::access::Asker;
+use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECT_KEY_LEASE;

@@ -10,7 +10,8 @@ use hansa_proto::v1;
 use tokio::time::sleep;
 
 use super::documents::Document;
-use crate::access::{Asker, Denial, Rules};
+use crate::access::rules::Rules;
+use crate::access::{Asker, Denial};
 use crate::cipher::sha256;
 use crate::failure::Failure;
 use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
@@ -156,6 +157,10 @@ impl Edge {
         let names = self.names();
         if let Some(problem) = next.problems_added_to(current, &names).first() {
             return Err(Failure::invalid("rules", problem.to_string()));
+        }
+        let writes_format_4 = self.greeting().is_some_and(|it| it.writes_format_4());
+        if let Some(why) = next.format_problem(current, writes_format_4) {
+            return Err(Failure::invalid("rules", why));
         }
         let now = self.driver.now().wall_ms / 1000;
         let locks_out = self.security.safeguards.certs.is_none()

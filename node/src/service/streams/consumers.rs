@@ -35,7 +35,8 @@ use hansa_proto::v1::consumers_request::Action;
 
 pub(crate) use self::member::Members;
 use self::state::{ResumePoint, Slice, Spec, Stored};
-use crate::access::{Asker, Need, Verb};
+use crate::access::Asker;
+use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::{

@@ -23,8 +23,9 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use hansa_client::{Admin, Error, ErrorKind};
-use hansa_node::access::{Rules, Token};
+use hansa_node::access::Token;
 use hansa_node::audit::timestamp;
+use hansa_node::unstable::Rules;
 use serde_json::json;
 
 use self::args::AccessCommand;
@@ -189,6 +190,10 @@ impl ClusterRules {
         let (mut next, yes) = (self.replaced_by(file)?, replaced.is_some());
         next.version = replaced.unwrap_or(next.version);
         let (changes, mut version) = (plan::changes(&self.rules, &next), self.rules.version);
+        let warnings = next.warnings();
+        for warning in &warnings {
+            output.remark(&format!("warning: {warning}"));
+        }
         let applied = yes && !changes.is_empty();
         let mut pending = PendingNodes(BTreeMap::new());
         if yes {
@@ -216,7 +221,7 @@ impl ClusterRules {
             .chain([&end])
             .map(|it| format!("{it}\n"))
             .collect();
-        let json = json!({"changes": changes, "applied": applied, "version": version, "pending": pending.0});
+        let json = json!({"changes": changes, "applied": applied, "version": version, "pending": pending.0, "warnings": warnings});
         pending.end(output.either(&json, &text))
     }
 

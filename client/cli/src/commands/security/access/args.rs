@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use hansa_node::access::{GrantLevel, Verb};
+use hansa_node::access::GrantLevel;
+use hansa_node::unstable::Verb;
 
 pub(crate) const ACCESS_HELP: &str = r#"Access rules are defined in a TOML file, such as this access.toml:
   [[roles.shop]]
@@ -73,7 +74,7 @@ Examples:
 pub(crate) struct TestArgs {
     /// Name of the user
     pub(crate) name: String,
-    /// Permission to check: get, scan, put, update, delete, status, metrics, operate, backup, erase, audit or access
+    /// Permission to check: get, scan, put, update, delete, status, metrics, operate, backup, erase, audit, access, download or upload
     pub(crate) verb: Verb,
     /// Name of the keyspace
     pub(crate) keyspace: Option<String>,

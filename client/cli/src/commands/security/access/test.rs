@@ -1,8 +1,8 @@
 //! `hansa access test`: checks whether a user has a permission, using the same functions as a node.
 
-use hansa_node::access::{Need, ROOT, Rules, Verb};
-use hansa_node::residency::barred_by;
+use hansa_node::access::ROOT;
 use hansa_node::settings::Names;
+use hansa_node::unstable::{Need, Rules, User, Verb};
 use serde_json::json;
 
 use super::args::TestArgs;
@@ -33,21 +33,32 @@ pub(super) fn run(
         ))
     })?;
     let from = user.and_then(|it| it.region(&names)).unwrap_or(here);
+    // An edge site cannot use a grant that the current topology does not allow.
+    let link_problem = |user: &User| {
+        let is_link = matches!(asked.verb, Verb::Download | Verb::Upload);
+        let keyspace = asked.keyspace.as_deref().filter(|_| is_link)?;
+        let links = rules.links(&asked.name, user, &names, from);
+        let link = links.into_iter().find(|it| it.keyspace == keyspace)?;
+        (!link.problem.is_empty()).then_some(link.problem)
+    };
     let granted = match user {
         _ if rules.version == 0 => {
             Ok("no access rules are defined, so every user has full access".to_owned())
         }
         _ if asked.name == ROOT => Ok("root has every permission".to_owned()),
         None => Err("the user is not defined in the access rules".to_owned()),
-        Some(user) => match rules.granting(user, &names, from, need) {
-            Some(role) => Ok(format!("granted by role {role}")),
+        Some(user) => match rules.granting(&asked.name, user, &names, from, need) {
+            Some(role) => match link_problem(user) {
+                Some(problem) => Err(problem),
+                None => Ok(format!("granted by role {role}")),
+            },
             None => Err(format!(
                 "none of the user's roles grants this operation from region {}",
                 names.region_name(from)
             )),
         },
     };
-    let (allowed, why) = match (granted, barred_by(&names, need, [here, from])) {
+    let (allowed, why) = match (granted, need.barred_by(&names, [here, from])) {
         (Err(why), _) => (false, why),
         (Ok(_), _) if need.touches_keys(&names) => (
             false,
