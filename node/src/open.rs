@@ -24,6 +24,7 @@
 //! DATA/scrub                  the progress of the background verification (scrub.rs)
 //! DATA/suspect                makes the next startup verify every record (open/check.rs)
 //! DATA/fetched-topology.toml  the first topology of a node that joined by URL (configuration.rs)
+//! DATA/site.toml              the first topology of an edge site (settings/site.rs)
 //! DATA/default-levels         the default consistency levels that operators chose (defaults.rs)
 //! DATA/configuration          a copy of the cluster's configuration (configuration.rs)
 //! DATA/expiring               the keyspaces whose time to live cannot be removed (open/expiring.rs)

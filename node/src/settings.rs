@@ -25,7 +25,8 @@
 //! 8. `settings/storage.rs`, `settings/memory.rs`: the size of the cache, and the available memory, from which the default size is
 //!    computed.
 //! 9. `settings/http.rs`: the host names and origins that browsers may use.
-//! 10. `settings/example.rs`: example files.
+//! 10. `settings/site.rs`: the settings of an edge site, which has no topology file.
+//! 11. `settings/example.rs`: example files.
 
 mod example;
 mod fields;
@@ -37,6 +38,7 @@ mod live;
 pub(crate) mod memory;
 pub(crate) mod node;
 mod problem;
+mod site;
 mod source;
 mod storage;
 mod topology;
@@ -52,6 +54,8 @@ pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub use self::http::HttpSettings;
 pub(crate) use self::live::{Derived, LiveNames};
 pub use self::problem::{Place, Problem, SettingsError};
+#[doc(hidden)]
+pub use self::site::HubSettings;
 pub use self::source::{Origin, Partial};
 pub use self::storage::StorageSettings;
 pub(crate) use self::topology::address_problem;

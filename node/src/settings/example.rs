@@ -96,6 +96,12 @@ reflection = true
 # zone = "us-east-b"
 # advertise = "us-east-2"
 
+# To run an edge site, remove the setting topology. Set the URLs of the hub's nodes, the file with the site's token,
+# and the directory with the hub's ca.crt, which defaults to the directory of the token file.
+# hub = "https://us-east-1:7101,https://eu-central-1:7101"
+# token_file = "hub/token"
+# hub_certs = "hub"
+
 # Addresses to use for specific peers instead of their peer_address in the topology, for example to use a proxy.
 # [dial]
 # eu-central-1 = "127.0.0.1:9002"

@@ -14,24 +14,26 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 30] = [
+pub const FIELDS: [Field; 33] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
         default: None,
-        help: "Name of this node. It must match a node name in the topology, unless the node joins by URL.",
+        help: "Name of this node. It must match a node name in the topology, unless the node joins by URL. An edge \
+               site defaults to `site`.",
     },
     Field {
         name: "data_dir",
         environment: "HANSA_DATA_DIR",
         default: None,
-        help: "Directory that holds all of this node's data. Each node needs its own directory.",
+        help: "Directory that holds all of this node's data. Each node needs its own directory. An edge site defaults to \
+               `hansa-site`.",
     },
     Field {
         name: "topology",
         environment: "HANSA_TOPOLOGY",
         default: Some("topology.toml"),
-        help: "Path of the topology file.",
+        help: "Path of the topology file. An edge site has none.",
     },
     Field {
         name: "listen",
@@ -43,7 +45,8 @@ pub const FIELDS: [Field; 30] = [
         name: "peer_listen",
         environment: "HANSA_PEER_LISTEN",
         default: Some("127.0.0.1:7201"),
-        help: "Address (`ip:port`) on which the node accepts connections from other nodes.",
+        help: "Address (`ip:port`) on which the node accepts connections from other nodes. An edge site defaults to \
+               `127.0.0.1:0`.",
     },
     Field {
         name: "metrics_listen",
@@ -106,7 +109,8 @@ pub const FIELDS: [Field; 30] = [
         environment: "HANSA_CACHE",
         default: Some("auto"),
         help: "Memory for the storage engine's cache and write buffers. Use a whole number with `MiB` or `GiB`, at least \
-               `4MiB`. `auto` is a quarter of the machine's memory, or of the container's memory limit if that is lower.",
+               `4MiB`. `auto` is a quarter of the machine's memory, or of the container's memory limit if that is lower. \
+               An edge site defaults to `8MiB`.",
     },
     Field {
         name: "verify",
@@ -148,7 +152,8 @@ pub const FIELDS: [Field; 30] = [
         environment: "HANSA_HISTORY_BYTES",
         default: Some("auto"),
         help: "Maximum size of the change history across all keyspaces. Use a whole number with `KiB`, `MiB`, `GiB` or `TiB`. \
-               `auto` is a tenth of the disk that holds `data_dir`.",
+               `auto` is a tenth of the disk that holds `data_dir`. At an edge site, this is also the limit of the \
+               writes that have not been uploaded yet.",
     },
     Field {
         name: "format_max",
@@ -215,7 +220,29 @@ pub const FIELDS: [Field; 30] = [
         name: "advertise",
         environment: "HANSA_ADVERTISE",
         default: Some(""),
-        help: "Host name or IP address at which other nodes and clients reach a node that joins by URL. Set it if that \
-               host differs from the listen addresses, for example if the node listens on `0.0.0.0`.",
+        help: "Host name or IP address at which other nodes and clients reach a node that joins by URL, or an edge \
+               site. Set it if that host differs from the listen addresses, for example if the node listens on `0.0.0.0`.",
+    },
+    Field {
+        name: "hub",
+        environment: "HANSA_HUB",
+        default: Some(""),
+        help: "Makes this node an edge site of a central cluster, the hub. Use the URLs of one or more hub nodes, such as \
+               `https://us-east-1:7101`, separated by commas. The site tries them in order. `http` is allowed only for a \
+               loopback address.",
+    },
+    Field {
+        name: "token_file",
+        environment: "HANSA_HUB_TOKEN_FILE",
+        default: Some(""),
+        help: "File that contains the token of the site's user at the hub, as printed by `hansa access token`. Required with \
+               `hub`.",
+    },
+    Field {
+        name: "hub_certs",
+        environment: "HANSA_HUB_CERTS",
+        default: Some(""),
+        help: "Directory that contains the hub's `ca.crt`, which an `https` URL in `hub` requires. If it is not set, the site \
+               uses the directory of `token_file`.",
     },
 ];

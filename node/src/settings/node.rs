@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::topology::name_problem;
 use super::units::Size;
 use super::{
-    Collector, Console, Dial, FILTER_ADVICE, FormatMax, HttpSettings, Join, KEYS_TYPE, LogFilter,
-    LogFormat, Names, Partial, Place, Plain, Problem, Protections, SettingsError, Span,
-    StorageSettings, Switch, TopologySettings, TopologySpec, Zones, address_problem, history,
+    Collector, Console, Dial, FILTER_ADVICE, FormatMax, HttpSettings, HubSettings, Join, KEYS_TYPE,
+    LogFilter, LogFormat, Names, Partial, Place, Plain, Problem, Protections, SettingsError, Span,
+    StorageSettings, Switch, TopologySettings, TopologySpec, Zones, address_problem, history, site,
 };
 use crate::provider::Provider;
 use crate::store::Engine;
@@ -63,8 +63,8 @@ pub struct Settings {
     pub protections: Protections,
     /// The regions that store data and vote, but do not serve clients.
     pub witnesses: BTreeSet<String>,
-    /// Whether the topology was fetched from another node. No operator keeps a fetched file up to date, so the node does not report the
-    /// file's differences from the cluster's configuration.
+    /// Whether the topology was fetched from another node, or generated for a site. No operator keeps such a file up to date, so the node
+    /// does not report the file's differences from the cluster's configuration.
     pub is_fetched: bool,
     /// Addresses that replace the topology's when dialling a peer, by its name.
     pub dial: BTreeMap<String, String>,
@@ -75,7 +75,7 @@ pub struct Settings {
     pub join: Join,
     /// The region of a node that joins by URL.
     pub region: Option<String>,
-    /// The host at which others reach a node that joins by URL. `None` means the addresses that it listens on.
+    /// The host at which others reach a site, or a node that joins by URL. `None` means the addresses that it listens on.
     pub advertise: Option<String>,
     /// The zones of the topology.
     pub zones: Zones,
@@ -85,6 +85,8 @@ pub struct Settings {
     pub storage: StorageSettings,
     /// The host names and origins that browsers may use.
     pub http: HttpSettings,
+    /// The connection to the hub, if this node is an edge site.
+    pub hub: Option<HubSettings>,
 }
 
 impl Settings {
@@ -117,7 +119,8 @@ impl Settings {
         })
     }
 
-    /// Merges the sources, reads the topology file that they name, and checks everything.
+    /// Merges the sources, reads the topology file that they name, and checks everything. An edge site has no topology file, and
+    /// needs [`Settings::prepare_site`] before it starts.
     ///
     /// # Errors
     /// [`SettingsError`] with the first of these that applies: all problems of the topology, the first value that cannot
@@ -128,6 +131,10 @@ impl Settings {
         file: Partial,
     ) -> Result<Settings, SettingsError> {
         let partial = Partial::merge(flags, environment, file);
+        if let Some(hub) = HubSettings::read(&partial)? {
+            return Settings::load_site(&partial, hub);
+        }
+        site::reject_site_directory(&partial)?;
         let path = partial.path("topology")?;
         let named = match partial.place("topology") {
             // `named` is the location to report if the topology file cannot be read. If the path is the default, no flag, variable or line
@@ -138,6 +145,22 @@ impl Settings {
         let settings = build(&partial, TopologySpec::read_own(&path, named)?)?;
         SettingsError::none_of(settings.problems(|field| partial.place(field)))?;
         settings.check_joining_zone(&partial)?;
+        Ok(settings)
+    }
+
+    fn load_site(partial: &Partial, hub: HubSettings) -> Result<Settings, SettingsError> {
+        let settings = Settings {
+            hub: Some(hub),
+            is_fetched: true,
+            ..build(partial, no_topology())?
+        };
+        let topology = site::topology(&settings).map_err(|problem| {
+            let place = partial.place(&problem.field);
+            problem.at(place)
+        })?;
+        let settings = settings.with_topology_file(topology);
+        SettingsError::none_of(settings.problems(|field| partial.place(field)))?;
+        settings.check_joining_zone(partial)?;
         Ok(settings)
     }
 
@@ -152,9 +175,13 @@ impl Settings {
         file: Partial,
     ) -> Result<Option<Settings>, SettingsError> {
         let partial = Partial::merge(flags, environment, file);
-        if !matches!(partial.parse("join", ""), Ok(Join::Url(_))) {
+        // A site cannot join a cluster, which `load` reports.
+        if !matches!(partial.parse("join", ""), Ok(Join::Url(_)))
+            || HubSettings::read(&partial)?.is_some()
+        {
             return Ok(None);
         }
+        site::reject_site_directory(&partial)?;
         let settings = build(&partial, no_topology())?;
         let Some(region) = &settings.region else {
             let advice = "pass --region, set HANSA_REGION, or add `region` to node.toml";
@@ -241,6 +268,9 @@ impl Settings {
         }
         problems.extend(self.equal_listeners(&place));
         problems.extend(self.unencrypted_keys_problem());
+        if self.hub.is_some() {
+            problems.extend(site::conflicts(self));
+        }
         let located = |problem: Problem| {
             let place = place(&problem.field);
             problem.at(place)
@@ -416,6 +446,7 @@ pub(super) fn build(partial: &Partial, file: TopologySpec) -> Result<Settings, S
         joining_zone: given("zone")?,
         storage,
         http: HttpSettings::read(partial)?,
+        hub: None,
     })
 }
 

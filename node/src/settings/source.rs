@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::lines::{self, Lines, text_of};
 use super::problem::{Place, Problem, SettingsError};
-use super::{FIELDS, Field};
+use super::{FIELDS, Field, site};
 
 /// Where a value came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,6 +82,9 @@ struct NodeFile {
     region: Option<String>,
     zone: Option<String>,
     advertise: Option<String>,
+    hub: Option<toml::Value>,
+    token_file: Option<String>,
+    hub_certs: Option<String>,
 }
 
 impl Partial {
@@ -188,6 +191,9 @@ impl Partial {
         take("region", file.region);
         take("zone", file.zone);
         take("advertise", file.advertise);
+        take("hub", file.hub.map(plain_list));
+        take("token_file", file.token_file);
+        take("hub_certs", file.hub_certs);
         partial.lines = Some(lines);
         Ok(partial)
     }
@@ -203,7 +209,28 @@ impl Partial {
 
     /// Merges all sources of settings. Flags take precedence, then the environment, the file and the defaults.
     pub fn merge(flags: Partial, environment: Partial, file: Partial) -> Partial {
-        flags.over(environment).over(file).over(Partial::defaults())
+        let mut merged = flags.over(environment).over(file);
+        if merged.is_set("hub") {
+            merged.add_site_defaults();
+        }
+        merged.over(Partial::defaults())
+    }
+
+    fn add_site_defaults(&mut self) {
+        for (name, value) in site::DEFAULTS {
+            let default = (value.to_owned(), Origin::Default);
+            self.given.entry(name).or_insert(default);
+        }
+        if let Ok(dir) = self.path("data_dir") {
+            let default = (dir.join(site::FILE).display().to_string(), Origin::Default);
+            self.given.entry("topology").or_insert(default);
+        }
+    }
+
+    /// Whether a flag, a variable or the file gives a value that is not empty.
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        let given = self.given.get(name);
+        given.is_some_and(|(text, origin)| !text.is_empty() && *origin != Origin::Default)
     }
 
     /// Name, text and origin of each value, in the order of [`FIELDS`].
@@ -292,6 +319,14 @@ fn plain(value: toml::Value) -> String {
     match value {
         toml::Value::String(text) => text,
         other => other.to_string(),
+    }
+}
+
+/// Formats a TOML value, or an array of values, as the argument of a flag.
+fn plain_list(value: toml::Value) -> String {
+    match value {
+        toml::Value::Array(all) => all.into_iter().map(plain).collect::<Vec<_>>().join(","),
+        other => plain(other),
     }
 }
 

@@ -122,6 +122,7 @@ fn toml_type(setting: &Setting) -> &'static str {
         ("Nodes", _) => "array of tables, or integer",
         ("toml::Value", "format_max") => "integer or string",
         ("toml::Value", "join") => "string or boolean",
+        ("toml::Value", "hub") => "string, or array of strings",
         (other, name) => panic!("add the TOML type of `{name}` ({other}) to this function"),
     }
 }

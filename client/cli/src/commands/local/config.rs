@@ -161,13 +161,20 @@ pub(crate) fn run(
                      remove it, or set `join` to the URL of a running node"
                 ));
             }
-            let line = format!(
-                "ok: node {} of cluster {}, {}, {}\n",
-                settings.node,
-                topology.cluster_id,
-                counted(topology.regions.len(), "region"),
-                counted(topology.keyspaces.len(), "keyspace")
-            );
+            let line = match &settings.hub {
+                Some(hub) => format!(
+                    "ok: node {} is an edge site of {}; the hub was not contacted\n",
+                    settings.node,
+                    hub.urls.join(", ")
+                ),
+                None => format!(
+                    "ok: node {} of cluster {}, {}, {}\n",
+                    settings.node,
+                    topology.cluster_id,
+                    counted(topology.regions.len(), "region"),
+                    counted(topology.keyspaces.len(), "keyspace")
+                ),
+            };
             match output.is_json() {
                 true => output.json(&json!({"ok": true, "node": settings.node}))?,
                 false => output.value(line.as_bytes())?,

@@ -66,7 +66,8 @@ pub(crate) struct NodeArgs {
     /// 24h]
     #[arg(long, value_name = "TIME")]
     history: Option<String>,
-    /// Maximum total size of the change stream history, such as 4GiB, or auto for a tenth of the data disk [env: HANSA_HISTORY_BYTES] [default: auto]
+    /// Maximum total size of the change stream history, such as 4GiB, or auto for a tenth of the data disk; also limits the
+    /// unsent writes of an edge site [env: HANSA_HISTORY_BYTES] [default: auto]
     #[arg(long, value_name = "SIZE")]
     history_bytes: Option<String>,
     /// Highest format version to write: a number, or newest. Set it to the older format during an upgrade to keep a
@@ -110,10 +111,22 @@ pub(crate) struct NodeArgs {
     /// Zone of this node within its region; used with --join URL [env: HANSA_ZONE]
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
-    /// Host at which other nodes and clients reach this node; used with --join URL [env: HANSA_ADVERTISE] [default: the
+    /// Host at which other nodes and clients reach this node; used with --join URL or --hub [env: HANSA_ADVERTISE] [default: the
     /// listen addresses]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
+    /// Run an edge site of the cluster with these node URLs, separated by commas and tried in order. A site needs no
+    /// topology file, and defaults to --node site, --data-dir hansa-site, --peer-listen 127.0.0.1:0 and --cache 8MiB
+    /// [env: HANSA_HUB]
+    #[arg(long, value_name = "URL")]
+    hub: Option<String>,
+    /// File that contains the site's token from `hansa access token`; required with --hub [env: HANSA_HUB_TOKEN_FILE]
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<String>,
+    /// Directory that contains the hub's ca.crt, for https URLs in --hub [env: HANSA_HUB_CERTS] [default: the directory
+    /// of the token file]
+    #[arg(long, value_name = "DIR")]
+    hub_certs: Option<String>,
 }
 
 impl NodeArgs {
@@ -150,6 +163,9 @@ impl NodeArgs {
             ("region", &self.region),
             ("zone", &self.zone),
             ("advertise", &self.advertise),
+            ("hub", &self.hub),
+            ("token_file", &self.token_file),
+            ("hub_certs", &self.hub_certs),
         ];
         let given = |(name, value): (&'static str, &Option<String>)| Some((name, value.clone()?));
         all.into_iter().filter_map(given).collect()

@@ -20,6 +20,10 @@ Examples:
   hansa config init /etc/hansa && hansa serve --config /etc/hansa/node.toml
   hansa serve --node us-east-1 --data-dir data --topology topology.toml
   hansa serve --node us-east-2 --data-dir data --region us-east --join us-east-1:7101 --listen 10.0.0.2:7101 --peer-listen 10.0.0.2:7201
+  hansa serve --hub https://hub.example.com:7101 --token-file shop-17.token
+
+With --hub, the node is an edge site. It copies the data that its user's grants cover, uploads its own writes, and \
+starts and serves even while the hub is unreachable.
 
 Flags override environment variables, which override the settings file.
 
@@ -82,6 +86,10 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     }
     settings.rebuild = args.rebuild;
     let listeners = Listeners::open(&settings).map_err(|error| Failure::Node(error.to_string()))?;
+    let bound = listeners.client_address().unwrap_or(settings.listen);
+    settings
+        .prepare_site(bound)
+        .map_err(|error| Failure::Node(error.to_string()))?;
     match server::run(settings, listeners, shutdown).await {
         Ok(()) => Ok(Code::Ok),
         Err(error) => Err(Failure::Node(error.to_string())),
