@@ -16,8 +16,8 @@ use serde_json::Value as Json;
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// The number of ports that one demo uses, from its base port to the port of its last simulated network link.
-const PORTS: u16 = 210;
+/// The number of ports that a demo with two sites uses, from its base port to the port of its last simulated network link.
+const PORTS: u16 = 212;
 
 fn alone() -> MutexGuard<'static, ()> {
     ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
@@ -298,6 +298,51 @@ fn a_region_is_cut_and_healed_from_a_second_terminal_and_by_schedule() {
     let output = hansa(&["admin", "heal", "ap-northeast", "--admin", &admin]);
     assert!(output.status.success(), "{}", text(&output.stderr));
     running.wait_for("cut=none");
+}
+
+#[test]
+fn a_site_sells_while_it_is_cut_off_and_the_hub_gets_the_sale_after_healing() {
+    let _alone = alone();
+    let base = free_base();
+    let mut running = Running::start(base, &["--sites", "2"]);
+    let url = |offset: u16| format!("http://127.0.0.1:{}", base + offset);
+    let (admin, hub, shop, other_shop) = (url(0), url(1), url(51), url(52));
+    running.wait_for(&format!("# shop-2: {other_shop}"));
+    let get = |endpoint: &str, keyspace: &str, key: &str| {
+        let output = hansa(&["kv", "get", keyspace, key, "--endpoint", endpoint]);
+        text(&output.stdout).trim().to_owned()
+    };
+    let arrives = |endpoint: &str, keyspace: &str, key: &str, value: &str| {
+        let what = format!("{keyspace} {key} at {endpoint} is {value}");
+        let shown = || get(endpoint, keyspace, key);
+        until(&what, || shown() == value, shown);
+    };
+    let write = |endpoint: &str, arguments: [&str; 4]| {
+        done(&[&["kv"][..], &arguments[..], &["--endpoint", endpoint][..]].concat());
+    };
+    arrives(&shop, "catalog", "amber", "Baltic amber, 40 EUR");
+    arrives(&shop, "inventory", "shop-1/amber", "100");
+
+    done(&["admin", "cut", "shop-1", "--admin", &admin]);
+    running.wait_for("cut=shop-1");
+    write(&shop, ["put", "orders", "shop-1/1001", "2 amber"]);
+    write(&shop, ["incr", "inventory", "shop-1/amber", "-2"]);
+    write(&hub, ["incr", "inventory", "shop-1/amber", "10"]);
+    // The other shop is still connected. By the time its later order has arrived, an open link would have delivered the first one.
+    write(&other_shop, ["put", "orders", "shop-2/1001", "1 wax"]);
+    arrives(&hub, "orders", "shop-2/1001", "1 wax");
+    assert_eq!(get(&hub, "orders", "shop-1/1001"), "");
+    assert_eq!(get(&shop, "inventory", "shop-1/amber"), "98");
+
+    done(&["admin", "heal", "shop-1", "--admin", &admin]);
+    arrives(&hub, "orders", "shop-1/1001", "2 amber");
+    arrives(&hub, "inventory", "shop-1/amber", "108");
+    arrives(&shop, "inventory", "shop-1/amber", "108");
+    assert_eq!(get(&other_shop, "orders", "shop-1/1001"), "");
+
+    running.signal(Signal::TERM);
+    assert!(running.child.wait().unwrap().success());
+    assert!(processes_of(&running.directory.join("shop-1.toml")).is_empty());
 }
 
 #[test]

@@ -25,10 +25,10 @@ const DEMO_ADMIN_DEFAULT: &str = "http://127.0.0.1:7100";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AdminCommand {
-    /// Disconnect a region of a running demo from the other regions
+    /// Disconnect a region or an edge site of a running demo
     #[command(after_help = "Example:\n  hansa admin cut eu-central")]
     Cut(LinkArgs),
-    /// Reconnect a region of a running demo
+    /// Reconnect a region or an edge site of a running demo
     #[command(after_help = "Example:\n  hansa admin heal eu-central")]
     Heal(LinkArgs),
     /// Evict a region that will be unreachable for a long time
@@ -110,7 +110,7 @@ pub(crate) struct EvictArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LinkArgs {
-    /// Name of the region
+    /// Name of the region or the edge site
     pub(crate) name: String,
     /// Direction of the traffic to affect
     #[arg(long, value_enum, default_value_t = Direction::Both)]

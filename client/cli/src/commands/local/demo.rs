@@ -25,6 +25,7 @@
 //! * `lifeline.rs`: stops a node when the demo process disappears.
 //! * `ready.rs`: waits until the cluster is ready.
 //! * `dataset.rs`: loads the sample data.
+//! * `sites.rs`: the edge sites of `--sites`.
 //!
 //! The default mode starts in `live.rs` and uses these files:
 //!
@@ -54,6 +55,7 @@ mod schedule;
 mod scrape;
 mod secure;
 mod shape;
+mod sites;
 mod smoke;
 mod table;
 mod workload;
@@ -66,7 +68,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::cluster::Cluster;
 use self::ports::BASE_DEFAULT;
 use self::schedule::ScheduledCut;
-use self::shape::{NODES_PER_REGION_MAX, Rtt};
+use self::shape::{CutTarget, NODES_PER_REGION_MAX, Rtt, SITES_MAX};
 use crate::terminal::exit::{Code, Failure};
 
 pub(crate) use self::lifeline::parent_gone;
@@ -80,6 +82,7 @@ Examples:
   hansa demo --rtt us-east:eu-central=20,us-east:ap-northeast=40 --nodes-per-region 3
   hansa demo --smoke --history smoke.jsonl
   hansa demo --secure
+  hansa demo --sites 2
   hansa demo --bench-strong
 
 If a node exits while the demo is running, the demo does not restart it. The demo marks the node in
@@ -88,7 +91,9 @@ the live table and prints the command that restarts it.
 Ports (with the default --port-base):
   7100         admin service for `hansa admin cut` and `hansa admin heal`
   7101 and up  client API, one port per node
+  7151 and up  client API, one port per edge site
   7201 and up  metrics and web console, one port per node
+  7251 and up  metrics and web console, one port per edge site
   7301 and up  peer connections and simulated WAN links
 
 Exit codes:
@@ -105,6 +110,16 @@ pub(crate) struct DemoArgs {
         value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_PER_REGION_MAX))
     )]
     pub(crate) nodes_per_region: u16,
+    /// Number of edge sites to start, named shop-1, shop-2 and so on; adds the keyspaces catalog,
+    /// orders and inventory
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        value_parser = clap::value_parser!(u16).range(0..=i64::from(SITES_MAX)),
+        conflicts_with_all = ["smoke", "bench_strong"]
+    )]
+    pub(crate) sites: u16,
     /// Simulated round-trip time between two regions, in milliseconds; separate several pairs with
     /// commas [default: us-east:eu-central=90, us-east:ap-northeast=150,
     /// eu-central:ap-northeast=220]
@@ -117,7 +132,7 @@ pub(crate) struct DemoArgs {
     /// Lowest port to use, at least 1024; all other ports are fixed offsets from this port
     #[arg(long, value_name = "PORT", default_value_t = BASE_DEFAULT)]
     pub(crate) port_base: u16,
-    /// Storage engine; `memory` loses all data on restart and cannot be used with --smoke
+    /// Storage engine; `memory` loses all data on restart and cannot be used with --smoke or --sites
     #[arg(
         long,
         value_name = "ENGINE",
@@ -125,7 +140,7 @@ pub(crate) struct DemoArgs {
         value_parser = ["fjall", "sled", "memory"]
     )]
     pub(crate) engine: String,
-    /// Disconnect a region from the other regions between two times, measured from when the demo
+    /// Disconnect a region or an edge site between two times, measured from when the demo
     /// is ready (for example, ap-northeast@20s..40s); may be repeated
     #[arg(long, value_name = "REGION@FROM..UNTIL", conflicts_with_all = ["smoke", "bench_strong"])]
     pub(crate) cut: Vec<ScheduledCut>,
@@ -162,6 +177,22 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
         let advice = "--smoke kills a node and checks that its data survives, which the memory engine \
              cannot do; use --engine fjall or --engine sled";
         return Err(Failure::local(advice));
+    }
+    if args.sites > 0 && args.engine == "memory" {
+        let advice = "an edge site keeps its unsent writes on disk, which the memory engine cannot \
+             do; use --engine fjall or --engine sled with --sites";
+        return Err(Failure::local(advice));
+    }
+    for cut in &args.cut {
+        if let CutTarget::Site(site) = cut.target
+            && site >= usize::from(args.sites)
+        {
+            return Err(Failure::local(format!(
+                "--cut: the demo has no site `{}`; add --sites {}",
+                cut.target,
+                site + 1
+            )));
+        }
     }
     let mut signals = Signals::new()?;
     let started = Cluster::start(&args, signals.next()).await;
@@ -276,6 +307,17 @@ mod tests {
         let failure = run(args).await.unwrap_err();
         assert_eq!(failure.code(), Code::Usage);
         assert!(failure.to_string().contains("--engine"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn sites_require_a_durable_engine_and_must_exist_to_be_cut() {
+        for (arguments, part) in [
+            (["--sites", "1", "--engine", "memory"], "--engine fjall"),
+            (["--sites", "1", "--cut", "shop-2@1s..2s"], "--sites 2"),
+        ] {
+            let failure = run(parse(&arguments).unwrap()).await.unwrap_err();
+            assert!(failure.to_string().contains(part), "{failure}");
+        }
     }
 
     #[test]

@@ -17,7 +17,8 @@ use super::links::{self, Links};
 use super::ports::Ports;
 use super::ready::{self, Nodes};
 use super::secure;
-use super::shape::{REGIONS, Shape};
+use super::shape::{REGIONS, Shape, site_home};
+use super::sites;
 
 /// The demo's running links, nodes and clients.
 pub(crate) struct Cluster {
@@ -46,7 +47,12 @@ impl Cluster {
         let started = Instant::now();
         let shape = Shape::new(args.nodes_per_region, &args.rtt);
         let ports = Ports::new(args.port_base, shape.nodes(), links::count(&shape))?;
+        let ports = ports.with_sites(args.sites)?;
         ports.check_free()?;
+        let (sites_option, site_keyspaces) = match args.sites {
+            0 => (String::new(), &[][..]),
+            count => (format!(" --sites {count}"), &sites::KEYSPACES[..]),
+        };
         let files = match &args.data_dir {
             Some(path) => Files::kept(
                 path,
@@ -54,13 +60,14 @@ impl Cluster {
                 &[
                     args.engine.as_str(),
                     if args.secure { " --secure" } else { "" },
+                    sites_option.as_str(),
                 ]
                 .concat(),
             )?,
             None => Files::temporary()?,
         };
         let plan = links::plan(&shape, ports);
-        files.write_settings(&shape, ports, &plan, args)?;
+        files.write_settings(&shape, ports, &plan, args, site_keyspaces)?;
         let nodes = Nodes {
             ports,
             certs: args
@@ -69,14 +76,23 @@ impl Cluster {
                 .transpose()?,
         };
         check_settings(&shape, &files)?;
-        let links = Arc::new(Links::start(&shape, &plan).await?);
+        let mut links = Links::start(&shape, &plan).await?;
+        for site in 0..ports.sites() {
+            let hub = ports.client(site_home(site));
+            links.add_site(ports.site_link(site), hub).await?;
+        }
+        let links = Arc::new(links);
         let mut launcher = Launcher::start(&shape, &files)?;
         let started_up = async {
             ready::wait(&shape, &nodes, &files, &mut launcher).await?;
             if let Some(root) = &nodes.certs {
                 secure::apply_rules((0..shape.nodes()).map(|it| nodes.url(it)), root).await?;
             }
-            clients(&shape, &nodes).await.map(Some)
+            let clients = clients(&shape, &nodes).await?;
+            if args.sites > 0 {
+                sites::start(args, &shape, &nodes, &files, &clients[0], &mut launcher).await?;
+            }
+            anyhow::Ok(Some(clients))
         };
         let clients = tokio::select! {
             clients = started_up => clients,

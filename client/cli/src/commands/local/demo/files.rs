@@ -66,8 +66,8 @@ impl Files {
     /// A directory that is kept and reused by later runs.
     ///
     /// # Errors
-    /// If the directory cannot be created, or was created for a different number of nodes or a different engine. For a secure demo,
-    /// `engine` ends with `--secure`.
+    /// If the directory cannot be created, or was created for a different number of nodes or a different engine. `engine` is followed
+    /// by the options `--secure` and `--sites`, if the demo has them.
     pub(crate) fn kept(path: &Path, shape: &Shape, engine: &str) -> Result<Files> {
         let refused = || format!("cannot use --data-dir {}", path.display());
         fs::create_dir_all(path).with_context(refused)?;
@@ -146,7 +146,7 @@ impl Files {
         self.path.join(format!("{name}.log"))
     }
 
-    /// Writes the topology and every node's settings.
+    /// Writes the topology and every node's settings. `more_keyspaces` has the names and types of further keyspaces.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -156,6 +156,7 @@ impl Files {
         ports: Ports,
         plan: &[PlannedLink],
         args: &DemoArgs,
+        more_keyspaces: &[(&str, &str)],
     ) -> Result<()> {
         let write = |path: PathBuf, text: String| {
             let failed = || format!("cannot write {}", path.display());
@@ -169,7 +170,7 @@ impl Files {
                 shape.nodes_per_region
             );
         }
-        for (name, value_type) in EMPTY_KEYSPACES {
+        for (name, value_type) in EMPTY_KEYSPACES.iter().chain(more_keyspaces) {
             topology += &keyspace(shape, name, value_type);
             let _ = writeln!(topology, "shards = {EMPTY_KEYSPACE_SHARDS}");
         }
@@ -276,7 +277,9 @@ mod tests {
         let plan = links::plan(&shape, ports);
         let files = Files::temporary().unwrap();
         let args = super::super::tests::parse(&["--engine", "memory"]).unwrap();
-        files.write_settings(&shape, ports, &plan, &args).unwrap();
+        files
+            .write_settings(&shape, ports, &plan, &args, &[])
+            .unwrap();
         for node in 0..shape.nodes() {
             let name = shape.node_name(node);
             let file = Partial::file(&files.settings(&name)).unwrap();
@@ -299,7 +302,9 @@ mod tests {
         let ports = Ports::new(BASE_DEFAULT, shape.nodes(), links::count(&shape)).unwrap();
         let files = Files::temporary().unwrap();
         let args = super::super::tests::parse(&["--secure"]).unwrap();
-        files.write_settings(&shape, ports, &[], &args).unwrap();
+        files
+            .write_settings(&shape, ports, &[], &args, &[])
+            .unwrap();
         let path = files.path().join("topology.toml");
         let spec = TopologySpec::from_text(&path, &fs::read_to_string(&path).unwrap()).unwrap();
         let keyspaces = &spec.topology.keyspaces;

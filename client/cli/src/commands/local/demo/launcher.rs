@@ -45,6 +45,16 @@ impl Launcher {
         })
     }
 
+    /// Starts a further process, such as an edge site, from the settings file with this name.
+    ///
+    /// # Errors
+    /// If the process cannot be started or its log cannot be opened.
+    pub(crate) fn add(&mut self, name: String, files: &Files) -> Result<()> {
+        self.running.push(Some(spawn(files, &name)?));
+        self.names.push(name);
+        Ok(())
+    }
+
     /// Restarts a node that has exited.
     ///
     /// # Errors

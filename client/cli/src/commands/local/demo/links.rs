@@ -5,7 +5,7 @@
 //!
 //! Every node connects to each of its peers, so a pair of nodes has two connections, and each connection has its own
 //! link. A link delays each direction by half the round-trip time. Nodes in the same region connect without a proxy.
-//! The tests are in `links/tests.rs`.
+//! Each edge site has one link, to a node of the hub. The tests are in `links/tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,7 +16,10 @@ use anyhow::{Context as _, Result};
 use hansa_linkproxy::{Cut, Direction, DirectionSettings, Link, LinkSettings};
 
 use super::ports::Ports;
-use super::shape::{REGIONS, Shape};
+use super::shape::{CutTarget, REGIONS, Shape, site_name};
+
+/// The delay of each direction between an edge site and its hub node.
+const SITE_ONE_WAY: Duration = Duration::from_millis(15);
 
 /// The nodes, addresses and delay of one link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -115,6 +118,8 @@ struct RunningLink {
 /// All running links. Dropping this stops them.
 pub(crate) struct Links {
     links: Vec<RunningLink>,
+    /// The link of each edge site. Its forward direction leads to the hub.
+    sites: Vec<Link>,
     cuts: Mutex<Cuts>,
 }
 
@@ -126,17 +131,7 @@ impl Links {
     pub(crate) async fn start(shape: &Shape, plan: &[PlannedLink]) -> Result<Links> {
         let mut links = Vec::with_capacity(plan.len());
         for planned in plan {
-            let both = DirectionSettings::delayed(planned.one_way);
-            let settings = LinkSettings::symmetric(both);
-            let link = Link::start(planned.listen, planned.target, settings)
-                .await
-                .with_context(|| {
-                    format!(
-                        "cannot start a simulated WAN link on {}; use --port-base to choose \
-                         different ports",
-                        planned.listen
-                    )
-                })?;
+            let link = start_link(planned.listen, planned.target, planned.one_way).await?;
             links.push(RunningLink {
                 planned: *planned,
                 from: shape.region_of(planned.from),
@@ -146,8 +141,44 @@ impl Links {
         }
         Ok(Links {
             links,
+            sites: Vec::new(),
             cuts: Mutex::default(),
         })
+    }
+
+    /// Starts the link of the next edge site. `hub` is the client address of a node.
+    ///
+    /// # Errors
+    /// If the port cannot be bound.
+    pub(crate) async fn add_site(&mut self, listen: SocketAddr, hub: SocketAddr) -> Result<()> {
+        let link = start_link(listen, hub, SITE_ONE_WAY).await?;
+        self.sites.push(link);
+        Ok(())
+    }
+
+    /// The number of edge sites.
+    pub(crate) fn sites(&self) -> usize {
+        self.sites.len()
+    }
+
+    /// Cuts or heals all links of a region or an edge site. Returns the number of link directions that changed.
+    pub(crate) fn set_all(&self, target: CutTarget, way: CutDirection, cut: bool) -> u32 {
+        let link = match target {
+            CutTarget::Region(region) => return self.set(region, None, way, cut),
+            CutTarget::Site(site) => self.sites.get(site),
+        };
+        let Some(link) = link else { return 0 };
+        // Hold the lock, so that concurrent changes are applied one after the other.
+        let _cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = if cut { Cut::Blackhole } else { Cut::Open };
+        let mut changed = 0;
+        if way != CutDirection::Inbound {
+            changed += u32::from(set_cut(link, Direction::Forward, state));
+        }
+        if way != CutDirection::Outbound {
+            changed += u32::from(set_cut(link, Direction::Backward, state));
+        }
+        changed
     }
 
     /// Cuts or heals a region's links: all of them, or only the links to `peer`. Returns the number of link directions that
@@ -169,13 +200,7 @@ impl Links {
                 .into_iter()
                 .zip(wanted)
             {
-                let settings = running.link.settings().direction(direction);
-                if settings.cut != cut {
-                    running
-                        .link
-                        .set(direction, DirectionSettings { cut, ..settings });
-                    changed += 1;
-                }
+                changed += u32::from(set_cut(&running.link, direction, cut));
             }
         }
         changed
@@ -196,7 +221,18 @@ impl Links {
     /// Describes the active cuts, such as `ap-northeast`, or `us-east (inbound)` for a partial cut.
     pub(crate) fn cut_now(&self) -> Vec<String> {
         let cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
-        describe(&cuts)
+        let mut all = describe(&cuts);
+        for (site, link) in self.sites.iter().enumerate() {
+            let is_cut = |direction| link.settings().direction(direction).cut != Cut::Open;
+            let part = match (is_cut(Direction::Backward), is_cut(Direction::Forward)) {
+                (false, false) => continue,
+                (true, true) => "",
+                (true, false) => " (inbound)",
+                (false, true) => " (outbound)",
+            };
+            all.push(site_name(site) + part);
+        }
+        all
     }
 
     /// Stops all links and frees their ports.
@@ -204,7 +240,31 @@ impl Links {
         for running in self.links {
             running.link.shutdown().await;
         }
+        for link in self.sites {
+            link.shutdown().await;
+        }
     }
+}
+
+async fn start_link(listen: SocketAddr, target: SocketAddr, one_way: Duration) -> Result<Link> {
+    let settings = LinkSettings::symmetric(DirectionSettings::delayed(one_way));
+    let started = Link::start(listen, target, settings).await;
+    started.with_context(|| {
+        format!(
+            "cannot start a simulated WAN link on {listen}; use --port-base to choose different \
+             ports"
+        )
+    })
+}
+
+/// Cuts or opens one direction of a link. Returns whether that changed the link.
+fn set_cut(link: &Link, direction: Direction, cut: Cut) -> bool {
+    let settings = link.settings().direction(direction);
+    let differs = settings.cut != cut;
+    if differs {
+        link.set(direction, DirectionSettings { cut, ..settings });
+    }
+    differs
 }
 
 fn describe(cuts: &Cuts) -> Vec<String> {

@@ -23,6 +23,7 @@ use super::ready::Nodes;
 use super::schedule::ScheduledCut;
 use super::secure;
 use super::shape::{REGIONS, Shape};
+use super::sites;
 use super::table::{LEGEND, Lag, Screen, View};
 use super::workload::Workload;
 use crate::terminal::hint::{invocation, quoted};
@@ -139,7 +140,7 @@ async fn look(shape: &Shape, nodes: &Nodes) -> ([Lag; REGIONS.len()], Vec<String
     (answers.map(|answers| Lag::of(&answers)), silent.collect())
 }
 
-/// Disconnects and reconnects regions at the times that `--cut` specifies.
+/// Disconnects and reconnects regions and edge sites at the times that `--cut` specifies.
 fn schedule(
     links: &Arc<Links>,
     cuts: &[ScheduledCut],
@@ -152,8 +153,8 @@ fn schedule(
         running.spawn(async move {
             for (at, is_cut, done) in [(cut.from, true, "cut"), (cut.until, false, "healed")] {
                 sleep_until(ready + at).await;
-                let changed = links.set(cut.region, None, CutDirection::Both, is_cut);
-                let name = cut.region_name();
+                let changed = links.set_all(cut.target, CutDirection::Both, is_cut);
+                let name = cut.target;
                 // Sending fails only if the live view has ended, in which case the message is not needed.
                 let _ = news.send(format!(
                     "{done} {name}: {changed} link directions, as scheduled"
@@ -185,6 +186,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
             ports.metrics(0).port()
         ),
     };
+    let sites = sites::hints(&hansa, ports, &admin);
     let certs = certs.map_or_else(String::new, |folder| {
         let folder = quoted(&folder.to_string_lossy());
         format!("  export HANSA_CERTS={folder}\n")
@@ -203,7 +205,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
   {hansa} kv put profiles alice Kyoto --level eventual --region ap-northeast --stay
   {hansa} admin heal ap-northeast{admin}
   {hansa} status
-{console}Press Ctrl-C to stop the demo.
+{console}{sites}Press Ctrl-C to stop the demo.
 
 ",
         REGIONS.join(", "),

@@ -1,4 +1,4 @@
-//! Serves `Admin.SetLink` on the demo's admin port. `hansa admin cut` calls it to disconnect a region, and
+//! Serves `Admin.SetLink` on the demo's admin port. `hansa admin cut` calls it to disconnect a region or an edge site, and
 //! `hansa admin heal` to reconnect it. Both act on the *links*, which are the TCP proxies between the demo's regions.
 
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::links::{CutDirection, Links};
-use super::shape::region_index;
+use super::shape::{CutTarget, region_index, site_name};
 
 /// Applies cut and heal requests to the links, and reports them to the live view.
 struct LinkController {
@@ -21,22 +21,46 @@ struct LinkController {
 }
 
 impl LinkController {
-    fn apply_change(&self, change: &LinkChange) -> Result<u32, String> {
-        let index = |name: &str| region_index(name).map_err(|error| error.to_string());
-        let region = index(&change.region)?;
-        let peer = change.peer_region.as_deref().map(index).transpose()?;
-        if peer == Some(region) {
-            return Err(
-                "a region does not have a link to itself; specify a different peer region"
-                    .to_owned(),
-            );
+    /// Finds a region or a running edge site by its name.
+    fn target(&self, name: &str) -> Result<CutTarget, String> {
+        let count = self.links.sites();
+        let sites = match count {
+            0 => "it runs without --sites".to_owned(),
+            1 => format!("its only site is {}", site_name(0)),
+            _ => format!("its sites are {} to {}", site_name(0), site_name(count - 1)),
+        };
+        match name.parse::<CutTarget>() {
+            Ok(CutTarget::Site(site)) if site >= count => {
+                Err(format!("the demo has no site `{name}`; {sites}"))
+            }
+            Ok(target) => Ok(target),
+            Err(error) if count == 0 => Err(error.to_string()),
+            Err(error) => Err(format!("{error}, and {sites}")),
         }
+    }
+
+    fn apply_change(&self, change: &LinkChange) -> Result<u32, String> {
+        let target = self.target(&change.region)?;
+        let index = |name: &str| region_index(name).map_err(|error| error.to_string());
+        let peer = change.peer_region.as_deref().map(index).transpose()?;
         let way = match (change.inbound, change.outbound) {
             (true, false) => CutDirection::Inbound,
             (false, true) => CutDirection::Outbound,
             _ => CutDirection::Both,
         };
-        let changed = self.links.set(region, peer, way, change.cut);
+        let changed = match (target, peer) {
+            (_, None) => self.links.set_all(target, way, change.cut),
+            (CutTarget::Site(_), Some(_)) => {
+                return Err("an edge site has only one link; omit the peer region".to_owned());
+            }
+            (CutTarget::Region(region), Some(peer)) if peer == region => {
+                return Err(
+                    "a region does not have a link to itself; specify a different peer region"
+                        .to_owned(),
+                );
+            }
+            (CutTarget::Region(region), peer) => self.links.set(region, peer, way, change.cut),
+        };
         let done = if change.cut { "cut" } else { "healed" };
         // Sending fails only if the demo's live view has ended, in which case the message is not needed.
         let _ = self.news.send(format!(
@@ -119,7 +143,37 @@ mod tests {
         for link in &mut plan {
             link.listen.set_port(0);
         }
-        Arc::new(Links::start(&shape, &plan).await.unwrap())
+        let mut links = Links::start(&shape, &plan).await.unwrap();
+        links
+            .add_site(plan[0].listen, plan[0].target)
+            .await
+            .unwrap();
+        Arc::new(links)
+    }
+
+    #[tokio::test]
+    async fn a_site_is_cut_and_healed_by_its_name() {
+        let controller = LinkController {
+            links: links().await,
+            news: mpsc::unbounded_channel().0,
+        };
+        let apply = |name: &str, inbound: bool, cut: bool| {
+            controller.apply_change(&LinkChange {
+                region: name.to_owned(),
+                peer_region: None,
+                inbound,
+                outbound: true,
+                cut,
+            })
+        };
+        assert_eq!(apply("shop-1", true, true), Ok(2));
+        assert_eq!(controller.links.cut_now(), ["shop-1"]);
+        assert_eq!(apply("shop-1", false, false), Ok(1));
+        assert_eq!(controller.links.cut_now(), ["shop-1 (inbound)"]);
+        assert_eq!(apply("shop-1", true, false), Ok(1));
+        assert!(controller.links.cut_now().is_empty());
+        let error = apply("shop-2", true, true).unwrap_err();
+        assert!(error.contains("its only site is shop-1"), "{error}");
     }
 
     #[tokio::test]

@@ -7,14 +7,16 @@
 //! | --- | --- | --- |
 //! | Demo admin | 7100 | 0 |
 //! | Clients, one per node | 7101.. | 1.. |
+//! | Clients, one per edge site | 7151.. | 51.. |
 //! | Metrics, one per node | 7201.. | 101.. |
-//! | Peers, one per node, then one per link | 7301.. | 201.. |
+//! | Metrics, one per edge site | 7251.. | 151.. |
+//! | Peers, one per node, then one per link, then one per edge site's link | 7301.. | 201.. |
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::{Result, bail};
 
-use super::shape::{NODES_PER_REGION_MAX, REGIONS};
+use super::shape::{NODES_PER_REGION_MAX, REGIONS, SITES_MAX};
 
 /// The default base port.
 pub(crate) const BASE_DEFAULT: u16 = 7100;
@@ -22,12 +24,14 @@ pub(crate) const BASE_DEFAULT: u16 = 7100;
 /// The lowest base port. Lower ports require privileges that a demo should not have.
 const BASE_MIN: u16 = 1024;
 
-// Each kind of node port has a range of 100 numbers.
-const _: () = assert!(NODES_PER_REGION_MAX as usize * REGIONS.len() < 100);
+// Each kind of port has a range of 100 numbers, whose upper half belongs to the sites.
+const _: () = assert!(NODES_PER_REGION_MAX as usize * REGIONS.len() < SITES as usize);
+const _: () = assert!(SITES + SITES_MAX < 100);
 
 const CLIENTS: u16 = 1;
 const METRICS: u16 = 101;
 const PEERS: u16 = 201;
+const SITES: u16 = 50;
 
 /// The port assignment of a demo.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,10 +39,11 @@ pub(crate) struct Ports {
     base: u16,
     nodes: u16,
     links: u16,
+    sites: u16,
 }
 
 impl Ports {
-    /// Ports for this many nodes (at most 99) and links, from `base` upward.
+    /// Ports for this many nodes (at most 49) and links, from `base` upward.
     ///
     /// # Errors
     /// When the base is below 1024 or the last port would be above 65535.
@@ -53,7 +58,42 @@ impl Ports {
         }
         // Both counts fit in a u16, because their sum does.
         let (nodes, links) = (nodes as u16, links as u16);
-        Ok(Ports { base, nodes, links })
+        Ok(Ports {
+            base,
+            nodes,
+            links,
+            sites: 0,
+        })
+    }
+
+    /// Adds the ports of this many edge sites.
+    ///
+    /// # Errors
+    /// When the last port would be above 65535.
+    pub(crate) fn with_sites(self, sites: u16) -> Result<Ports> {
+        let links = usize::from(self.links) + usize::from(sites);
+        Ports::new(self.base, usize::from(self.nodes), links)?;
+        Ok(Ports { sites, ..self })
+    }
+
+    /// The number of edge sites.
+    pub(crate) fn sites(self) -> usize {
+        usize::from(self.sites)
+    }
+
+    /// Where an edge site serves clients.
+    pub(crate) fn site_client(self, site: usize) -> SocketAddr {
+        self.client(usize::from(SITES) + site)
+    }
+
+    /// Where an edge site serves metrics.
+    pub(crate) fn site_metrics(self, site: usize) -> SocketAddr {
+        self.metrics(usize::from(SITES) + site)
+    }
+
+    /// Where the link from an edge site to the hub listens.
+    pub(crate) fn site_link(self, site: usize) -> SocketAddr {
+        self.link(usize::from(self.links) + site)
     }
 
     /// Where `hansa admin cut` and `heal` are served.
@@ -84,11 +124,14 @@ impl Ports {
     /// All addresses, each with its purpose.
     fn all(self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
         let nodes = move || 0..usize::from(self.nodes);
-        let links = 0..usize::from(self.links);
+        let sites = move || 0..self.sites();
+        let links = 0..usize::from(self.links) + self.sites();
         std::iter::once((self.admin(), "the demo's admin port"))
             .chain(nodes().map(move |node| (self.client(node), "a node's client port")))
             .chain(nodes().map(move |node| (self.metrics(node), "a node's metrics port")))
             .chain(nodes().map(move |node| (self.peer(node), "a node's peer port")))
+            .chain(sites().map(move |site| (self.site_client(site), "a site's client port")))
+            .chain(sites().map(move |site| (self.site_metrics(site), "a site's metrics port")))
             .chain(links.map(move |link| (self.link(link), "a simulated WAN link")))
     }
 
@@ -140,8 +183,9 @@ mod tests {
     #[test]
     fn no_port_is_assigned_twice() {
         let ports = Ports::new(9000, 15, 150).unwrap();
+        let ports = ports.with_sites(SITES_MAX).unwrap();
         let all: BTreeSet<_> = ports.all().map(|(address, _)| address).collect();
-        assert_eq!(all.len(), 1 + 3 * 15 + 150);
+        assert_eq!(all.len(), 1 + 3 * 15 + 150 + 3 * usize::from(SITES_MAX));
     }
 
     #[test]

@@ -5,24 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-use super::shape::{REGIONS, region_index};
+use super::shape::CutTarget;
 
-/// One `--cut` option: a period in which a region is disconnected from the other regions.
+/// One `--cut` option: a period in which a region or an edge site is disconnected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ScheduledCut {
-    /// The region's index.
-    pub(crate) region: usize,
+    /// The region or the site.
+    pub(crate) target: CutTarget,
     /// The start of the cut, measured from the time when the demo became ready.
     pub(crate) from: Duration,
     /// The end of the cut, which is later than `from`.
     pub(crate) until: Duration,
-}
-
-impl ScheduledCut {
-    /// The region's name.
-    pub(crate) fn region_name(&self) -> &'static str {
-        REGIONS[self.region]
-    }
 }
 
 impl FromStr for ScheduledCut {
@@ -30,15 +23,15 @@ impl FromStr for ScheduledCut {
 
     fn from_str(text: &str) -> Result<ScheduledCut> {
         let form = "expected REGION@FROM..UNTIL, for example ap-northeast@20s..40s";
-        let (region, times) = text.split_once('@').context(form)?;
-        let region = region_index(region)?;
+        let (target, times) = text.split_once('@').context(form)?;
+        let target: CutTarget = target.parse()?;
         let (from, until) = times.split_once("..").context(form)?;
         let (from, until) = (time(from)?, time(until)?);
         if from >= until {
             bail!("the cut must end after it begins; {form}");
         }
         Ok(ScheduledCut {
-            region,
+            target,
             from,
             until,
         })
@@ -73,7 +66,7 @@ mod tests {
     #[test]
     fn valid_cuts_are_parsed() {
         let cut: ScheduledCut = "ap-northeast@1500ms..1m".parse().unwrap();
-        assert_eq!(cut.region_name(), "ap-northeast");
+        assert_eq!(cut.target, CutTarget::Region(2));
         assert_eq!(cut.from, Duration::from_millis(1500));
         assert_eq!(cut.until, Duration::from_secs(60));
     }

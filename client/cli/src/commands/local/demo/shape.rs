@@ -1,5 +1,6 @@
 //! The layout of the demo's cluster: its regions, its nodes and the round-trip times between regions.
 
+use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -10,6 +11,9 @@ pub(crate) const REGIONS: [&str; 3] = ["us-east", "eu-central", "ap-northeast"];
 
 /// How many nodes a region may have.
 pub(crate) const NODES_PER_REGION_MAX: u16 = 5;
+
+/// How many edge sites a demo may have.
+pub(crate) const SITES_MAX: u16 = 40;
 
 /// The longest round-trip time that can be configured, in milliseconds.
 pub(crate) const RTT_MS_MAX: u64 = 10_000;
@@ -55,6 +59,44 @@ pub(crate) fn region_index(name: &str) -> Result<usize> {
         let known = REGIONS.join(", ");
         format!("the demo has no region `{name}`; its regions are {known}")
     })
+}
+
+/// The name of an edge site.
+pub(crate) fn site_name(site: usize) -> String {
+    format!("shop-{}", site + 1)
+}
+
+/// The region to which an edge site connects. This is also the number of that region's first node.
+pub(crate) fn site_home(site: usize) -> usize {
+    site % REGIONS.len()
+}
+
+/// A region or an edge site whose links are cut or healed, by its index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CutTarget {
+    Region(usize),
+    /// The demo may have fewer sites than this.
+    Site(usize),
+}
+
+impl FromStr for CutTarget {
+    type Err = anyhow::Error;
+
+    fn from_str(name: &str) -> Result<CutTarget> {
+        match (0..usize::from(SITES_MAX)).find(|site| site_name(*site) == name) {
+            Some(site) => Ok(CutTarget::Site(site)),
+            None => region_index(name).map(CutTarget::Region),
+        }
+    }
+}
+
+impl fmt::Display for CutTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            CutTarget::Region(region) => f.write_str(REGIONS[region]),
+            CutTarget::Site(site) => f.write_str(&site_name(site)),
+        }
+    }
 }
 
 /// Regions, nodes and the round trips between them.
