@@ -24,12 +24,19 @@ RARE = {
     "hansa_connections_refused_total",
     "hansa_consumer_position_lag_seconds",
     "hansa_handshakes_total",
+    "hansa_hub_backlog_limit_bytes",
+    "hansa_hub_lag_seconds",
+    "hansa_hub_link_errors",
+    "hansa_hub_state",
+    "hansa_hub_unsent_bytes",
     "hansa_peer_shards_behind",
     "hansa_plain_connections",
     "hansa_repair_bytes_total",
     "hansa_repair_rows_total",
     "hansa_residency_refused_total",
     "hansa_residency_sent_bytes_total",
+    "hansa_site_contact_age_seconds",
+    "hansa_site_rejections_total",
 }
 
 

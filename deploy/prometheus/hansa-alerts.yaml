@@ -67,7 +67,7 @@ groups:
           summary: "The certificate of {{ $labels.node }} expires within 30 days or has expired"
           runbook: docs/operate/runbooks.md#hansacertificateends
       - alert: HansaAccessRulesOld
-        expr: "hansa_access_version < 0 or hansa_access_version < on (job) group_left max by (job) (hansa_access_version)"
+        expr: "hansa_access_version < 0 or (hansa_access_version unless on (job, instance) hansa_hub_state) < on (job) group_left max by (job) (hansa_access_version unless on (job, instance) hansa_hub_state)"
         for: 5m
         labels:
           severity: warning
@@ -139,7 +139,7 @@ groups:
           summary: "Rebalancing has made no progress for 10 minutes and is in stage {{ $value }} of 3"
           runbook: docs/operate/runbooks.md#hansamovewaits
       - alert: HansaConfigurationsDiffer
-        expr: "max(hansa_configuration_version) - min(hansa_configuration_version) > 0"
+        expr: "max(hansa_configuration_version unless on (job, instance) hansa_hub_state) - min(hansa_configuration_version unless on (job, instance) hansa_hub_state) > 0"
         for: 1m
         labels:
           severity: warning
@@ -203,7 +203,7 @@ groups:
           summary: "Consumer {{ $labels.consumer }} is lagging by {{ $value }} s"
           runbook: docs/operate/runbooks.md#hansaconsumerbehind
       - alert: HansaConsumerNearHistoryEnd
-        expr: "min by (consumer) (hansa_consumer_position_lag_seconds) > scalar(min(hansa_history_seconds > 0)) / 2"
+        expr: "min by (consumer) (hansa_consumer_position_lag_seconds) > scalar(min(hansa_history_seconds > 0 unless on (job, instance) hansa_hub_state)) / 2"
         for: 2m
         labels:
           severity: critical
@@ -226,3 +226,51 @@ groups:
         annotations:
           summary: "The newest restorable time of backup {{ $labels.sink }} is more than 2 minutes old"
           runbook: docs/operate/runbooks.md#hansabackupbehind
+      - alert: HansaSiteOffline
+        expr: "min by (site) (hansa_site_contact_age_seconds) > 600"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Site {{ $labels.site }} has not contacted the hub for {{ $value | humanizeDuration }}"
+          runbook: docs/operate/runbooks.md#hansasiteoffline
+      - alert: HansaSiteUploadsRejected
+        expr: "sum by (site, reason) (increase(hansa_site_rejections_total[15m]) > 0 or (hansa_site_rejections_total unless hansa_site_rejections_total offset 15m))"
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The hub rejected an upload of site {{ $labels.site }} with {{ $labels.reason }}"
+          runbook: docs/operate/runbooks.md#hansasiteuploadsrejected
+      - alert: HansaSiteRejected
+        expr: "hansa_hub_state{state=~\"rejected|diverged\"} == 1"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The hub does not accept the site at {{ $labels.instance }} (state: {{ $labels.state }})"
+          runbook: docs/operate/runbooks.md#hansasiterejected
+      - alert: HansaSiteLagging
+        expr: "hansa_hub_lag_seconds > 600"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The downloads of the site at {{ $labels.instance }} are lagging by {{ $value | humanizeDuration }}"
+          runbook: docs/operate/runbooks.md#hansasitelagging
+      - alert: HansaSiteBacklogFilling
+        expr: "hansa_hub_unsent_bytes / (hansa_hub_backlog_limit_bytes > 0) > 0.5"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backlog of the site at {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+          runbook: docs/operate/runbooks.md#hansasitebacklogfilling
+      - alert: HansaSiteLinkError
+        expr: "hansa_hub_link_errors > 0"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The site at {{ $labels.instance }} cannot download or upload {{ $value }} of its keyspaces"
+          runbook: docs/operate/runbooks.md#hansasitelinkerror

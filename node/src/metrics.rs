@@ -14,12 +14,14 @@
 //! 6. `metrics/verification.rs`: the progress of the scrub and of repair.
 //! 7. `metrics/operations.rs`: client requests and their latency.
 //! 8. `metrics/keyspaces.rs`: the series of each keyspace, which end when the keyspace is purged.
+//! 9. `metrics/sites.rs`: the edge sites of a hub, and the link of a site.
 
 mod http;
 mod keyspaces;
 mod operations;
 mod peers;
 mod security;
+mod sites;
 mod streams;
 pub(crate) mod verification;
 
@@ -49,6 +51,7 @@ pub use self::http::{Health, serve};
 use self::keyspaces::KeyspaceSeries;
 use self::operations::UsedSeries;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
+use self::sites::SiteMetrics;
 use self::streams::StreamMetrics;
 pub(crate) use self::streams::WAITS;
 use self::verification::VerificationMetrics;
@@ -156,6 +159,13 @@ pub const METRICS: &[Described] = &[
     row("hansa_repair_progress", "gauge", "0 to 1", "", "Part of the shards that the current repair has compared with peers. 1 between repairs"),
     row("hansa_repair_age_seconds", "gauge", "seconds", "", "Time since the last repair of all rows ended, or -1 if none has ended since startup"),
     row("hansa_store_healed", "gauge", "directories", "", "Times that the node has replaced damaged files, counted by the damaged-* directories that it still has"),
+    row("hansa_site_contact_age_seconds", "gauge", "seconds", "site", "At a hub, the time since the last accepted contact of an edge site. Absent until the site's first contact"),
+    row("hansa_site_rejections_total", "counter", "uploads", "site, reason", "At a hub, the uploads of an edge site that this node rejected, by error reason. A series ends an hour after its last rejection"),
+    row("hansa_hub_state", "gauge", "0 or 1", "state", "At an edge site, the state of the link to the hub: 1 for the current state and 0 for the others. The state label is connecting, online, offline, rejected or diverged"),
+    row("hansa_hub_lag_seconds", "gauge", "seconds", "", "At an edge site, the time since the slowest download had last caught up with the hub. An idle link reports up to 20 seconds"),
+    row("hansa_hub_unsent_bytes", "gauge", "bytes", "", "At an edge site, the size of the writes that the hub has not acknowledged yet"),
+    row("hansa_hub_backlog_limit_bytes", "gauge", "bytes", "", "At an edge site, the size of unsent writes at which the site rejects writes with BACKLOG_FULL"),
+    row("hansa_hub_link_errors", "gauge", "keyspaces", "", "At an edge site, the linked keyspaces whose downloads or uploads fail although the hub answers"),
 ];
 
 /// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
@@ -311,6 +321,7 @@ impl Traffic {
 pub struct Metrics {
     registry: Registry,
     pub(crate) security: SecurityMetrics,
+    pub(crate) sites: SiteMetrics,
     pub(crate) streams: StreamMetrics,
     names: LiveNames,
     disk_timer: Mutex<DiskWaitTimer>,
@@ -395,6 +406,7 @@ impl Metrics {
         let mut metrics = Metrics {
             registry: registry_of(&names, node),
             security: SecurityMetrics::default(),
+            sites: SiteMetrics::default(),
             keyspaces: KeyspaceSeries::default(),
             topology_epoch: Gauge::default(),
             configuration_version: Gauge::default(),
@@ -467,6 +479,7 @@ impl Metrics {
     fn register(&mut self) {
         let registry = &mut self.registry;
         self.security.register(registry);
+        self.sites.register(registry);
         put(registry, "hansa_operations_total", &self.operations);
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
         self.streams.register(registry);

@@ -44,6 +44,14 @@ fn fill(metrics: &Metrics) {
     let consumer = hansa_proto::v1::ConsumerStatus::default();
     metrics.streams.consumers(&[(consumer, 0)]);
     metrics.streams.count_stalled("profiles", "stable");
+    let site = hansa_proto::v1::SiteStatus {
+        name: "shop".to_owned(),
+        last_contact_ms: 1,
+        ..Default::default()
+    };
+    metrics.sites.set_sites(&[site], 2);
+    metrics.sites.count_rejection("shop", "SITE_DIVERGED");
+    metrics.sites.set_hub(&Default::default());
 }
 
 fn status() -> Status {

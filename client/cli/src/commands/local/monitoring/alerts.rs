@@ -1,4 +1,6 @@
 //! Alert rules for Prometheus.
+//!
+//! Each edge site is a separate cluster. A rule that compares nodes therefore excludes the sites, which it recognizes by `hansa_hub_state`.
 
 use std::fmt::Write as _;
 
@@ -28,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 28] = [
+const ALERTS: [Alert; 34] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -87,7 +89,7 @@ const ALERTS: [Alert; 28] = [
     },
     Alert {
         name: "HansaAccessRulesOld",
-        expression: "hansa_access_version < 0 or hansa_access_version < on (job) group_left max by (job) (hansa_access_version)",
+        expression: "hansa_access_version < 0 or (hansa_access_version unless on (job, instance) hansa_hub_state) < on (job) group_left max by (job) (hansa_access_version unless on (job, instance) hansa_hub_state)",
         minutes: 5,
         severity: Severity::Warning,
         summary: "{{ $labels.node }} is not enforcing the latest access rules",
@@ -150,7 +152,7 @@ const ALERTS: [Alert; 28] = [
     },
     Alert {
         name: "HansaConfigurationsDiffer",
-        expression: "max(hansa_configuration_version) - min(hansa_configuration_version) > 0",
+        expression: "max(hansa_configuration_version unless on (job, instance) hansa_hub_state) - min(hansa_configuration_version unless on (job, instance) hansa_hub_state) > 0",
         minutes: 1,
         severity: Severity::Warning,
         summary: "At least one node is {{ $value }} versions behind the latest cluster configuration",
@@ -206,7 +208,7 @@ const ALERTS: [Alert; 28] = [
     },
     Alert {
         name: "HansaConsumerNearHistoryEnd",
-        expression: "min by (consumer) (hansa_consumer_position_lag_seconds) > scalar(min(hansa_history_seconds > 0)) / 2",
+        expression: "min by (consumer) (hansa_consumer_position_lag_seconds) > scalar(min(hansa_history_seconds > 0 unless on (job, instance) hansa_hub_state)) / 2",
         minutes: 2,
         severity: Severity::Critical,
         summary: "Consumer {{ $labels.consumer }} is lagging by {{ $value }} s, which is more than half of the retained change history",
@@ -226,6 +228,49 @@ const ALERTS: [Alert; 28] = [
         minutes: 3,
         severity: Severity::Critical,
         summary: "The newest restorable time of backup {{ $labels.sink }} is more than 2 minutes old",
+    },
+    Alert {
+        name: "HansaSiteOffline",
+        expression: "min by (site) (hansa_site_contact_age_seconds) > 600",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "Site {{ $labels.site }} has not contacted the hub for {{ $value | humanizeDuration }}",
+    },
+    Alert {
+        name: "HansaSiteUploadsRejected",
+        // A series starts at 1, so `increase` alone would miss the first rejection.
+        expression: "sum by (site, reason) (increase(hansa_site_rejections_total[15m]) > 0 or (hansa_site_rejections_total unless hansa_site_rejections_total offset 15m))",
+        minutes: 0,
+        severity: Severity::Warning,
+        summary: "The hub rejected an upload of site {{ $labels.site }} with {{ $labels.reason }}",
+    },
+    Alert {
+        name: "HansaSiteRejected",
+        expression: r#"hansa_hub_state{state=~"rejected|diverged"} == 1"#,
+        minutes: 1,
+        severity: Severity::Critical,
+        summary: "The hub does not accept the site at {{ $labels.instance }} (state: {{ $labels.state }})",
+    },
+    Alert {
+        name: "HansaSiteLagging",
+        expression: "hansa_hub_lag_seconds > 600",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "The downloads of the site at {{ $labels.instance }} are lagging by {{ $value | humanizeDuration }}",
+    },
+    Alert {
+        name: "HansaSiteBacklogFilling",
+        expression: "hansa_hub_unsent_bytes / (hansa_hub_backlog_limit_bytes > 0) > 0.5",
+        minutes: 1,
+        severity: Severity::Warning,
+        summary: "The backlog of the site at {{ $labels.instance }} is {{ $value | humanizePercentage }} full",
+    },
+    Alert {
+        name: "HansaSiteLinkError",
+        expression: "hansa_hub_link_errors > 0",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "The site at {{ $labels.instance }} cannot download or upload {{ $value }} of its keyspaces",
     },
 ];
 
@@ -321,6 +366,62 @@ tests:
       - expr: 'ALERTS{alertname="HansaBackupBehind"}'
         eval_time: 1h
         exp_samples: []
+"#;
+        assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
+    }
+
+    #[test]
+    fn site_alerts_fire_on_a_first_rejection_and_sites_are_not_compared_with_the_hub() {
+        let tests = r#"
+rule_files: [rules.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'hansa_site_rejections_total{site="once",reason="SITE_DIVERGED"}', values: '_x20 1x60'}
+      - {series: 'hansa_site_rejections_total{site="again",reason="ACCESS_DENIED"}', values: '1x50 2x30'}
+    promql_expr_test:
+      - expr: 'count by (site) (ALERTS{alertname="HansaSiteUploadsRejected",alertstate="firing"})'
+        eval_time: 22m
+        exp_samples: [{labels: '{site="once"}', value: 1}]
+      - expr: 'count by (site) (ALERTS{alertname="HansaSiteUploadsRejected",alertstate="firing"})'
+        eval_time: 55m
+        exp_samples: [{labels: '{site="again"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'hansa_site_contact_age_seconds{instance="hub",site="shop"}', values: '0+60x30'}
+      - {series: 'hansa_hub_state{instance="shop",state="diverged"}', values: '1x30'}
+      - {series: 'hansa_hub_lag_seconds{instance="shop"}', values: '0+60x30'}
+      - {series: 'hansa_hub_unsent_bytes{instance="shop"}', values: '600x30'}
+      - {series: 'hansa_hub_backlog_limit_bytes{instance="shop"}', values: '1000x30'}
+      - {series: 'hansa_hub_link_errors{instance="shop"}', values: '1x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="HansaSiteOffline"}', value: 1}
+          - {labels: '{alertname="HansaSiteRejected"}', value: 1}
+          - {labels: '{alertname="HansaSiteLagging"}', value: 1}
+          - {labels: '{alertname="HansaSiteBacklogFilling"}', value: 1}
+          - {labels: '{alertname="HansaSiteLinkError"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'hansa_hub_state{instance="shop",state="online"}', values: '1x30'}
+      - {series: 'hansa_access_version{instance="shop"}', values: '0x30'}
+      - {series: 'hansa_access_version{instance="hub-1"}', values: '7x15 8x15'}
+      - {series: 'hansa_access_version{instance="hub-2"}', values: '7x30'}
+      - {series: 'hansa_configuration_version{instance="shop"}', values: '9x30'}
+      - {series: 'hansa_configuration_version{instance="hub-1"}', values: '3x15 4x15'}
+      - {series: 'hansa_configuration_version{instance="hub-2"}', values: '3x30'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 10m
+        exp_samples: []
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="HansaAccessRulesOld",instance="hub-2"}', value: 1}
+          - {labels: '{alertname="HansaConfigurationsDiffer"}', value: 1}
 "#;
         assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
     }

@@ -9,7 +9,7 @@ const PANEL_WIDTH: usize = 8;
 const PANEL_HEIGHT: usize = 8;
 
 /// The rows of panels, each with the name prefixes of its metrics. Metrics that match no prefix come last.
-const ROWS: [(&str, &[&str]); 6] = [
+const ROWS: [(&str, &[&str]); 7] = [
     (
         "Requests",
         &[
@@ -48,6 +48,7 @@ const ROWS: [(&str, &[&str]); 6] = [
             "hansa_residency",
         ],
     ),
+    ("Edge sites", &["hansa_site_", "hansa_hub_"]),
     ("Other metrics", &[""]),
 ];
 
@@ -119,6 +120,13 @@ const TITLES: &[(&str, &str)] = &[
     ("hansa_repair_age_seconds", "Time since the last repair"),
     ("hansa_repair_rows_total", "Rows repaired per second"),
     ("hansa_repair_bytes_total", "Repair traffic"),
+    ("hansa_site_contact_age_seconds", "Time since each site's last contact"),
+    ("hansa_site_rejections_total", "Uploads rejected per second"),
+    ("hansa_hub_state", "State of the link to the hub"),
+    ("hansa_hub_lag_seconds", "Download lag of a site"),
+    ("hansa_hub_unsent_bytes", "Unsent writes of a site"),
+    ("hansa_hub_backlog_limit_bytes", "Backlog limit of a site"),
+    ("hansa_hub_link_errors", "Linked keyspaces with an error"),
 ];
 
 fn panel_title(metric: &Described) -> String {
@@ -157,6 +165,16 @@ fn queries(metric: &Described) -> Vec<(String, String)> {
                 (all, format!("{called} {legend}"))
             };
             [(0.5, "p50"), (0.99, "p99")].map(quantile).into()
+        }
+        // All nodes of a hub report every site, and a hub can have more than a thousand sites.
+        _ if labels == ["site"] => {
+            let highest = format!("topk(20, min by (site) ({name}{{{CHOSEN}}}))");
+            vec![(highest, "{{site}}".to_owned())]
+        }
+        // Each site is a separate cluster, so the names of their nodes need not differ.
+        _ if name.starts_with("hansa_hub_") => {
+            let legend = legend.replace("node", "instance");
+            vec![(format!("{name}{{{CHOSEN}}}"), legend)]
         }
         _ => vec![(format!("{name}{{{CHOSEN}}}"), legend)],
     }
