@@ -8,9 +8,12 @@
 //! Read `health/membership.rs` first. It determines which nodes are members, and which members are *voters*, the nodes that count toward
 //! quorums.
 //!
+//! `health/hub.rs` finds the problems of an edge site's link, which the site includes in its status.
+//!
 //! A rebalancing has three stages. In `learning`, only the old voters count. In `joint`, requests need a quorum of both the old and the new
 //! voters. In `moved`, only the new voters count.
 
+mod hub;
 mod membership;
 
 use std::collections::BTreeMap;
@@ -20,6 +23,7 @@ use hansa_proto::v1::{Standing, StatusReply};
 
 use self::membership::NodesByName;
 
+pub(crate) use self::hub::HubProblems;
 pub use self::membership::{Membership, Role};
 
 /// The name or address of a queried node, and either its status or a description of why the query failed.
@@ -273,7 +277,10 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     let warning = |what| (Severity::Warning, what);
     let lost = reply.lost_keyspaces.iter();
     let lost = lost.map(|it| (Severity::Critical, it.message.clone()));
-    lost.chain(wrong.into_iter().map(warning)).collect()
+    let failures = reply.hub_failures.iter();
+    let critical = lost.chain(failures.map(|it| (Severity::Critical, it.clone())));
+    wrong.extend_from_slice(&reply.hub_warnings);
+    critical.chain(wrong.into_iter().map(warning)).collect()
 }
 
 #[cfg(test)]
@@ -359,6 +366,18 @@ mod tests {
         let health = Health::of(&[(url, Ok(reply))], STALE);
         assert_eq!(health.findings, [(Severity::Critical, message)]);
         assert_eq!(health.nodes_up, 3);
+    }
+
+    #[test]
+    fn a_site_is_healthy_with_one_node_unless_its_link_has_a_problem() {
+        let mut site = says(0, &[1]).1.unwrap();
+        site.peers.clear();
+        let severity = |site: &StatusReply| health(&[(String::new(), Ok(site.clone()))]).0;
+        assert_eq!(severity(&site), Severity::Ok);
+        site.hub_warnings.push("offline".to_owned());
+        assert_eq!(severity(&site), Severity::Warning);
+        site.hub_failures.push("full".to_owned());
+        assert_eq!(severity(&site), Severity::Critical);
     }
 
     #[test]

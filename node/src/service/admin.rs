@@ -44,6 +44,7 @@ use super::Edge;
 use crate::access::{Asker, Who};
 use crate::driver::{Condition, DriverHandle};
 use crate::failure::Failure;
+use crate::health::HubProblems;
 use crate::limits::{BACKUP_CALLS_MAX, DIGEST_WITHIN};
 use crate::maintenance::Compactions;
 use crate::settings::{
@@ -107,6 +108,8 @@ impl Edge {
         let (status, disk) = (self.driver.status(), self.driver.condition());
         let answers = self.disk_answers();
         let keyspaces = names.named_keyspaces();
+        let hub = self.hub_status();
+        let hub = hub.as_ref().map(HubProblems::of).unwrap_or_default();
         v1::StatusReply {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(self.node).to_owned(),
@@ -147,6 +150,8 @@ impl Edge {
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
             damage: self.damage(&status),
             healed: self.metrics.verification.healed(),
+            hub_warnings: hub.warnings,
+            hub_failures: hub.failures,
             disk_trouble: match disk {
                 Condition::Serving if answers => String::new(),
                 Condition::Serving => "the disk is not responding".to_owned(),

@@ -33,6 +33,9 @@ Unlike other commands, this command uses the exit codes of monitoring plugins:
   2  critical: none of the queried nodes can serve strong requests
   3  unknown: the command line or a setting is invalid; the output has the details
 
+An edge site also reports a warning if it is offline, if a linked keyspace has an error, or if its backlog is more than \
+half full. It is critical if it is rejected or diverged, or if its backlog is full. Sites never affect their hub's result.
+
 Examples:
   hansa check --endpoint HOST:7101,HOST:7101,HOST:7101
   cd /var/lib/node_exporter; hansa check --format prometheus > hansa.new; mv hansa.new hansa.prom")]

@@ -158,7 +158,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster_id", "node", "region", "epoch", "version", "uptime_ms", "standing", "levels", "open_requests", "peers", "start", "server_hlc", "writable", "strong_available", "store_sequence", "shards", "entries_applied", "entries_uncommitted", "sessions_waiting", "unsettled", "damage", "disk_trouble", "incarnation", "keyspaces", "shards_refilling", "awaiting", "drained", "trips", "clock_trouble", "certs_trouble", "witness", "configuration_version", "removed", "move_stage", "joining", "leaving", "lost_keyspaces", "node_numbers_trouble", "zone", "healed")
+    __slots__ = ("cluster_id", "node", "region", "epoch", "version", "uptime_ms", "standing", "levels", "open_requests", "peers", "start", "server_hlc", "writable", "strong_available", "store_sequence", "shards", "entries_applied", "entries_uncommitted", "sessions_waiting", "unsettled", "damage", "disk_trouble", "incarnation", "keyspaces", "shards_refilling", "awaiting", "drained", "trips", "clock_trouble", "certs_trouble", "witness", "configuration_version", "removed", "move_stage", "joining", "leaving", "lost_keyspaces", "node_numbers_trouble", "zone", "healed", "hub_warnings", "hub_failures")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -199,6 +199,8 @@ class StatusReply(_message.Message):
     NODE_NUMBERS_TROUBLE_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     HEALED_FIELD_NUMBER: _ClassVar[int]
+    HUB_WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    HUB_FAILURES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     region: str
@@ -239,7 +241,9 @@ class StatusReply(_message.Message):
     node_numbers_trouble: str
     zone: str
     healed: str
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., standing: _Optional[_Union[Standing, str]] = ..., levels: _Optional[_Iterable[str]] = ..., open_requests: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., start: _Optional[int] = ..., server_hlc: _Optional[int] = ..., writable: bool = ..., strong_available: bool = ..., store_sequence: _Optional[int] = ..., shards: _Optional[int] = ..., entries_applied: _Optional[int] = ..., entries_uncommitted: _Optional[int] = ..., sessions_waiting: _Optional[int] = ..., unsettled: _Optional[int] = ..., damage: _Optional[str] = ..., disk_trouble: _Optional[str] = ..., incarnation: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ..., shards_refilling: _Optional[int] = ..., awaiting: _Optional[str] = ..., drained: bool = ..., trips: _Optional[_Iterable[_Union[RegionTrip, _Mapping]]] = ..., clock_trouble: _Optional[str] = ..., certs_trouble: _Optional[str] = ..., witness: bool = ..., configuration_version: _Optional[int] = ..., removed: bool = ..., move_stage: _Optional[str] = ..., joining: _Optional[_Iterable[str]] = ..., leaving: _Optional[_Iterable[str]] = ..., lost_keyspaces: _Optional[_Iterable[_Union[LostKeyspace, _Mapping]]] = ..., node_numbers_trouble: _Optional[str] = ..., zone: _Optional[str] = ..., healed: _Optional[str] = ...) -> None: ...
+    hub_warnings: _containers.RepeatedScalarFieldContainer[str]
+    hub_failures: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., standing: _Optional[_Union[Standing, str]] = ..., levels: _Optional[_Iterable[str]] = ..., open_requests: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., start: _Optional[int] = ..., server_hlc: _Optional[int] = ..., writable: bool = ..., strong_available: bool = ..., store_sequence: _Optional[int] = ..., shards: _Optional[int] = ..., entries_applied: _Optional[int] = ..., entries_uncommitted: _Optional[int] = ..., sessions_waiting: _Optional[int] = ..., unsettled: _Optional[int] = ..., damage: _Optional[str] = ..., disk_trouble: _Optional[str] = ..., incarnation: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ..., shards_refilling: _Optional[int] = ..., awaiting: _Optional[str] = ..., drained: bool = ..., trips: _Optional[_Iterable[_Union[RegionTrip, _Mapping]]] = ..., clock_trouble: _Optional[str] = ..., certs_trouble: _Optional[str] = ..., witness: bool = ..., configuration_version: _Optional[int] = ..., removed: bool = ..., move_stage: _Optional[str] = ..., joining: _Optional[_Iterable[str]] = ..., leaving: _Optional[_Iterable[str]] = ..., lost_keyspaces: _Optional[_Iterable[_Union[LostKeyspace, _Mapping]]] = ..., node_numbers_trouble: _Optional[str] = ..., zone: _Optional[str] = ..., healed: _Optional[str] = ..., hub_warnings: _Optional[_Iterable[str]] = ..., hub_failures: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LostKeyspace(_message.Message):
     __slots__ = ("keyspace", "shards", "message")
