@@ -2,10 +2,11 @@
 //! links of a demo cluster.
 //!
 //! Start with [`Admin`]. Unlike a [`Client`](crate::Client), it does not fail over to other nodes. The source of the
-//! security calls is in `admin/security.rs`.
+//! security calls is in `admin/security.rs`, and that of the calls for edge sites is in `admin/sites.rs`.
 
 mod restore;
 mod security;
+mod sites;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::security_client::SecurityClient;
+use hansa_proto::v1::sites_client::SitesClient;
 use tokio::time::{Instant, timeout};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -35,6 +37,8 @@ pub use hansa_proto::v1::{
     RestoreRowsRequest, UndoOutcome, UndoRowsReply, UndoRowsRequest,
 };
 
+pub use hansa_proto::v1::{HubStatus, LinkStatus, ListSitesReply, SiteStatus};
+
 use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind, describe_handshake_status};
 use crate::token::{RenewableBearer, TokenSource};
@@ -44,10 +48,10 @@ type AdminConnection = InterceptedService<Channel, RenewableBearer>;
 /// The maximum size of a reply, in bytes. It must fit the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// A connection to the `Admin`, `Cluster` and `Security` services of one node.
+/// A connection to the `Admin`, `Cluster`, `Security` and `Sites` services of one node.
 ///
-/// The methods return the protocol's own message types. See `admin.proto`, `cluster.proto` and
-/// `security.proto` for units and limits.
+/// The methods return the protocol's own message types. See `admin.proto`, `cluster.proto`,
+/// `security.proto` and `sites.proto` for units and limits.
 ///
 /// To use a token file or callback, connect with
 /// [`Builder::connect_admin`](crate::Builder::connect_admin). Each call then uses the current token.
@@ -64,6 +68,7 @@ pub struct Admin {
     client: AdminClient<AdminConnection>,
     security: SecurityClient<AdminConnection>,
     cluster: ClusterClient<AdminConnection>,
+    sites: SitesClient<AdminConnection>,
     token: RenewableBearer,
     time: Duration,
 }
@@ -123,6 +128,7 @@ impl Admin {
             token,
             security: SecurityClient::new(connection.clone()),
             cluster: ClusterClient::new(connection.clone()),
+            sites: SitesClient::new(connection.clone()),
             client: AdminClient::new(connection).max_decoding_message_size(REPLY_BYTES_MAX),
             time,
         })

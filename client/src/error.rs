@@ -82,7 +82,7 @@ impl ErrorKind {
     pub(crate) fn of_server_error(code: u32, reason: &str, applied: Applied) -> ErrorKind {
         match reason {
             // The code is FAILED_PRECONDITION, but the fault is in the node, not in the request.
-            "CLOCK_OUT_OF_BOUNDS" => ErrorKind::Unavailable,
+            "CLOCK_OUT_OF_BOUNDS" | "SITE_DIVERGED" => ErrorKind::Unavailable,
             _ => ErrorKind::of_code(code, applied),
         }
     }

@@ -129,6 +129,19 @@ async fn a_write_rejected_with_nothing_applied_may_be_retried_anywhere() {
 }
 
 #[tokio::test]
+async fn a_diverged_site_is_unavailable_and_the_write_is_not_retried() {
+    let (cluster, client) = three().await;
+    for node in &cluster.nodes {
+        node.fault(refuse("SITE_DIVERGED", 9, Applied::No));
+    }
+    let error = client.increment("stock", "k", 1).await.unwrap_err();
+    assert_eq!(
+        (error.kind(), error.applied(), error.attempts()),
+        (ErrorKind::Unavailable, Applied::No, 1)
+    );
+}
+
+#[tokio::test]
 async fn a_wrong_node_clock_causes_failover_and_is_not_reported_as_an_invalid_request() {
     let (cluster, client) = three().await;
     // The code that servers use: FAILED_PRECONDITION.

@@ -167,8 +167,8 @@ export function serverHlc(body: ReplyBody): bigint {
 export function error(it: pb.Error, isRead: boolean): HansaError {
   const applied = isRead || it.applied === pb.Applied.NO ? "no" : "maybe";
   return new HansaError({
-    // The code of this reason is a failed precondition, but there is nothing to fix in the request.
-    kind: it.reason === "CLOCK_OUT_OF_BOUNDS" ? "unavailable" : kindOf(it.code, applied),
+    // The code of these reasons is a failed precondition, but there is nothing to fix in the request.
+    kind: ["CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED"].includes(it.reason) ? "unavailable" : kindOf(it.code, applied),
     applied,
     reason: it.reason,
     description: it.message.includes(it.field) ? it.message : `${it.message} (field \`${it.field}\`)`,

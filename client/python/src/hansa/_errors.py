@@ -161,7 +161,7 @@ def from_status(code: int, reason: str, message: str, applied: Applied) -> Hansa
     kind: type[HansaError]
     match code:
         # This failed precondition is the node's, so there is nothing to correct in the request.
-        case _ if reason == "CLOCK_OUT_OF_BOUNDS":
+        case _ if reason in ("CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED"):
             kind = UnavailableError
         case 3 | 5 | 6 | 9 | 11 | 12:
             kind = InvalidError
