@@ -21,6 +21,7 @@ use crate::commands::cluster::keyspace::KeyspaceCommand;
 use crate::commands::cluster::node::NodeCommand;
 use crate::commands::cluster::region::RegionCommand;
 use crate::commands::cluster::repair::RepairCommand;
+use crate::commands::cluster::site::SiteCommand;
 use crate::commands::cluster::topology::args::TopologyArgs;
 use crate::commands::data::audience::AudienceCommand;
 use crate::commands::data::backup::args::BackupCommand;
@@ -234,6 +235,13 @@ Examples:
         #[command(subcommand)]
         command: NodeCommand,
     },
+    /// List edge sites, or allow a site to replace its data
+    #[command(after_help = "\
+An edge site is a one-node cluster that holds part of the data of a central cluster, the hub, and keeps working offline.
+
+Example:
+  hansa site list")]
+    Site(ClusterCommandArgs<SiteCommand>),
     /// Save connection settings under a name and switch clusters
     #[command(after_help = "Example:\n  hansa context set prod --endpoint eu-1:7101,us-1:7101")]
     Context {
@@ -329,6 +337,7 @@ impl Command {
             | Command::Audit(ClusterCommandArgs { printing, .. })
             | Command::Keys(ClusterCommandArgs { printing, .. })
             | Command::Consumer(ClusterCommandArgs { printing, .. })
+            | Command::Site(ClusterCommandArgs { printing, .. })
             | Command::Audience(ClusterCommandArgs { printing, .. })
             | Command::Erase(EraseArgs { printing, .. })
             | Command::Topology(TopologyArgs { printing, .. })
@@ -370,6 +379,7 @@ impl Command {
             | Command::Audit(ClusterCommandArgs { reach, .. })
             | Command::Keys(ClusterCommandArgs { reach, .. })
             | Command::Consumer(ClusterCommandArgs { reach, .. })
+            | Command::Site(ClusterCommandArgs { reach, .. })
             | Command::Audience(ClusterCommandArgs { reach, .. })
             | Command::Erase(EraseArgs { reach, .. })
             | Command::Topology(TopologyArgs { reach, .. })

@@ -45,7 +45,7 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 
 use crate::args::{Cli, Command};
-use crate::commands::cluster::{admin, keyspace, node, region, repair, topology};
+use crate::commands::cluster::{admin, keyspace, node, region, repair, site, topology};
 use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, StreamOptions, WatchArgs};
 use crate::commands::data::kv::args::KvOptions;
@@ -181,6 +181,7 @@ async fn dispatch(command: Command) -> Result<Code, Failure> {
             printing,
             command,
         } => node::run(&reach, printing, &command).await,
+        Command::Site(args) => site::run(&args).await,
         Command::Context { printing, command } => context::run(printing, command),
         Command::Certs { printing, command } => certs::run(printing, &command),
         Command::Access(args) => access::run(&args).await,

@@ -20,7 +20,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Cluster management",
-        &["topology", "keyspace", "region", "node", "tune"],
+        &["topology", "keyspace", "region", "node", "site", "tune"],
     ),
     (
         "Monitoring",

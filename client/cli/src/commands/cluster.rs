@@ -15,6 +15,7 @@
 //!    simulate network partitions in `hansa demo`.
 //! 7. `recover.rs`: salvage the data after a majority of regions is permanently lost.
 //! 8. `compact.rs`: return the disk space of deleted data.
+//! 9. `site.rs`: list edge sites, and let a new data directory replace that of a site.
 
 pub(crate) mod admin;
 mod compact;
@@ -23,4 +24,5 @@ pub(crate) mod node;
 mod recover;
 pub(crate) mod region;
 pub(crate) mod repair;
+pub(crate) mod site;
 pub(crate) mod topology;

@@ -66,6 +66,9 @@ pub(crate) const TOPOLOGY: &str = "the topology";
 /// The error context of `hansa access`.
 pub(crate) const ACCESS: &str = "the access rules";
 
+/// The error context of `hansa site`.
+pub(crate) const SITES: &str = "the edge sites";
+
 /// The error context of `hansa erase`.
 pub(crate) const ERASURE: &str = "the erasure";
 

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use hansa_client::{Applied, Error, ErrorKind};
 
-use super::exit::{ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, TOPOLOGY};
+use super::exit::{
+    ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, SITES, TOPOLOGY,
+};
 
 /// The command that runs this program: `hansa` if the shell finds it, a `cargo run` command inside the repository where it was
 /// built, and otherwise the path that it was started with.
@@ -198,6 +200,11 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
              twice is harmless"
             .to_owned();
     }
+    if error.applied() == Applied::Maybe && doing == SITES {
+        return format!(
+            "check the site's state with `{hansa} site list`, and repeat the command if the site was not reset"
+        );
+    }
     if doing == LEVELS && error.kind() != ErrorKind::Unreachable {
         return format!(
             "check the current levels with `{hansa} keyspace list`, then run `{hansa} tune \
@@ -235,6 +242,15 @@ fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
             Some(commands) => format!("for this keyspace type, use {commands}"),
             None => format!("check the keyspace's type with `{hansa} keyspace list`"),
         },
+        ("SITE_DIVERGED", _) => {
+            format!("replace the site's data directory, as `{hansa} site reset --help` describes")
+        }
+        ("BACKLOG_FULL", _) => {
+            format!("run `{hansa} check` to see why the node cannot send its writes, then retry")
+        }
+        ("QUORUM_UNREACHABLE", _) if doing == SITES => {
+            "run the command again when a majority of the regions is reachable".to_owned()
+        }
         ("QUORUM_UNREACHABLE", _) => {
             format!(
                 "retry{after}, use --level eventual, or use --region to choose a region that \
