@@ -9,7 +9,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 
 /// The URL path, content type and contents of each file.
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     (
         "/ui",
         "text/html; charset=utf-8",
@@ -29,6 +29,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/ui/map.js", SCRIPT, include_str!("console/map.js")),
     ("/ui/figures.js", SCRIPT, include_str!("console/figures.js")),
     ("/ui/query.js", SCRIPT, include_str!("console/query.js")),
+    ("/ui/sites.js", SCRIPT, include_str!("console/sites.js")),
 ];
 const SCRIPT: &str = "text/javascript";
 

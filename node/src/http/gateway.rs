@@ -203,6 +203,12 @@ impl Gateway {
             "check" => self.write("CheckReply", &self.edge.check_reply(&shown.who).await?),
             "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
             "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&asker)),
+            "sites" => self.write("ListSitesReply", &self.edge.list_sites().await?),
+            "reset_site" => {
+                let asked = self.messages.read("ResetSiteRequest", request);
+                let reply = self.edge.reset_site(&asker, &asked.map_err(wrong)?).await?;
+                self.write("ResetSiteReply", &reply)
+            }
             "repair" => {
                 let asked = self.messages.read("RepairRequest", request);
                 let reply = self.edge.repair(&asker, &asked.map_err(wrong)?).await?;

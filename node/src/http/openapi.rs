@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::json::{Messages, words};
 
-/// The calls of the services `Admin` and `Cluster` that the gateway serves over HTTP.
-pub(super) const ADMIN_CALLS: [&str; 7] = [
+/// The calls of the services `Admin`, `Cluster` and `Sites` that the gateway serves over HTTP.
+pub(super) const ADMIN_CALLS: [&str; 9] = [
     "status",
     "check",
     "topology",
@@ -16,16 +16,23 @@ pub(super) const ADMIN_CALLS: [&str; 7] = [
     "conflicts",
     "hot_keys",
     "apply_topology",
+    "sites",
+    "reset_site",
 ];
 
 /// Builds the OpenAPI document that `/openapi.json` serves.
 pub(super) fn document(messages: &Messages) -> Value {
     let mut schemas = BTreeMap::new();
     let mut paths = serde_json::Map::new();
-    for (service, group) in [("Kv", "kv"), ("Admin", "admin"), ("Cluster", "admin")] {
+    for (service, group) in [
+        ("Kv", "kv"),
+        ("Admin", "admin"),
+        ("Cluster", "admin"),
+        ("Sites", "admin"),
+    ] {
         let service = messages.service(service);
         for method in service.iter().flat_map(|it| it.methods()) {
-            let name = snake(method.name());
+            let name = call_name(&method);
             let is_served = match group {
                 "kv" => !method.is_client_streaming(),
                 _ => ADMIN_CALLS.contains(&name.as_str()),
@@ -84,6 +91,15 @@ pub(super) fn document(messages: &Messages) -> Value {
     })
 }
 
+/// The name of a method in its HTTP path. The methods of `Sites` share `/v1/admin` with other services, so their names mention sites.
+fn call_name(method: &MethodDescriptor) -> String {
+    match method.full_name() {
+        "hansa.v1.Sites.List" => "sites".to_owned(),
+        "hansa.v1.Sites.Reset" => "reset_site".to_owned(),
+        _ => snake(method.name()),
+    }
+}
+
 fn operation(
     method: &MethodDescriptor,
     group: &str,
@@ -96,7 +112,7 @@ fn operation(
     let content = |name: &str| json!({"application/json": {"schema": link(name)}});
     json!({
         "post": {
-            "operationId": format!("{group}_{}", snake(method.name())),
+            "operationId": format!("{group}_{}", call_name(method)),
             "tags": [group],
             "summary": about.split(". ").next(),
             "description": about,

@@ -287,11 +287,15 @@ async fn gateway_serves_admin_calls_and_the_console() {
         ),
         ("repair", json!({"node": "only", "running": false})),
         ("conflicts", json!({"conflicts": []})),
+        ("sites", json!({"sites": []})),
     ] {
         let (status, _, reply) = ask(address, "POST", &format!("/v1/admin/{call}"), "{}").await;
         let reply = serde_json::from_str(&reply).unwrap();
         assert!(status == 200 && has(&reply, &expected), "{call}: {reply:#}");
     }
+    let unknown = r#"{"name": "shop"}"#;
+    let (status, _, reply) = ask(address, "POST", "/v1/admin/reset_site", unknown).await;
+    assert!(status == 400 && reply.contains("INVALID"), "{reply}");
     let (status, head, page) = ask(address, "GET", "/ui", "").await;
     assert!(status == 200 && page.contains("<title>Hansa</title>"));
     assert!(head.contains("default-src 'none'"), "{head}");

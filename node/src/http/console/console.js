@@ -5,6 +5,7 @@ import { figures } from "./figures.js";
 import { consumers, live } from "./live.js";
 import { map } from "./map.js";
 import { nodes, verdict } from "./nodes.js";
+import { sites } from "./sites.js";
 import { addressParts, byId, element, fill, link, preview, row, say, text, time } from "./view.js";
 
 const PAGES = ["cluster", "data", "activity"];
@@ -124,6 +125,8 @@ async function refresh() {
   keyspaces(topology, status, metrics);
   repair(progress);
   hot(hottest.keys);
+  // A hub without a quorum may answer slowly, which must not delay the next poll.
+  sites();
   await Promise.all([newest(metrics).then(conflicts, (error) => fill("conflicts", [], error.message)), consumers(metrics)]);
 }
 
