@@ -30,6 +30,7 @@ Examples:
   hansa-jepsen run --time 300             Test real processes for five minutes
   hansa-jepsen features                   Test all features together during scaling and faults
   hansa-jepsen sdk                        Test SDK clients during faults and node replacement
+  hansa-jepsen sites --rebalance          Test edge sites through a long outage
   hansa-jepsen bench --target hansa,etcd  Compare throughput, latency and resource use with etcd
   hansa-jepsen bench repair               Measure the cost of comparing two replicas
   hansa-jepsen check history.jsonl        Check a history from any source
@@ -58,6 +59,8 @@ enum Command {
     Features(commands::features::FeaturesArgs),
     /// Test SDK clients with short deadlines and cancellation on real processes, during faults and node replacement.
     Sdk(commands::features::FeaturesArgs),
+    /// Test edge sites and their hub on real processes, through a long outage and faults.
+    Sites(commands::features::SitesArgs),
     /// Measure throughput and latency, and compare them with etcd or Redis.
     ///
     /// With --bars, exits with code 1 if a performance target is missed. See docs/internals/benchmarks.md.
@@ -170,6 +173,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Soak(args) => commands::run::soak(args),
         Command::Features(args) => commands::features::features(args),
         Command::Sdk(args) => commands::features::sdk(args),
+        Command::Sites(args) => commands::features::sites(args),
         Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),

@@ -14,10 +14,11 @@
 //! - `clock.rs`: clock faults.
 //! - `data.rs`: faults in the data directory of a stopped node.
 //! - `copies.rs`: cloned nodes.
+//! - `site.rs`: an edge site that uses the cluster as its hub.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -35,6 +36,7 @@ mod copies;
 pub mod data;
 mod files;
 pub mod process;
+pub(crate) mod site;
 mod spec;
 
 pub use ports::{Addresses, Ports};
@@ -113,6 +115,8 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Whether nodes start in join mode.
     joins: bool,
+    /// Environment variables for all nodes.
+    variables: Vec<(&'static str, &'static str)>,
     /// Whether [`Data::FlipBit`] stands for any damage to one file.
     pub(crate) has_file_faults: bool,
     deaths: Vec<String>,
@@ -136,6 +140,15 @@ impl Cluster {
 
     /// Like [`Cluster::start`]. `keyspaces` is topology file text that replaces the keyspaces of the workloads.
     pub(crate) async fn start_with(spec: Spec, keyspaces: Option<&str>) -> Result<Cluster> {
+        Cluster::start_with_variables(spec, keyspaces, &[]).await
+    }
+
+    /// Like [`Cluster::start_with`], and sets these environment variables for all nodes.
+    pub(crate) async fn start_with_variables(
+        spec: Spec,
+        keyspaces: Option<&str>,
+        variables: &[(&'static str, &'static str)],
+    ) -> Result<Cluster> {
         spec.check()?;
         let program = spec.binary()?;
         let files = Files::new(&spec)?;
@@ -155,6 +168,7 @@ impl Cluster {
             copies: Copies::default(),
             nodes: nodes.take(spec.layout.nodes()).collect(),
             joins: false,
+            variables: variables.to_vec(),
             has_file_faults: false,
             deaths: Vec::new(),
             random: Random::new(spec.seed),
@@ -194,6 +208,11 @@ impl Cluster {
     pub fn certs(&self) -> Option<Certs> {
         let folder = self.files.certs();
         self.spec.secure.then(|| Certs::new(folder).user("root"))
+    }
+
+    /// Returns the directory that contains the settings, data and logs of all nodes.
+    pub(crate) fn folder(&self) -> &Path {
+        self.files.path()
     }
 
     /// Returns the directory that contains all certificates.
@@ -451,6 +470,9 @@ impl Cluster {
         environment.extend(self.mutant());
         // The nodes share one machine. This is a variable, because earlier releases reject the setting in a file.
         environment.push(("HANSA_CACHE", "16MiB".into()));
+        for &(variable, value) in &self.variables {
+            environment.push((variable, value.into()));
+        }
         let next = self.nodes[node].next.then(|| (NEXT_VERSION, "1".into()));
         environment.extend(next);
         environment.extend(self.joins.then(|| ("HANSA_JOIN", "true".into())));

@@ -1,6 +1,6 @@
 //! The commands that test real processes.
 //!
-//! [`mod@run`] implements `run` and `soak`, and [`mod@features`] implements `features` and `sdk`. With the `mutants`
+//! [`mod@run`] implements `run` and `soak`, and [`mod@features`] implements `features`, `sdk` and `sites`. With the `mutants`
 //! feature, `commands/mutants.rs` implements `mutants --processes`.
 
 pub mod features;

@@ -9,6 +9,7 @@
 //! | [`clients`] | Writers, readers and access probes that run in the background |
 //! | [`cli`] | Operator commands, and retries |
 //! | [`sdk`] | The SDK run, which has its own steps, clients and properties on the same cluster |
+//! | [`sites`] | The site run, which tests edge sites and their hub |
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ mod clients;
 mod plan;
 mod scenario;
 pub(crate) mod sdk;
+pub(crate) mod sites;
 
 use checks::{Record, Scope};
 use cli::{Cli, retry};

@@ -12,7 +12,7 @@
 //! - [`network`]: delays and breaks the links between nodes.
 //! - [`disk`]: a file system that emulates power cuts and disk faults.
 //! - [`report`]: renders a run as HTML.
-//! - `features.rs`: step-by-step tests of security, change streams, backups and the SDK.
+//! - `features.rs`: step-by-step tests of security, change streams, backups, the SDK and edge sites.
 //! - [`commands`]: the command line.
 
 #![forbid(unsafe_code)]
@@ -25,3 +25,9 @@ pub mod network;
 pub mod report;
 pub mod run;
 pub mod target;
+
+/// Items that only the benchmarks use. They can change in any release.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::features::sites::fleet::{Fleet, Flow, Traffic};
+}

@@ -80,6 +80,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("run", Live, Harness(RUN)),
     gate("features", Live, Harness(FEATURES)),
     gate("sdk", Live, Harness(SDK)),
+    gate("sites", Live, Call(sites)),
     gate("matrix", Live, Call(matrix)),
     gate("documented", Live, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
@@ -113,6 +114,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the mutant tests of the canaries, the harness and the node",
     "the mutants outside the sample, and the mutants on real processes",
     "the benchmark tests, and the checkers on very long histories",
+    "the site run with 20 sites",
     "the damage sweep beyond its fixed sample",
     "rustdoc for crates other than the SDK and the core",
 ];
@@ -185,6 +187,16 @@ const SDK: &[&str] = &[
     "1",
     "--out",
     "target/jepsen-sdk",
+    "--replace",
+];
+
+/// The options that all site runs share.
+const SITES: &[&str] = &[
+    "sites",
+    "--seed",
+    "1",
+    "--out",
+    "target/jepsen-sites",
     "--replace",
 ];
 
@@ -285,6 +297,16 @@ fn check_rules(root: &Path, _: Scope) -> anyhow::Result<bool> {
 
 fn documented_commands(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     documented::run(root, &target(root), scope == Scope::Full)
+}
+
+/// Runs the acceptance test of edge sites. The release check runs it in full, without and with rebalancing.
+fn sites(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let run = |options: &[&str]| succeeds(harness(root).args(SITES).args(options));
+    match scope {
+        Scope::Commit(_) => run(&["--sites", "4", "--rebalance"]),
+        // A second run would replace the logs of a failed first run.
+        Scope::Full => Ok(run(&[])? && run(&["--rebalance"])?),
+    }
 }
 
 fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {

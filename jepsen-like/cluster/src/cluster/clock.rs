@@ -39,18 +39,24 @@ impl Clocks {
     /// # Errors
     /// Returns [`Refused::NotHere`] if the library is not installed. Also fails if a file cannot be written.
     pub(super) fn prepare(spec: &Spec, files: &Files) -> Result<Clocks> {
+        let file = |node| files.clock(&spec.node_name(node));
+        Clocks::with_files((0..spec.layout.nodes()).map(file).collect())
+    }
+
+    /// Like [`Clocks::prepare`], for one process per file.
+    pub(super) fn with_files(files: Vec<PathBuf>) -> Result<Clocks> {
         let library = LIBRARIES.into_iter().find(|path| Path::new(path).is_file());
         let library = library.ok_or_else(|| {
             Refused::NotHere("clocks of their own: install Debian's `faketime`".to_owned())
         })?;
-        let own = |node| NodeClock {
-            file: files.clock(&spec.node_name(node)),
+        let own = |file| NodeClock {
+            file,
             started: SystemTime::now(),
             clock: Clock::True,
         };
         let mut clocks = Clocks {
             library,
-            nodes: (0..spec.layout.nodes()).map(own).collect(),
+            nodes: files.into_iter().map(own).collect(),
         };
         for node in 0..clocks.nodes.len() {
             clocks.set(node, Clock::True)?;

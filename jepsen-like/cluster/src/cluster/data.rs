@@ -171,7 +171,7 @@ fn draw(folder: &Path, random: &mut Random, fits: impl Fn(&[u8]) -> bool) -> Res
 }
 
 /// Returns all files below a directory, sorted so that a seed always selects the same file.
-fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {

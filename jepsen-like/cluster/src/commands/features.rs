@@ -1,12 +1,14 @@
-//! `hansa-jepsen features` and `hansa-jepsen sdk`: runs that take a cluster through a list of topology changes and faults.
+//! `hansa-jepsen features`, `sdk` and `sites`: runs that take a cluster through a list of topology changes and faults.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::runtime::Builder;
 
 use crate::features::Options;
+use crate::features::sites::SitesPlan;
 
 /// The number of threads of the clients in an SDK run. With two, a cancellation can race with a reply.
 const CLIENT_THREADS: usize = 2;
@@ -34,6 +36,32 @@ pub struct FeaturesArgs {
     replace: bool,
 }
 
+/// Options of `sites`.
+#[derive(Args, Debug)]
+pub struct SitesArgs {
+    /// Number of sites; half of them are cut off.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u8).range(2..=50))]
+    sites: u8,
+    /// Remove a node from each region of the hub during the outage, and add it again during the catch-up.
+    #[arg(long)]
+    rebalance: bool,
+    /// Time after the outage within which all copies must equal the hub, in seconds.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=120))]
+    converge_within: u64,
+    /// Seed for the writes (default: a new seed for each run).
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Output directory for the logs and data, which only a failed run keeps (default: jepsen-sites).
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// Delete the previous run in the output directory first.
+    #[arg(long)]
+    replace: bool,
+}
+
 /// Executes a feature run and returns whether it passed.
 ///
 /// # Errors
@@ -54,6 +82,29 @@ pub fn sdk(args: FeaturesArgs) -> anyhow::Result<bool> {
         .context("cannot start the clients' runtime")?;
     execute(args, "jepsen-sdk", async |options: &Options| {
         crate::features::sdk::run(options, clients.handle()).await
+    })
+}
+
+/// Executes a site run and returns whether it passed.
+///
+/// # Errors
+/// Fails like [`features`], and also if `libfaketime` is not installed or a site does not start.
+pub fn sites(args: SitesArgs) -> anyhow::Result<bool> {
+    let plan = SitesPlan {
+        sites: args.sites.into(),
+        rebalance: args.rebalance,
+        converge_within: Duration::from_secs(args.converge_within),
+    };
+    let common = FeaturesArgs {
+        random_steps: 0,
+        seed: args.seed,
+        bin: args.bin,
+        mutant: None,
+        out: args.out,
+        replace: args.replace,
+    };
+    execute(common, "jepsen-sites", async |options: &Options| {
+        crate::features::sites::run(options, plan).await
     })
 }
 

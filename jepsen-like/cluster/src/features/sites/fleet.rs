@@ -1,0 +1,306 @@
+//! A hub with its sites, and the measurement of a link's traffic after a short outage.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use hansa_client::admin::HubStatus;
+use hansa_client::{Client, Consistency, Value};
+use hansa_jepsen_check::nemesis::NodeIndex;
+use hansa_linkproxy::{Cut, Direction};
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::checks::{self, Rows};
+use crate::cluster::site::Site;
+use crate::cluster::{Cluster, Spec};
+use crate::features::cli::{Cli, retry};
+use crate::target::Target as _;
+use crate::target::hansa::HansaTarget;
+
+/// The registers that sites download.
+pub(super) const CATALOG: &str = "catalog";
+
+/// The registers that sites upload.
+pub(super) const ORDERS: &str = "orders";
+
+/// The counters that all sites and the hub change.
+pub(super) const STOCK: &str = "stock";
+
+const KEYSPACES: &str = r#"
+[[keyspaces]]
+name = "catalog"
+type = "register"
+shards = 4
+replicas = 1
+
+[[keyspaces]]
+name = "orders"
+type = "register"
+shards = 4
+replicas = 1
+
+[[keyspaces]]
+name = "stock"
+type = "counter"
+shards = 4
+replicas = 1
+"#;
+
+/// The role of all sites. They share the rows under [`checks::SHARED`].
+const ROLE: &str = r#"roles.shop = [
+  { may = ["download"], keyspace = "catalog", prefix = "all/" },
+  { may = ["download"], keyspace = "catalog", prefix = "{user}/" },
+  { may = ["upload"], keyspace = "orders", prefix = "{user}/" },
+  { may = ["download", "upload"], keyspace = "stock", prefix = "all/" },
+]
+"#;
+
+/// The length of the hub's change history.
+const HISTORY: &str = "30s";
+
+/// The size of a value in the measurement of traffic, in bytes.
+const VALUE_BYTES: usize = 1000;
+
+/// The number of rows that exist for each row that changes. A site that transfers all rows again therefore misses the target.
+const ROWS_PER_CHANGED_ROW: usize = 3;
+
+/// The number of concurrent puts in the measurement of traffic.
+const PUTS_AT_ONCE: usize = 20;
+
+/// How long traffic is still counted after the last row has arrived, to include acknowledgments and repetitions.
+const TRAILING_TIME: Duration = Duration::from_secs(1);
+
+/// The direction in which rows flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    /// From the hub to the site.
+    Download,
+    /// From the site to the hub.
+    Upload,
+}
+
+/// The traffic of a site's link after an outage. It includes TLS and HTTP/2, but not TCP and IP headers.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Traffic {
+    /// The size of the keys and values that changed during the outage.
+    pub changed_bytes: u64,
+    /// The bytes from the site to the hub.
+    pub to_hub_bytes: u64,
+    /// The bytes from the hub to the site.
+    pub to_site_bytes: u64,
+}
+
+impl Traffic {
+    /// The target for [`Traffic::ratio`].
+    pub const RATIO_MAX: f64 = 2.0;
+
+    /// Returns the bytes of both directions per changed byte.
+    #[must_use]
+    pub fn ratio(&self) -> f64 {
+        (self.to_hub_bytes + self.to_site_bytes) as f64 / self.changed_bytes as f64
+    }
+}
+
+/// A hub with TLS and access rules, and its sites. Each site links three keyspaces. Dropping the fleet ends all processes.
+pub struct Fleet {
+    pub(super) target: HansaTarget,
+    pub(super) cli: Cli,
+    pub(super) sites: Vec<Site>,
+    /// The ID of each site's token.
+    pub(super) token_ids: Vec<String>,
+}
+
+impl Fleet {
+    /// Starts a hub and `count` sites, and waits until all sites are online. If the hub's nodes have their own clocks, the first site
+    /// also has its own clock.
+    ///
+    /// # Errors
+    /// Fails if the hub or a site does not become ready.
+    pub async fn start(mut spec: Spec, count: usize) -> Result<Fleet> {
+        spec.secure = true;
+        let variables = [("HANSA_HISTORY", HISTORY)];
+        let cluster = Cluster::start_with_variables(spec, Some(KEYSPACES), &variables).await?;
+        let target = HansaTarget::attach(cluster).await?;
+        let hub = target.cluster();
+        let cli = Cli::new(hub, hub.folder())?;
+        let names: Vec<String> = (0..count).map(|it| format!("shop-{it:02}")).collect();
+        let mut rules = ROLE.to_owned();
+        for name in &names {
+            rules += &format!("users.{name} = {{ roles = [\"shop\"] }}\n");
+        }
+        fs::write(hub.folder().join("access.toml"), rules)?;
+        cli.succeed("access apply access.toml --yes").await?;
+        let (mut sites, mut token_ids) = (Vec::new(), Vec::new());
+        let mut nodes = permanent_nodes(hub);
+        for name in names {
+            let token = cli.token(&name).await?;
+            let has_own_clock = hub.spec().clocks && sites.is_empty();
+            sites.push(Site::start(hub, &nodes, name, &token.secret, has_own_clock).await?);
+            token_ids.push(token.id);
+            // Spread the sites over the regions.
+            nodes.rotate_left(1);
+        }
+        for site in &sites {
+            let ready = await_idle(site).await;
+            ready.map_err(|error| anyhow!("{error:#}; its log ends with{}", site.log_end(hub)))?;
+        }
+        Ok(Fleet {
+            target,
+            cli,
+            sites,
+            token_ids,
+        })
+    }
+
+    /// Returns the process ID of the first site, if it is running.
+    #[must_use]
+    pub fn first_site_process_id(&self) -> Option<u32> {
+        self.sites.first()?.process_id()
+    }
+
+    /// Returns a client of the hub's first node, which is never stopped.
+    pub(super) fn first_node(&self) -> Result<&Client> {
+        self.target.clients().next().context("the hub has no node")
+    }
+
+    /// Cuts off the first site, changes `rows` rows, and counts the link's bytes until the rows have arrived. Nothing else may write
+    /// meanwhile.
+    ///
+    /// # Errors
+    /// Fails if a row cannot be written or does not arrive.
+    pub async fn measure_short_outage(&self, flow: Flow, rows: usize) -> Result<Traffic> {
+        let site = self.sites.first().context("there is no site")?;
+        let (keyspace, source, destination) = match flow {
+            Flow::Download => (CATALOG, self.first_node()?, &site.client),
+            Flow::Upload => (ORDERS, &site.client, self.first_node()?),
+        };
+        let prefix = format!("{}/bulk-", site.name);
+        let await_rows = async |expected: &Rows| -> Result<()> {
+            retry(async || {
+                let copy = scan(destination, keyspace, &prefix).await?;
+                checks::same_rows(&format!("the {flow:?} of {}", site.name), expected, &copy)
+            })
+            .await?;
+            await_idle(site).await
+        };
+        let mut all = put_random(source, keyspace, &prefix, rows * ROWS_PER_CHANGED_ROW).await?;
+        await_rows(&all).await?;
+
+        site.cut(Cut::Reset);
+        let changed = put_random(source, keyspace, &prefix, rows).await?;
+        let changed_bytes: usize = changed.keys().map(|key| key.len() + VALUE_BYTES).sum();
+        all.extend(changed);
+        let to_hub_before = site.delivered_bytes(Direction::Forward);
+        let to_site_before = site.delivered_bytes(Direction::Backward);
+        site.heal();
+        await_rows(&all).await?;
+        sleep(TRAILING_TIME).await;
+        Ok(Traffic {
+            changed_bytes: changed_bytes as u64,
+            to_hub_bytes: site.delivered_bytes(Direction::Forward) - to_hub_before,
+            to_site_bytes: site.delivered_bytes(Direction::Backward) - to_site_before,
+        })
+    }
+
+    /// Stops the sites. Describes each panic and each incorrect exit.
+    pub(super) async fn stop_sites(&mut self) -> Vec<String> {
+        let hub = self.target.cluster();
+        let mut problems = Vec::new();
+        for site in &mut self.sites {
+            if let Err(error) = site.stop().await {
+                problems.push(format!("{error:#}; its log ends with{}", site.log_end(hub)));
+            }
+            for line in site.panics(hub) {
+                problems.push(format!("{} panicked: {line}", site.name));
+            }
+        }
+        problems
+    }
+
+    /// Stops all processes.
+    ///
+    /// # Errors
+    /// Fails if a process has panicked or exits incorrectly.
+    pub async fn stop(mut self) -> Result<()> {
+        let mut problems = self.stop_sites().await;
+        problems.extend(self.target.stop().await);
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(())
+    }
+}
+
+/// Returns the first node of each region. Scaling never removes these nodes.
+pub(super) fn permanent_nodes(hub: &Cluster) -> Vec<NodeIndex> {
+    let layout = hub.layout();
+    let first = |region| layout.nodes_of(region).start;
+    (0..layout.regions).map(first).collect()
+}
+
+/// Waits until a site's status meets a condition, which `wanted` describes. Fails at once if the site has exited.
+pub(super) async fn await_status(
+    site: &Site,
+    wanted: &str,
+    is_met: impl Fn(&HubStatus) -> bool,
+) -> Result<()> {
+    let is_running = retry(async || {
+        if site.process_id().is_none() {
+            return Ok(false);
+        }
+        let status = site.status().await?;
+        ensure!(is_met(&status), "{} is not {wanted}: {status:?}", site.name);
+        Ok(true)
+    })
+    .await
+    .with_context(|| format!("waiting for {}", site.name))?;
+    ensure!(is_running, "{} exited unexpectedly", site.name);
+    Ok(())
+}
+
+/// Waits until a site is online, has loaded its keyspaces, and has uploaded all writes.
+pub(super) async fn await_idle(site: &Site) -> Result<()> {
+    await_status(site, "online and up to date", |status| {
+        let links = &status.keyspaces;
+        let is_loaded = !links.is_empty() && links.iter().all(|it| !it.loading);
+        status.state == "online" && is_loaded && status.unsent_bytes == 0
+    })
+    .await
+}
+
+/// Returns the rows of a keyspace whose keys start with a prefix.
+pub(super) async fn scan(client: &Client, keyspace: &str, prefix: &str) -> Result<Rows> {
+    let call = match prefix {
+        "" => client.scan(keyspace),
+        _ => client.scan_prefix(keyspace, prefix.to_owned()),
+    };
+    let (mut pages, mut rows) = (call.level(Consistency::Eventual).pages(), Rows::new());
+    while let Some(page) = pages.next().await {
+        for row in page?.rows {
+            let key = String::from_utf8_lossy(&row.key.partition).into_owned();
+            rows.insert(key, row.value);
+        }
+    }
+    Ok(rows)
+}
+
+/// Writes incompressible values to the first `count` keys with a prefix, and returns the rows.
+async fn put_random(client: &Client, keyspace: &str, prefix: &str, count: usize) -> Result<Rows> {
+    let row = |number: usize| {
+        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| rand::random::<u8>()).collect();
+        (format!("{prefix}{number}"), Bytes::from(value))
+    };
+    let rows: Vec<(String, Bytes)> = (0..count).map(row).collect();
+    for chunk in rows.chunks(PUTS_AT_ONCE) {
+        let puts = chunk.iter().map(|(key, value)| {
+            let put = client.put(keyspace, key.as_str(), value.clone());
+            let put = put.level(Consistency::Eventual).without_request_id();
+            put.into_future()
+        });
+        let written = try_join_all(puts).await;
+        written.with_context(|| format!("cannot write the rows {prefix}* of {keyspace}"))?;
+    }
+    let rows = rows.into_iter();
+    Ok(rows.map(|(key, it)| (key, Value::Bytes(it))).collect())
+}
