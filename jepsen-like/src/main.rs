@@ -137,6 +137,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Streams(commands::streams::StreamsArgs),
+    /// Measure the cost of edge sites: the hub's CPU time, the traffic after an outage, and an idle site's resources.
+    ///
+    /// Exits with code 1 if a performance target is missed.
+    Sites(commands::sites::SitesArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -158,6 +162,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Security(args)) => commands::security::security(&args),
         Some(Part::Grow(args)) => commands::grow::grow(&args),
         Some(Part::Streams(args)) => commands::streams::streams(&args),
+        Some(Part::Sites(args)) => commands::sites::sites(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),

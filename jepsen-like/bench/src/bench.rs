@@ -33,6 +33,7 @@
 //! - [`age`]: the overhead of many restarts and deletions.
 //! - [`security`]: the cost of TLS, access rules and encryption.
 //! - [`streams`]: change stream latency and replay rate.
+//! - `sites.rs`: the cost of edge sites at the hub, on the link and at a site.
 //! - [`versions`]: throughput, CPU time and latency compared with an earlier binary.
 //! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
@@ -63,6 +64,7 @@ mod redis;
 pub mod repair;
 mod schedule;
 pub mod security;
+pub(crate) mod sites;
 pub mod space;
 pub mod streams;
 pub mod sweep;

@@ -11,6 +11,7 @@ pub mod grow;
 pub mod large;
 pub mod repair;
 pub mod security;
+pub mod sites;
 pub mod space;
 pub mod streams;
 pub mod versions;

@@ -100,6 +100,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
             "hansa-consistency",
             "hansa-jepsen-check",
             "hansa-jepsen-cluster",
+            "hansa-proto",
         ],
         outside: Outside::AnyBut(&["fjall", "sled"]),
     },
