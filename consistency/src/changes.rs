@@ -43,6 +43,7 @@
 //! | `gather.rs` | Combining the pages of several nodes |
 //! | `tail.rs` | Reading once for all readers at a node |
 //! | `replay.rs` | Raw log entries for continuous backups, and their replay |
+//! | `unsent.rs` | The writes that an edge site uploads |
 
 mod chosen;
 mod cursor;
@@ -53,6 +54,7 @@ mod repeats;
 mod replay;
 mod rows;
 mod tail;
+mod unsent;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +80,8 @@ pub use ends::Ends;
 pub use gather::{join, meet};
 pub use replay::{LoggedChange, RowState};
 pub use tail::{CachedPages, Tail};
+#[doc(hidden)]
+pub use unsent::{SiteWrite, Unsent, Written, read_unsent};
 
 /// The kind of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -255,8 +259,18 @@ struct ChangeReader<'a> {
     ended_by: Hlc,
     /// The number of bytes that may still be read or reported.
     budget: usize,
-    /// Whether this is a `read_log` call, which reports the raw deltas of log entries.
-    is_log: bool,
+    purpose: Purpose,
+}
+
+/// The kind of reader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// A change stream.
+    Stream,
+    /// A continuous backup, which gets the raw deltas of log entries.
+    Log,
+    /// The upload of an edge site, which gets expired values too.
+    Upload,
 }
 
 /// Returns about `budget` bytes of the changes since a cursor. If `ends` is given, the page also reports expiries.
@@ -274,7 +288,14 @@ pub fn read(
     ends: Option<&Ends>,
     budget: usize,
 ) -> Result<Page, ChangesError> {
-    read_page(store, resolved, (cursor, filter), ends, budget, false)
+    read_page(
+        store,
+        resolved,
+        (cursor, filter),
+        ends,
+        budget,
+        Purpose::Stream,
+    )
 }
 
 /// Like [`read`], but reports every change of every entry as it was logged. The value of each change in the page is an encoded
@@ -288,7 +309,7 @@ pub fn read_log(
     from: (&Cursor, &Filter),
     budget: usize,
 ) -> Result<Page, ChangesError> {
-    read_page(store, resolved, from, None, budget, true)
+    read_page(store, resolved, from, None, budget, Purpose::Log)
 }
 
 fn read_page(
@@ -297,14 +318,17 @@ fn read_page(
     (cursor, filter): (&Cursor, &Filter),
     ends: Option<&Ends>,
     budget: usize,
-    is_log: bool,
+    purpose: Purpose,
 ) -> Result<Page, ChangesError> {
     let from = cursor.within(resolved);
     let mut reading = ChangeReader {
         store,
         resolved,
         filter,
-        ended_by: ends.map_or(resolved.moment, |_| from.times.newest()),
+        ended_by: match purpose {
+            Purpose::Upload => Hlc::ZERO,
+            Purpose::Stream | Purpose::Log => ends.map_or(resolved.moment, |_| from.times.newest()),
+        },
         from,
         changes: Vec::new(),
         reported: BTreeSet::new(),
@@ -312,7 +336,7 @@ fn read_page(
         possible_repeats: Vec::new(),
         seen: Context::new(),
         budget,
-        is_log,
+        purpose,
     };
     let cut = ends.map_or(Ok(None), |it| reading.cut_for_expiries(it))?;
     let cut = reading.report_entries(cut)?.or(cut);
@@ -356,7 +380,12 @@ impl ChangeReader<'_> {
             let (reported_before, mut reported_bytes) = (self.changes.len(), 0);
             for change in &entry.changes {
                 match self.filter.passes(&change.row) {
-                    true if self.is_log => self.report_logged(change, region, &entry)?,
+                    true if self.purpose == Purpose::Log => {
+                        self.report_logged(change, region, &entry)?
+                    }
+                    true if self.purpose == Purpose::Upload => {
+                        self.report_unsent(change, region, hlc)?
+                    }
                     true if self.resolved.is_strong => self.report_chosen(change, region, hlc),
                     true => self.report(change, region, hlc)?,
                     false => {}

@@ -10,6 +10,7 @@
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
+//! | `site.rs` | Edge sites |
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
 
@@ -24,6 +25,7 @@ mod message;
 mod refusal;
 mod request;
 mod request_ids;
+pub mod site;
 mod task;
 
 pub use durability::{BatchSequence, DiskProgress, EarlyRelease};

@@ -35,6 +35,7 @@
 //! | `causal_history.rs` | The earlier writes that a register write replaced |
 //! | `chains.rs` | Restoring a state into another cluster |
 //! | `restore.rs` | Restoring a value to a time, and undoing changes |
+//! | `site.rs` | The states that edge sites upload and download |
 
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ mod mutants;
 mod quota;
 mod restore;
 mod siblings;
+pub(crate) mod site;
 
 pub use causal_history::CausalHistory;
 #[doc(hidden)]

@@ -30,7 +30,7 @@ use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 pub const DOMAIN: &str = "hansa";
 
 /// The reasons that only a node's request handlers produce. The core's reasons are in [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 22] = [
+pub const EDGE_REASONS: [&str; 23] = [
     "CHANGE_REFUSED",
     "CHANGE_UNDER_WAY",
     "TOO_FAR",
@@ -52,6 +52,7 @@ pub const EDGE_REASONS: [&str; 22] = [
     "RATE_LIMITED",
     "RESIDENCY",
     "KEY_UNREACHABLE",
+    "SITE_DIVERGED",
     "INTERNAL",
 ];
 
@@ -322,6 +323,11 @@ impl Failure {
             })),
             ..Failure::new(Code::PermissionDenied, "RESIDENCY", message)
         }
+    }
+
+    /// An edge site's data does not continue what the hub has received from that site.
+    pub(crate) fn site_diverged(message: impl Into<String>) -> Failure {
+        Failure::new(Code::FailedPrecondition, "SITE_DIVERGED", message)
     }
 
     /// An encryption key cannot be created or read now.

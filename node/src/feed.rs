@@ -8,19 +8,24 @@
 //!
 //! Calls that request expiry events (*ends*) use a separate feed, which tracks the rows that have a time to live.
 
+mod waiters;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Instant;
 
+use bytes::Bytes;
 use hansa_consistency::changes::{CachedPages, ChangesError, Cursor, Ends, Filter, Page, Tail};
-use hansa_consistency::key::{Row, partition_prefix};
 use hansa_consistency::replica::Resolved;
+use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Reason, Refusal};
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
+use self::waiters::{Waiter, Waiters};
 use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};
-use crate::limits::{FEED_BELLS, FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
+use crate::limits::{FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
 use crate::lock::lock;
 
 /// Identifies a feed: its keyspace and level, and whether it reports expirations.
@@ -39,15 +44,13 @@ pub(crate) struct Feed {
     was_asked: AtomicBool,
     /// Notified at every tip.
     pub(crate) moved: Notify,
-    /// Wakes the calls that wait for changes. The first element is notified for any change, and each other element for changes in one hash
-    /// bucket of partition keys.
-    bells: Vec<Notify>,
 }
 
 struct FeedState {
     tail: Tail<Tip>,
     /// The error that the driver or the feed reported instead of a tip, if any.
     refusal: Option<Refusal>,
+    waiters: Waiters,
 }
 
 impl AsRef<Resolved> for Tip {
@@ -69,11 +72,11 @@ impl Feeds {
                 state: Mutex::new(FeedState {
                     tail: Tail::new(FEED_PAGES_MAX, FEED_TAIL_BYTES),
                     refusal: None,
+                    waiters: Waiters::default(),
                 }),
                 ends: ends.then(RwLock::default),
                 was_asked: AtomicBool::new(false),
                 moved: Notify::new(),
-                bells: (0..=FEED_BELLS).map(|_| Notify::new()).collect(),
             });
             let all = Feeds(Arc::clone(&self.0));
             tokio::spawn(all.keep((source, ends), Arc::clone(&feed), driver.clone()));
@@ -141,11 +144,10 @@ impl Feed {
         (tip.or_else(|| state.refusal.clone().map(Err)), cached)
     }
 
-    /// The notification for possible changes to this row's partition key, or to any row if `key` is `None`.
-    pub(crate) fn bell(&self, key: Option<&Row>) -> &Notify {
-        let partition = key.and_then(|it| partition_prefix(it.as_bytes()));
-        let place = |it| 1 + xxhash_rust::xxh3::xxh3_64(it) as usize % FEED_BELLS;
-        &self.bells[partition.map_or(0, place)]
+    /// Subscribes to the changes of the rows whose storage key has this prefix after the bytes of the shard.
+    pub(crate) fn wait_for(&self, prefix: &Bytes) -> Subscription<'_> {
+        let waiter = lock(&self.state).waiters.add(prefix);
+        Subscription { feed: self, waiter }
     }
 
     /// Reads one page from the store. May block on the disk.
@@ -221,23 +223,46 @@ impl Feed {
     /// Caches the next page of the changes up to `tip`, and wakes the calls that wait for those changes.
     fn add(&self, tip: &Arc<Tip>, page: Page) {
         let page = Arc::new(page);
-        let wakes_all = lock(&self.state).tail.add(tip, &page);
+        let mut state = lock(&self.state);
+        let wakes_all = state.tail.add(tip, &page);
+        state.waiters.pass(&page, wakes_all);
+        drop(state);
         self.moved.notify_waiters();
-        if wakes_all {
-            self.bells.iter().for_each(Notify::notify_waiters);
-        } else if !page.changes.is_empty() {
-            self.bell(None).notify_waiters();
-            let rows = page.changes.iter().map(|it| &it.row);
-            rows.for_each(|it| self.bell(Some(it)).notify_waiters());
-        }
     }
 
     fn restart(&self, tip: NewestTip) {
         let mut state = lock(&self.state);
         state.refusal = tip.clone().and_then(Result::err);
         state.tail.restart(tip.and_then(Result::ok));
+        let end = state.tail.tip().map(|it| it.resolved.times.clone());
+        state.waiters.restart(end.unwrap_or_default());
         drop(state);
         self.moved.notify_waiters();
-        self.bells.iter().for_each(Notify::notify_waiters);
+    }
+}
+
+/// A call's wait for the changes under one prefix.
+pub(crate) struct Subscription<'a> {
+    feed: &'a Feed,
+    waiter: Arc<Waiter>,
+}
+
+impl Subscription<'_> {
+    /// Completes when a change may have arrived since the subscription began.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.waiter.bell.notified()
+    }
+
+    /// The timestamps up to which the feed has seen no change under the prefix after `cursor`, if they are known.
+    pub(crate) fn quiet_until(&self, cursor: &Context) -> Option<Context> {
+        lock(&self.feed.state)
+            .waiters
+            .quiet_until(&self.waiter, cursor)
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        lock(&self.feed.state).waiters.remove(&self.waiter);
     }
 }

@@ -5,7 +5,7 @@
 //! same over HTTP belongs in `service/`, not here.
 //!
 //! Every call of `hansa.v1` on the client port is authorized. `Kv` calls are checked in `service/request/serve.rs`,
-//! because their permissions depend on the keys in the request. `Cluster.Join` does its own check. All other calls pass
+//! because their permissions depend on the keys in the request. `Cluster.Join` and `Sites.Describe` do their own checks. All other calls pass
 //! the middleware in `grpc/gate.rs`, which rejects any call that it does not know.
 //!
 //! # Reading order
@@ -16,7 +16,8 @@
 //! 4. `grpc/admin.rs`: `hansa.v1.Admin`, for status, backups and other operations.
 //! 5. `grpc/cluster.rs`: `hansa.v1.Cluster`, for topology changes and joining.
 //! 6. `grpc/security.rs`: `hansa.v1.Security`, for access rules, auditing, keys and erasure.
-//! 7. `grpc/health.rs`: the standard health service.
+//! 7. `grpc/sites.rs`: `hansa.v1.Sites`, for edge sites.
+//! 8. `grpc/health.rs`: the standard health service.
 //!
 //! The modules `backup`, `peer`, `status` and `wire` only re-export items, to keep their released paths valid.
 
@@ -28,6 +29,7 @@ mod kv;
 mod pipe;
 mod progress;
 mod security;
+mod sites;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +42,7 @@ use hansa_proto::v1::cluster_server::ClusterServer;
 use hansa_proto::v1::kv_server::KvServer;
 use hansa_proto::v1::peer_server::PeerServer;
 use hansa_proto::v1::security_server::SecurityServer;
+use hansa_proto::v1::sites_server::SitesServer;
 use tonic::Status;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -110,6 +113,9 @@ pub fn client_routes<H: Health>(
     let ours = Routes::new(kv)
         .add_service(admin)
         .add_service(security)
+        .add_service(SitesServer::new(sites::NodeSites {
+            edge: Arc::clone(edge),
+        }))
         .add_service(ClusterServer::new(cluster::NodeCluster {
             edge: Arc::clone(edge),
         }))

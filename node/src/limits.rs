@@ -311,8 +311,8 @@ pub const FEED_TAIL_BYTES: usize = 4 << 20;
 /// The most pages that a feed keeps in memory, including empty pages.
 pub const FEED_PAGES_MAX: usize = 4096;
 
-/// The number of hash buckets through which a feed wakes waiting readers. A reader of one key is woken by changes to any key in the same
-/// bucket.
+/// Unused, and kept because it was released. A feed indexes its waiting readers by prefix.
+#[doc(hidden)]
 pub const FEED_BELLS: usize = 1024;
 
 /// A feed ends after this long without a request.

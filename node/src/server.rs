@@ -529,6 +529,9 @@ impl ServiceParts<'_> {
         let greeting = Greeting::live(self.names.clone(), me, opened, formats);
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
+        if let Some(hub) = &self.settings.hub {
+            edge.become_site(hub, self.settings);
+        }
         edge.set_compactions(Arc::clone(&self.compactions));
         let follower = ConfigurationFollower {
             settings: self.settings.clone(),

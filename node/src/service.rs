@@ -20,15 +20,17 @@
 //! 4. `service/admin.rs`: status, health, backups and repair.
 //! 5. `service/topology.rs`: changes to the cluster's configuration.
 //! 6. `service/security.rs`: access rules, auditing, encryption and erasure.
+//! 7. `service/sites.rs`: edge sites and their hub.
 
 pub(crate) mod admin;
 pub(crate) mod kv;
 pub(crate) mod request;
 pub(crate) mod security;
+mod sites;
 mod streams;
 mod topology;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::clock::Hlc;
@@ -44,6 +46,7 @@ use self::admin::health::NotServing;
 use self::kv::KvState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
+use self::sites::Link;
 use self::streams::StreamState;
 use self::topology::TopologyState;
 use crate::access::rules::Rules;
@@ -70,6 +73,8 @@ pub struct Edge {
     security: SecurityState,
     admin: AdminState,
     topology: TopologyState,
+    /// The link to the hub, if this node is an edge site.
+    link: OnceLock<Arc<Link>>,
 }
 
 impl Edge {
@@ -121,6 +126,7 @@ impl Edge {
             security,
             admin,
             topology: TopologyState::default(),
+            link: OnceLock::new(),
         })
     }
 
@@ -137,6 +143,8 @@ impl Edge {
             self.purge_dropped_keyspaces(),
             self.log_lost_keyspaces(),
             self.sweep_subject_keys(),
+            self.watch_sites(),
+            Arc::clone(&self).run_link(),
         );
     }
 
@@ -205,8 +213,17 @@ impl Edge {
         done.map_err(|error| Failure::internal(error.to_string()))
     }
 
-    /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.
+    /// Serves a request with the core. At an edge site, the request must also follow the rules of the link.
     async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+        match self.link.get() {
+            // Box this future, so that it does not enlarge the future of every request.
+            Some(link) => Box::pin(self.ask_at_site(link, request)).await,
+            None => self.submit(request).await,
+        }
+    }
+
+    /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.
+    async fn submit(&self, request: Request) -> Result<Reply, Failure> {
         self.check_joined()?;
         let late = match request.command.is_read() {
             true => Applied::No,

@@ -73,7 +73,11 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
     match (command, level) {
         // A restore is allowed even in a `strong_only` keyspace, which rejects other eventual writes. The client then runs a strong
         // operation on each restored row, which makes the row part of the chosen value.
-        (Command::Merge(..), Level::Eventual) => Ok(()),
+        (Command::Merge(..) | Command::Copy(..), Level::Eventual) => Ok(()),
+        (Command::Copy(..), _) | (Command::GetState(_), Level::Strong) => refuse(
+            Reason::LevelNotSupported,
+            "the link of an edge site does not use this level",
+        ),
         (Command::Merge(..), Level::Session | Level::Strong) => refuse(
             Reason::LevelNotSupported,
             "rows from a backup can be restored only at level eventual",

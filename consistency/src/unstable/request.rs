@@ -15,6 +15,7 @@ use crate::register::{Alteration, Expect};
 use crate::request::{Found, Level, Receipt, ScannedRow};
 use crate::session::Context;
 use crate::topology::ValueType;
+use crate::value::site::RowCopy;
 use crate::value::{Seen, State};
 
 /// An operation on one row or on a range of rows.
@@ -43,11 +44,15 @@ pub enum Command {
     /// Adds an item to a distinct count. Adding the same item again has no effect.
     AddItem(Row, Bytes),
     /// Applies all of these changes or none. Each change is to a different row under the partition key of the given
-    /// row. Level eventual or session only.
+    /// row. Level eventual or session only. From stored format 4 on, a change can be a merge of another cluster's row.
     Atomic(Row, Vec<Command>),
     /// Merges a row's state from a backup of the given cluster, keeping the original versions and IDs of its writes. Level eventual only,
     /// even in a keyspace that otherwise requires strong writes.
     Merge(Row, ClusterId, State),
+    /// Reads a row's encoded [`State`] as a value. Level eventual or session only, and from stored format 4 on.
+    GetState(Row),
+    /// Replaces a row at an edge site with the hub's row. Level eventual only.
+    Copy(Row, RowCopy),
     /// Reads rows in order. Level eventual or session only.
     Scan(Scan),
 }
@@ -76,6 +81,8 @@ impl Command {
             | Command::RemoveElement(row)
             | Command::AddItem(row, _)
             | Command::Atomic(row, _)
+            | Command::GetState(row)
+            | Command::Copy(row, _)
             | Command::Merge(row, ..) => Ok(row),
             Command::Scan(scan) => Err(scan),
         }
@@ -86,7 +93,8 @@ impl Command {
         let one_of = |types: &[ValueType]| holds.is_some_and(|holds| types.contains(&holds));
         match self {
             Command::Scan(_) => true,
-            Command::Get(_) => holds.is_some(),
+            Command::Get(_) | Command::GetState(_) => holds.is_some(),
+            Command::Copy(_, copy) => holds.is_some_and(|holds| copy.fits(holds)),
             Command::Put(..) | Command::CompareAndSet(..) => {
                 one_of(&[ValueType::Register, ValueType::Multi])
             }
@@ -108,7 +116,10 @@ impl Command {
 
     /// Whether the command changes nothing.
     pub fn is_read(&self) -> bool {
-        matches!(self, Command::Get(_) | Command::Scan(_))
+        matches!(
+            self,
+            Command::Get(_) | Command::GetState(_) | Command::Scan(_)
+        )
     }
 
     /// The word used in metrics and logs.
@@ -126,7 +137,17 @@ impl Command {
             Command::AddItem(..) => "add_item",
             Command::Atomic(..) => "atomic",
             Command::Merge(..) => "merge",
+            Command::GetState(_) => "get_state",
+            Command::Copy(..) => "copy",
             Command::Scan(_) => "scan",
+        }
+    }
+
+    /// The changes of an atomic write, or else the command itself.
+    pub fn parts(&self) -> &[Command] {
+        match self {
+            Command::Atomic(_, parts) => parts,
+            single => std::slice::from_ref(single),
         }
     }
 }

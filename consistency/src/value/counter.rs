@@ -13,6 +13,8 @@
 //! Updates with a time to live are stored separately (`expiring/counter.rs`). A counter that has only such updates is
 //! garbage-collected after it expires.
 
+use std::collections::BTreeSet;
+
 use crdts::VClock;
 
 use super::expiring::Contributions;
@@ -73,6 +75,27 @@ impl Counter {
     /// One actor's totals of increments and decrements without a time to live, including those that were deleted.
     pub fn totals(&self, actor: Actor) -> (u64, u64) {
         (self.totals.up.get(&actor), self.totals.down.get(&actor))
+    }
+
+    /// The actors that have updates without a time to live.
+    pub(super) fn actors(&self) -> BTreeSet<Actor> {
+        let Totals { up, down } = &self.totals;
+        up.dots.keys().chain(down.dots.keys()).copied().collect()
+    }
+
+    /// The totals and resets of the actors that `keeps` selects.
+    pub(super) fn part_of(&self, keeps: impl Fn(Actor) -> bool) -> Counter {
+        let part = |totals: &Totals| {
+            let mut part = totals.clone();
+            part.up.dots.retain(|actor, _| keeps(*actor));
+            part.down.dots.retain(|actor, _| keeps(*actor));
+            part
+        };
+        Counter {
+            totals: part(&self.totals),
+            reset: self.reset.as_deref().map(|it| Box::new(part(it))),
+            expiring: Contributions::default(),
+        }
     }
 
     /// Creates a counter with the absolute totals of one actor, as a log entry carries it.

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use crdts::LWWReg;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::site::is_site;
 use super::{
     Actor, CausalHistory, Counter, Element, Payload, Quota, Seen, Siblings, State, Update, Writer,
 };
@@ -82,6 +83,21 @@ impl Restorer {
             }
             State::Siblings(siblings) => State::Siblings(self.siblings(siblings.values())),
         }
+    }
+
+    /// Like [`Restorer::copy`], but a counter keeps the totals of edge sites under their own actors. A site uploads its totals, so they
+    /// would otherwise count twice in the restored keyspace.
+    #[doc(hidden)]
+    pub fn restored(self, state: &State) -> State {
+        let State::Counter(counter) = state else {
+            return self.copy(state);
+        };
+        if !counter.actors().into_iter().any(is_site) || state.has_expiry() {
+            return self.copy(state);
+        }
+        let mut restored = self.copy(&State::Counter(counter.part_of(|it| !is_site(it))));
+        restored.merge(&State::Counter(counter.part_of(is_site)));
+        restored
     }
 
     /// The state that turns a row from `after` back into `before`, which is `None` if the row held no value.

@@ -77,7 +77,7 @@ impl Rules {
             let is_held = names.keyspace(keyspace).is_none_or(|(id, ..)| {
                 grant.covers_keyspace(names, names.part_for(id, prefix.as_bytes()))
             });
-            if is_held && grant.covers_caller(names, from) {
+            if is_held {
                 by_keyspace.entry(keyspace).or_default().add(grant, &prefix);
             }
         }
@@ -91,7 +91,6 @@ impl Rules {
                 r#type: id
                     .map_or("", |it| validation::type_name(names, it))
                     .to_owned(),
-                number: id.map_or(0, |it| u32::from(it.0)),
                 downloads: prefixes.downloads.into_iter().map(Bytes::from).collect(),
                 uploads: prefixes.uploads.into_iter().map(Bytes::from).collect(),
                 problem: problem

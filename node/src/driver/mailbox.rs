@@ -90,7 +90,9 @@ fn weight_of(command: &Command) -> usize {
         Command::Merge(_, _, state) => state.size(),
         Command::Alter(_, alteration) => alteration.size(),
         Command::Atomic(_, changes) => changes.iter().map(weight_of).sum(),
+        Command::Copy(_, copy) => copy.size(),
         Command::Get(_)
+        | Command::GetState(_)
         | Command::Delete(_)
         | Command::Increment(..)
         | Command::AddElement(_)

@@ -102,6 +102,15 @@ impl Tip {
         self.with_store(|store| changes::read_log(store, &self.resolved, from, self.room))
     }
 
+    /// Reads about `bytes` of the writes that an edge site has made after a time. May wait for the disk.
+    pub(crate) fn read_unsent(
+        &self,
+        after: Hlc,
+        bytes: usize,
+    ) -> Result<changes::Unsent, ChangesError> {
+        self.with_store(|store| changes::read_unsent(store, &self.resolved, after, bytes))
+    }
+
     /// Finds the rows that have an expiry time. Scans all rows, but stops early if the caller drops the `Arc` behind `by`.
     pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
         self.with_store(|reader| Ends::find(&CancellableReader { reader, by }, &self.resolved))

@@ -8,12 +8,12 @@ use axum::response::Response;
 
 use crate::access::Credentials;
 use crate::service::Edge;
-use crate::service::request::gate::{CALLS, JOIN};
+use crate::service::request::gate::{CALLS, DESCRIBE_SITE, JOIN};
 
 /// Runs before the services of `hansa.v1` on the client port.
 pub(super) async fn gate(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    if !path.starts_with("/hansa.v1.Kv/") && path != JOIN {
+    if !path.starts_with("/hansa.v1.Kv/") && path != JOIN && path != DESCRIBE_SITE {
         let name = CALLS
             .iter()
             .find(|(known, ..)| *known == path)

@@ -338,6 +338,7 @@ impl Edge {
             self.reuse(names),
         )?;
         self.check_can_configure()?;
+        self.check_site_topology(names, &next.names)?;
         self.check_force_removal(names, &next.given_up)?;
         self.reject_move_of_lost_keyspace(names, &next.names)?;
         Ok(next)
@@ -403,7 +404,7 @@ impl Edge {
 
     /// Proposes the change until it is decided. Even an empty change is proposed, to confirm that this node knew the newest
     /// topology.
-    async fn decide(
+    pub(super) async fn decide(
         &self,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {

@@ -1,6 +1,6 @@
 //! The settings of an edge *site*: a one-node cluster that connects to a central cluster, the *hub*.
 //!
-//! A site has no topology file. Its first startup writes a topology with a random cluster ID and no keyspaces to
+//! A site has no topology file. Its first startup writes a topology with a random cluster ID to
 //! `DATA/site.toml`. That file also marks the directory as a site's. Loading the settings writes nothing and does not contact the hub.
 
 use std::fs::{self, File, TryLockError};
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use super::node::Settings;
 use super::topology::name_problem;
 use super::{
-    Join, NodeSettings, Partial, Problem, RegionSettings, SettingsError, TopologySettings,
-    TopologySpec, address_problem,
+    Join, KeyspaceSettings, NodeSettings, Partial, Problem, RegionSettings, SettingsError,
+    TopologySettings, TopologySpec, address_problem,
 };
 use crate::store::Engine;
 use crate::store::directory::{make_durable, replace_file};
@@ -29,6 +29,9 @@ pub(super) const DEFAULTS: [(&str, &str); 4] = [
 ];
 
 const REGION: &str = "site";
+
+/// A local keyspace that every site starts with. A cluster without a keyspace cannot store its own settings, or the state of its link.
+const FIRST_KEYSPACE: &str = "site-local";
 
 /// A site's cluster ID is this prefix and [`ID_DIGITS`] hexadecimal digits.
 const ID_PREFIX: &str = "site-";
@@ -322,7 +325,16 @@ pub(super) fn topology(settings: &Settings) -> Result<TopologySpec, Problem> {
                 client_address: client_address(settings)?,
             }],
         }],
-        keyspaces: Vec::new(),
+        keyspaces: vec![KeyspaceSettings {
+            name: FIRST_KEYSPACE.to_owned(),
+            value_type: "register".to_owned(),
+            regions: vec![REGION.to_owned()],
+            replicas: 1,
+            shards: 1,
+            default_level: "eventual".to_owned(),
+            mixing: "strong_wins".to_owned(),
+            ttl: None,
+        }],
     }))
 }
 

@@ -25,7 +25,7 @@ use super::{WireError, detach, ttl_from_ms};
 /// Encodes a request for another node. `request.deadline` is the remaining time, not a point in time.
 pub(super) fn request_to(request: Request) -> v1::ForwardedRequest {
     v1::ForwardedRequest {
-        command: Some(command_to(request.command)),
+        command: command_to(request.command),
         level: level_to(request.level).into(),
         context: request.context.to_record(),
         request_id: request.request_id.map(|id| v1::ForwardedRequestId {
@@ -64,8 +64,11 @@ pub(super) fn request_from(request: v1::ForwardedRequest) -> Read<Request> {
     })
 }
 
-fn command_to(command: Command) -> WireCommand {
-    match command {
+/// Returns `None` for the command that only an edge site runs, because a site has no other node.
+fn command_to(command: Command) -> Option<WireCommand> {
+    Some(match command {
+        Command::Copy(..) => return None,
+        Command::GetState(row) => WireCommand::GetState(row.as_bytes().clone()),
         Command::Get(row) => WireCommand::Get(row.as_bytes().clone()),
         Command::Put(row, value) => WireCommand::Put(v1::ForwardedPut {
             row: row.as_bytes().clone(),
@@ -104,7 +107,7 @@ fn command_to(command: Command) -> WireCommand {
         }),
         Command::Atomic(key, changes) => {
             let change = |change| v1::ForwardedRequest {
-                command: Some(command_to(change)),
+                command: command_to(change),
                 ..v1::ForwardedRequest::default()
             };
             WireCommand::Atomic(v1::ForwardedAtomic {
@@ -131,12 +134,13 @@ fn command_to(command: Command) -> WireCommand {
                 false => WireCommand::Scan(forwarded),
             }
         }
-    }
+    })
 }
 
 fn command_from(command: WireCommand) -> Read<Command> {
     Ok(match command {
         WireCommand::Get(key) => Command::Get(row(key)?),
+        WireCommand::GetState(key) => Command::GetState(row(key)?),
         WireCommand::Put(put) => Command::Put(row(put.row)?, detach(&put.value)),
         WireCommand::Delete(key) => Command::Delete(row(key)?),
         WireCommand::CompareAndSet(body) => {

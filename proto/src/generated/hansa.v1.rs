@@ -3338,6 +3338,12 @@ pub struct StatusReply {
     /// Advice for the operator if the node has replaced damaged files and still keeps them. Otherwise empty.
     #[prost(string, tag = "41")]
     pub healed: ::prost::alloc::string::String,
+    /// At an edge site, the problems of the link to the hub that need attention, such as an outage. Otherwise empty.
+    #[prost(string, repeated, tag = "42")]
+    pub hub_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// At an edge site, the problems that make it reject writes or that only an operator can fix. Otherwise empty.
+    #[prost(string, repeated, tag = "43")]
+    pub hub_failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4235,6 +4241,8 @@ pub enum UndoOutcome {
     Erased = 5,
     /// The row was left alone, because it is a distinct count, or its total has overflowed.
     Irreversible = 6,
+    /// The row was left alone, because it is a quota that cannot be undone while a replica is unreachable.
+    Deferred = 7,
 }
 impl UndoOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4250,6 +4258,7 @@ impl UndoOutcome {
             Self::WrittenLater => "UNDO_OUTCOME_WRITTEN_LATER",
             Self::Erased => "UNDO_OUTCOME_ERASED",
             Self::Irreversible => "UNDO_OUTCOME_IRREVERSIBLE",
+            Self::Deferred => "UNDO_OUTCOME_DEFERRED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4262,6 +4271,7 @@ impl UndoOutcome {
             "UNDO_OUTCOME_WRITTEN_LATER" => Some(Self::WrittenLater),
             "UNDO_OUTCOME_ERASED" => Some(Self::Erased),
             "UNDO_OUTCOME_IRREVERSIBLE" => Some(Self::Irreversible),
+            "UNDO_OUTCOME_DEFERRED" => Some(Self::Deferred),
             _ => None,
         }
     }
@@ -7627,7 +7637,7 @@ pub struct ForwardedRequest {
     pub max_staleness_us: ::core::option::Option<u64>,
     #[prost(
         oneof = "forwarded_request::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41"
     )]
     pub command: ::core::option::Option<forwarded_request::Command>,
 }
@@ -7668,6 +7678,9 @@ pub mod forwarded_request {
         AddItem(super::ForwardedItem),
         #[prost(message, tag = "22")]
         Alter(super::ForwardedAlter),
+        /// Reads the encoded state of the row with this storage key. Requires format 4.
+        #[prost(bytes, tag = "41")]
+        GetState(::prost::bytes::Bytes),
     }
 }
 /// Writes a register.
@@ -9359,17 +9372,14 @@ pub struct KeyspaceLink {
     /// `register`, `counter`, `set` or `map`.
     #[prost(string, tag = "2")]
     pub r#type: ::prost::alloc::string::String,
-    /// The keyspace's number at the hub. It changes if the keyspace is dropped, purged and created again.
-    #[prost(uint32, tag = "3")]
-    pub number: u32,
     /// The partition key prefixes to download, in order. None of them is a prefix of another.
-    #[prost(bytes = "bytes", repeated, tag = "4")]
+    #[prost(bytes = "bytes", repeated, tag = "3")]
     pub downloads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// The partition key prefixes to upload, in the same form.
-    #[prost(bytes = "bytes", repeated, tag = "5")]
+    #[prost(bytes = "bytes", repeated, tag = "4")]
     pub uploads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// The reason why the link cannot be used now, or empty. The site keeps its rows and its unsent writes meanwhile.
-    #[prost(string, tag = "6")]
+    #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
 }
 /// A row, or a change to a row.
@@ -9447,9 +9457,12 @@ pub struct DownloadRequest {
     /// How long to wait for a change, in milliseconds. At most 30,000.
     #[prost(uint32, tag = "6")]
     pub wait_ms: u32,
-    /// If not empty, the reply has exactly these counters, also the deleted ones, and no cursor. At most 1,000.
+    /// If not empty, the reply has only these counters, also the deleted ones, as of `cursor` or later. At most 1,000.
     #[prost(message, repeated, tag = "7")]
     pub counters: ::prost::alloc::vec::Vec<SiteRow>,
+    /// As in UploadRequest.
+    #[prost(string, tag = "8")]
+    pub name: ::prost::alloc::string::String,
 }
 /// A page of rows and changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9476,6 +9489,10 @@ pub struct DownloadReply {
     /// The hub's time, in Unix milliseconds.
     #[prost(uint64, tag = "7")]
     pub server_ms: u64,
+    /// Set if this node lacks changes that the site has received, so that `rows` may be older than the site's rows. The
+    /// site must save this cursor before it writes them, or it could miss the newer changes after a crash.
+    #[prost(string, tag = "8")]
+    pub rewound_cursor: ::prost::alloc::string::String,
 }
 /// A page of a site's writes to one keyspace.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9733,7 +9750,7 @@ pub mod sites_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the caller's links and the hub's time. Requires a `download` or `upload` grant.
+        /// Returns the caller's links and the hub's time. Any user of the access rules may call it.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeSiteRequest>,
@@ -9848,7 +9865,7 @@ pub mod sites_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SitesServer.
     #[async_trait]
     pub trait Sites: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the caller's links and the hub's time. Requires a `download` or `upload` grant.
+        /// Returns the caller's links and the hub's time. Any user of the access rules may call it.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeSiteRequest>,

@@ -50,11 +50,7 @@ impl Replica {
         match &request.command {
             Command::Scan(scan) => self.prefetch_scan(now, request, scan, reads),
             command => {
-                let parts = match command {
-                    Command::Atomic(_, parts) => parts.as_slice(),
-                    single => std::slice::from_ref(single),
-                };
-                for row in parts.iter().filter_map(Command::row) {
+                for row in command.parts().iter().filter_map(Command::row) {
                     match request.level {
                         Level::Strong => self.prefetch_register(row, reads),
                         Level::Eventual | Level::Session => prefetch_row(row, reads),

@@ -90,13 +90,15 @@ fn is_change(command: &Command) -> bool {
         | Command::Increment(..)
         | Command::AddElement(_)
         | Command::RemoveElement(_)
-        | Command::AddItem(..) => true,
+        | Command::AddItem(..)
+        | Command::Merge(..)
+        | Command::Copy(..) => true,
         Command::Get(_)
+        | Command::GetState(_)
         | Command::Scan(_)
         | Command::CompareAndSet(..)
         | Command::Alter(..)
         | Command::Replace(..)
-        | Command::Merge(..)
         | Command::Atomic(..) => false,
     }
 }
@@ -105,6 +107,7 @@ fn is_change(command: &Command) -> bool {
 fn payload(change: &Command) -> usize {
     match change {
         Command::Put(_, bytes) | Command::AddItem(_, bytes) => bytes.len(),
+        Command::Merge(_, _, state) => state.size(),
         _ => 0,
     }
 }

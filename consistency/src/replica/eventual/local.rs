@@ -34,10 +34,11 @@ impl Replica {
         };
         let request = job.request.clone();
         let result = match &request.command {
-            Command::Get(row) => self.read_row(turn, &request, row),
+            Command::Get(row) | Command::GetState(row) => self.read_row(turn, &request, row),
             Command::Scan(scan) => self.serve_scan(turn, &request, scan, shard),
             _ => {
-                let admitted = self.admit_merge(&request.command);
+                let mut parts = request.command.parts().iter();
+                let admitted = parts.try_for_each(|it| self.admit_merge(it));
                 match admitted.and_then(|()| self.write_row(turn, id, &request, shard)) {
                     Ok(()) => return,
                     Err(refusal) => Err(refusal),
@@ -58,7 +59,14 @@ impl Replica {
             .map_err(|damage| self.handle_damage(turn, damage))?;
         let state = record.as_ref().map(|r| &r.state);
         let moment = self.moment_for(turn, request);
-        let answer = answer_at(state, moment)?;
+        let answer = match request.command {
+            Command::GetState(_) => Answer::Read {
+                found: state.map_or(Found::Nothing, |it| Found::Value(it.to_record())),
+                etag: Bytes::new(),
+                expires_at: state.map_or(Hlc::ZERO, State::expires_at),
+            },
+            _ => answer_at(state, moment)?,
+        };
         let is_removed = |it: &Record| matches!(&it.state, State::Element(it) if !it.is_live());
         let mut seen = record
             .as_ref()
@@ -351,7 +359,18 @@ impl Replica {
             Command::RemoveElement(_) => State::Element(self.removal(before)),
             Command::AddItem(_, item) => State::Distinct(Distinct::of(item)),
             Command::Merge(_, cluster, state) => self.merged_here(*cluster, state),
+            Command::Copy(row, copy) => {
+                let mut observed = before.cloned();
+                for change in self.uncommitted_changes(row) {
+                    let observed = observed.get_or_insert_with(|| change.state.clone());
+                    observed.merge(&change.state);
+                }
+                let holds = value_type.unwrap_or(ValueType::Register);
+                let change = copy.change(holds, observed.as_ref(), dot, hlc, self.rules);
+                change.map_err(overflow)?
+            }
             Command::Get(_)
+            | Command::GetState(_)
             | Command::Scan(_)
             | Command::CompareAndSet(..)
             | Command::Alter(..)

@@ -4,7 +4,7 @@
 //! reading entries, each keyspace's history is divided into *segments*. Truncation adds entries to the open segment. That segment is closed
 //! when it has used its fraction of the age or size limit, and each log then records its position in a *mark*. The oldest segment is
 //! discarded as a whole. If the history is too large, the largest keyspace loses a segment, so a bulk load does not shorten the history of
-//! smaller keyspaces.
+//! smaller keyspaces. An edge site keeps the segments with unsent writes beyond both limits.
 //!
 //! For example, with a limit of 16 hours and 16 segments, a segment is closed every hour. Suppose that a log has the
 //! marks (09:00, entry 120) and (10:00, entry 300). At 01:00 on the next day, the first segment expires. The log's
@@ -33,6 +33,7 @@ use crate::limits::{HISTORY_ENTRY_BYTES, HISTORY_LEAST_MS, HISTORY_SEGMENTS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::unstable::Effect;
+use crate::unstable::site::HeldHistory;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
@@ -376,11 +377,44 @@ impl Replica {
         }
     }
 
+    /// Whether this node is an edge site that may not have uploaded all entries of the keyspace's oldest segment.
+    fn oldest_segment_is_unsent(&self, turn: &Turn<'_>, keyspace: KeyspaceId) -> bool {
+        if !self.peers.is_empty() {
+            return false;
+        }
+        let held = match self.record(turn, &HeldHistory::row()) {
+            Ok(record) => record.and_then(|it| it.state.bytes().map(HeldHistory::from_record)),
+            Err(_) => return true,
+        };
+        let after = match held {
+            Some(Ok(held)) => held.0.get(&keyspace).copied(),
+            Some(Err(_)) => return true,
+            None => None,
+        };
+        let history = &self.logs.history;
+        let oldest = history
+            .keyspaces
+            .get(&keyspace)
+            .and_then(|it| it.closed.front());
+        let shards = history.shards.range(ShardId::all_of(keyspace));
+        let mut marks = shards
+            .flat_map(|it| it.1.0.values())
+            .filter_map(|it| it.marks.first());
+        after.zip(oldest).is_some_and(|(after, (closed, _))| {
+            marks.any(|it| it.closed <= *closed && it.end.1 > after)
+        })
+    }
+
     /// Discards the oldest segment of a keyspace if it was closed at or before `by`. Returns whether it did.
     fn drop_segment(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, by: Hlc) -> bool {
+        let segments = self.logs.history.keyspaces.get(&keyspace);
+        if !segments.is_some_and(|it| it.has_older(by))
+            || self.oldest_segment_is_unsent(turn, keyspace)
+        {
+            return false;
+        }
         let history = &mut self.logs.history;
         let segments = history.keyspaces.get_mut(&keyspace);
-        let segments = segments.filter(|it| it.has_older(by));
         let Some((closed, _)) = segments.and_then(|it| it.closed.pop_front()) else {
             return false;
         };

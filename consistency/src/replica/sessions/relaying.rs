@@ -43,7 +43,15 @@ impl Replica {
         for (shard, source) in sources {
             pulls.entry(source).or_default().push(shard);
         }
-        for (source, shards) in pulls {
+        for (source, mut shards) in pulls {
+            // The queue of pulls is bounded, so start with the shards that have waited longest.
+            shards.sort_by_cached_key(|shard| {
+                let writers = self
+                    .shards
+                    .get(shard)
+                    .map(|it| it.placement.writers().nodes());
+                writers.and_then(|it| it.map(|node| self.closed_timestamp(*shard, node)).min())
+            });
             self.catch_up(turn, source, shards.into_iter().map(|it| (it, 1)));
         }
     }

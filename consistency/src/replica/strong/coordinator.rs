@@ -764,7 +764,11 @@ pub(super) fn operation_of(
         Command::AddElement(_) => Action::AddElement,
         Command::RemoveElement(_) => Action::RemoveElement,
         Command::AddItem(_, item) => Action::AddItem(item.clone()),
-        Command::Atomic(..) | Command::Merge(..) | Command::Scan(_) => return None,
+        Command::Atomic(..)
+        | Command::Merge(..)
+        | Command::GetState(_)
+        | Command::Copy(..)
+        | Command::Scan(_) => return None,
     };
     Some(Operation {
         action,

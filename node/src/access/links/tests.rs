@@ -260,7 +260,6 @@ fn links_are_sorted_and_have_no_nested_prefixes() {
         v1::KeyspaceLink {
             keyspace: "stock".to_owned(),
             r#type: "counter".to_owned(),
-            number: 2,
             downloads: prefixes(&["all/", "shop-1/"]),
             uploads: prefixes(&["shop-1/"]),
             ..Default::default()
@@ -273,10 +272,8 @@ fn links_are_sorted_and_have_no_nested_prefixes() {
 }
 
 #[test]
-fn links_respect_from_and_held_in() {
+fn links_respect_held_in() {
     for (limits, count) in [
-        (r#"prefix = "fr/", from = ["eu"]"#, 1),
-        (r#"prefix = "fr/", from = ["us"]"#, 0),
         (r#"prefix = "de/", held_in = ["eu"]"#, 1),
         (r#"prefix = "fr/", held_in = ["eu"]"#, 0),
     ] {

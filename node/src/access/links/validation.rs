@@ -159,6 +159,14 @@ fn form_problem(grant: &Grant) -> Option<Problem> {
             "remove this field",
         ));
     }
+    if grant.from.is_some() {
+        // The grant would come and go as the site fails over between regions, and the site would delete its copy each time.
+        return Some(Problem::new(
+            "from",
+            "a `download` or `upload` grant cannot have `from`",
+            "remove this field, and give the sites of each region their own role",
+        ));
+    }
     placeholder_problem(grant.prefix.as_deref()?)
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use hansa_backup::page::PageBuilder;
 use hansa_consistency::codec::{DecodeError, Encode as _};
@@ -25,7 +26,7 @@ use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::topology::{Keyspace, Mixing};
-use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request, Scan};
+use hansa_consistency::unstable::{Command, Reason, Refusal, Request, Scan};
 use hansa_consistency::value::State;
 use hansa_consistency::version::Ballot;
 use hansa_proto::v1;
@@ -291,15 +292,31 @@ impl Edge {
         {
             return Ok(());
         }
+        self.merge_durably(policy, deadline, Command::Merge(row, cluster, state))
+            .await
+    }
+
+    /// Runs a merge, or an atomic write of merges, so that all later strong operations see it.
+    pub(in crate::service) async fn merge_durably(
+        &self,
+        policy: &Keyspace,
+        deadline: Duration,
+        merge: Command,
+    ) -> Result<(), Failure> {
+        let rows: Vec<Row> = merge
+            .parts()
+            .iter()
+            .filter_map(Command::row)
+            .cloned()
+            .collect();
         // Write to enough regions that every majority includes one of them.
         let names = self.names();
         let regions = names
             .topology()
-            .voting_regions(row.shard().keyspace)
+            .voting_regions(merge.shard().keyspace)
             .count()
             .max(1);
         let further = (regions - majority(regions)) as u8;
-        let merge = Command::Merge(row.clone(), cluster, state);
         self.ask(plain(merge, Level::Eventual, further, deadline))
             .await?;
         // If the keyspace accepts eventual writes and has one replica per region, the strong read below is not needed. With several
@@ -310,14 +327,15 @@ impl Edge {
         // A later conditional write must see the merged row. But a proposer may skip the prepare phase with a ballot that it reserved
         // during its previous write, and would then miss the row. A strong read prevents this, because it makes a quorum accept, under a
         // new ballot, a value that includes the row.
-        let absorbed: Result<Reply, Failure> = self
-            .ask(plain(Command::Get(row), Level::Strong, 0, deadline))
-            .await;
-        match absorbed {
-            // The read has merged the row into the chosen value. It failed only because the counter's total overflows.
-            Err(failure) if failure.reason == Reason::Overflow.name() => Ok(()),
-            other => other.map(drop),
+        let read = |row| self.ask(plain(Command::Get(row), Level::Strong, 0, deadline));
+        for absorbed in join_all(rows.into_iter().map(read)).await {
+            match absorbed {
+                // The read has merged the row into the chosen value. It failed only because the counter's total overflows.
+                Err(failure) if failure.has_reason(Reason::Overflow) => {}
+                other => drop(other?),
+            }
         }
+        Ok(())
     }
 }
 
@@ -333,7 +351,7 @@ fn scan_first_row(shard: ShardId, deadline: Duration) -> Request {
 }
 
 /// Marks a row's failure as possibly applied, because the request may have written other rows.
-fn partly_applied(mut failure: Failure) -> Failure {
+pub(in crate::service) fn partly_applied(mut failure: Failure) -> Failure {
     failure.applied = Applied::Maybe;
     failure
 }

@@ -42,7 +42,15 @@ pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Security/Audit", "audit", Verb::Audit),
     ("/hansa.v1.Security/Keys", "keys", Verb::Status),
     ("/hansa.v1.Security/Erase", "erase", Verb::Erase),
+    (DESCRIBE_SITE, "describe_site", Verb::Link),
+    ("/hansa.v1.Sites/Download", "download", Verb::Download),
+    ("/hansa.v1.Sites/Upload", "upload", Verb::Link),
+    ("/hansa.v1.Sites/List", "sites", Verb::Status),
+    ("/hansa.v1.Sites/Reset", "reset_site", Verb::Operate),
 ];
+
+/// The path of `Sites.Describe`. Its handler does the authorization, because a site must also learn that its last grant was withdrawn.
+pub(crate) const DESCRIBE_SITE: &str = "/hansa.v1.Sites/Describe";
 
 /// The path of `Cluster.Join`. Its handler does the authorization, because a joining node is admitted by its certificate before any
 /// topology includes it.

@@ -86,8 +86,6 @@ enum Start {
 struct ChangesQuery {
     start: Start,
     filter: Filter,
-    /// If the request follows a single partition key, a row with that key.
-    key: Option<Row>,
     current_only: bool,
     /// Whether to return the changes in the form in which they were logged, as `Admin.ReadLog` does for continuous backups.
     is_log: bool,
@@ -114,10 +112,50 @@ impl Edge {
         request: v1::ChangesRequest,
         within: TransportTimeout,
     ) -> Result<v1::ChangesReply, Failure> {
-        let (asked, wanted) = self.parse_changes_request(&request, within)?;
+        let (asked, mut served) = self.changed_rows(&request, within).await?;
+        served.staleness = self.with_download_lag(asked.source.0, &request, served.staleness);
+        self.changes_reply(&asked, served)
+    }
+
+    /// Like `changes`, but returns the core's page and the text of its cursor. If the page has moved the request's cursor back, the third
+    /// value is the cursor from which the page was read. Otherwise it is empty.
+    pub(in crate::service) async fn page_of_changes(
+        &self,
+        request: &v1::ChangesRequest,
+    ) -> Result<(ServedPage, String, String), Failure> {
+        let (asked, served) = self.changed_rows(request, None).await?;
+        let (end, mut rewound) = (&served.page.cursor, String::new());
+        if served.page.again
+            && let Start::Cursor(start) = self.parse_changes_request(request, None)?.1.start
+        {
+            let mut times = Context::new();
+            for (region, time) in end.times.iter() {
+                times.raise(region, time.min(start.times.get(region)));
+            }
+            times.set_stage(end.times.stage().min(start.times.stage()));
+            rewound = self.cursor_text(&asked, &Cursor { times, ..start });
+        }
+        let cursor = self.cursor_text(&asked, end);
+        Ok((served, cursor, rewound))
+    }
+
+    /// The timestamps of the cursor from which a request starts. Empty if it has no cursor.
+    pub(in crate::service) fn cursor_times(
+        &self,
+        request: &v1::ChangesRequest,
+    ) -> Result<Context, Failure> {
+        Ok(self.parse_changes_request(request, None)?.1.passed)
+    }
+
+    async fn changed_rows(
+        &self,
+        request: &v1::ChangesRequest,
+        within: TransportTimeout,
+    ) -> Result<(ReplyOptions, ServedPage), Failure> {
+        let (asked, wanted) = self.parse_changes_request(request, within)?;
         // Box the large futures of `gather`, so that they do not enlarge the future of every waiting call.
         let elsewhere = match self.cut_off_from_stable(&asked) {
-            Some(why) => Box::pin(self.gather(&request, &asked, &wanted, why))
+            Some(why) => Box::pin(self.gather(request, &asked, &wanted, why))
                 .await
                 .ok(),
             None => None,
@@ -126,7 +164,7 @@ impl Edge {
             Some(served) => Ok(served),
             None => match self.read_here(&asked, wanted.clone()).await {
                 Err(failure) if is_specific_to_node(&failure) => {
-                    Box::pin(self.gather(&request, &asked, &wanted, failure)).await
+                    Box::pin(self.gather(request, &asked, &wanted, failure)).await
                 }
                 served => served,
             },
@@ -135,7 +173,7 @@ impl Edge {
         let served = served?;
         let told = served.page.changes.len();
         self.metrics.streams.told.inc_by(told as u64);
-        self.changes_reply(&asked, served)
+        Ok((asked, served))
     }
 
     /// Returns the reason if the stable time has stopped at this node because it cannot reach some replicas. Other nodes of its region may
@@ -231,10 +269,7 @@ impl Edge {
     ) -> Result<(Page, Arc<Tip>), Failure> {
         loop {
             // Subscribe before reading, so that no notification is missed.
-            let (moved, changed) = (
-                feed.moved.notified(),
-                feed.bell(wanted.key.as_ref()).notified(),
-            );
+            let (moved, waiter) = (feed.moved.notified(), feed.wait_for(&wanted.filter.prefix));
             let closing = self.streams.changes.closing.notified();
             self.check_accepts_clients()?;
             let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
@@ -256,7 +291,10 @@ impl Edge {
                         return Ok((page, tip));
                     }
                     wanted.start = Start::Cursor(page.cursor);
-                    (changed, if page.more { now } else { wanted.waits_until })
+                    (
+                        waiter.changed(),
+                        if page.more { now } else { wanted.waits_until },
+                    )
                 }
             };
             let (bell, closing) = (pin!(bell), pin!(closing));
@@ -264,6 +302,14 @@ impl Edge {
                 () = bell => {}
                 () = closing => {}
                 () = sleep_until(until) => {}
+            }
+            // Skip the changes to other rows without reading them, or every waiting call would cost time for every write.
+            if let Start::Cursor(cursor) = &mut wanted.start
+                && cursor.place.is_none()
+                && !wanted.is_log
+                && let Some(times) = waiter.quiet_until(&cursor.times)
+            {
+                cursor.times = times;
             }
         }
     }
@@ -462,7 +508,6 @@ impl ChangesQuery {
                 .unwrap_or_default(),
             start,
             filter,
-            key: None,
             current_only: false,
             is_log: false,
             waits_until: now + wait.min(most),

@@ -13,6 +13,7 @@ mod repair;
 mod repeated;
 mod restart;
 mod single_node;
+mod sites;
 mod supervisor;
 mod support;
 mod three_nodes;

@@ -304,7 +304,7 @@ impl Edge {
         let Some(state) = self.unless_erased(to, archived, state).await? else {
             return Ok(false);
         };
-        self.merge_restored(to, row, to.restorer.copy(&state))
+        self.merge_restored(to, row, to.restorer.restored(&state))
             .await?;
         Ok(true)
     }

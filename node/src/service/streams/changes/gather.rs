@@ -83,6 +83,13 @@ struct Gathering<'a> {
     shares: BTreeMap<NodeId, Vec<u32>>,
 }
 
+/// Where the next page of a gathered call ends.
+enum PageEnd {
+    At(Context),
+    /// No node has a change, according to these replies.
+    Quiet(Vec<ServedPage>),
+}
+
 fn not_here(why: &str) -> Failure {
     Failure::rejected(
         Reason::NotHere,
@@ -273,17 +280,13 @@ impl Gathering<'_> {
         let cursor = match &self.wanted.start {
             Start::Cursor(cursor) => cursor.clone(),
             start => {
-                let mut now = self.all(&self.from(None), None).await?;
+                let now = self.all(&self.from(None), None).await?;
                 let times = self.meet(&now, &[]);
                 let cursor = Cursor { times, place: None };
                 match start {
                     Start::Time(moment) => return self.page_since(cursor, *moment).await,
                     Start::Rows => cursor.with_rows(),
-                    _ => {
-                        now.iter_mut()
-                            .for_each(|it| it.page.cursor = cursor.clone());
-                        return self.join(now).map_err(|_| (None, late()));
-                    }
+                    _ => return self.empty_page(now),
                 }
             }
         };
@@ -305,7 +308,10 @@ impl Gathering<'_> {
     /// Returns the first page after `cursor` that has something to report, or an empty page when the wait is over.
     async fn page_after(&self, mut cursor: Cursor) -> Result<ServedPage, NodeFailure> {
         loop {
-            let until = self.until(&cursor).await?;
+            let until = match self.until(&cursor).await? {
+                PageEnd::At(until) => until,
+                PageEnd::Quiet(shares) => return self.empty_page(shares),
+            };
             let served = self.read(&cursor, until).await?;
             if served.page.has_news()
                 || cursor.place.is_some()
@@ -319,7 +325,7 @@ impl Gathering<'_> {
 
     /// Determines the timestamps at which the next page ends. If no node has a change, waits for one until the request's wait time is
     /// over.
-    async fn until(&self, cursor: &Cursor) -> Result<Context, NodeFailure> {
+    async fn until(&self, cursor: &Cursor) -> Result<PageEnd, NodeFailure> {
         let times = Cursor {
             place: None,
             ..cursor.clone()
@@ -330,19 +336,43 @@ impl Gathering<'_> {
         };
         let mut looks = self.all(&request, None).await?;
         if looks.iter().any(|it| it.page.again) {
-            return Ok(self.meet(&looks, &[&cursor.times]));
+            return Ok(PageEnd::At(self.meet(&looks, &[&cursor.times])));
         }
-        let is_quiet = !looks.iter().any(|it| it.page.has_news() || it.page.more);
-        if is_quiet && cursor.place.is_none() && Instant::now() < self.wanted.waits_until {
+        let is_quiet = |it: &ServedPage| !it.page.has_news() && !it.page.more;
+        if looks.iter().all(is_quiet)
+            && cursor.place.is_none()
+            && Instant::now() < self.wanted.waits_until
+        {
             let wait = |it: &NodeId| self.ask(*it, request.clone(), self.wanted.waits_until, None);
             let waits = self.shares.keys().map(|it| Box::pin(wait(it)));
-            looks.push(select_all(waits).await.0?);
+            let (first, _, others) = select_all(waits).await;
+            let mut waited = vec![first?];
+            if waited.iter().all(is_quiet) {
+                // The wait is over for all nodes. If none has a change, they need not read the logs of that time again.
+                waited.extend(try_join_all(others).await?);
+                if waited.iter().all(is_quiet) {
+                    return Ok(PageEnd::Quiet(waited));
+                }
+            }
+            looks.extend(waited);
         }
         let mut until = cursor.times.clone();
         looks
             .iter()
             .for_each(|it| until.join(&it.page.cursor.times));
-        Ok(until)
+        Ok(PageEnd::At(until))
+    }
+
+    /// Joins shares that have no changes into a page that ends where the earliest of them ends.
+    fn empty_page(&self, mut shares: Vec<ServedPage>) -> Result<ServedPage, NodeFailure> {
+        let times = self.meet(&shares, &[]);
+        for share in &mut shares {
+            share.page.cursor = Cursor {
+                times: times.clone(),
+                place: None,
+            };
+        }
+        self.join(shares).map_err(|_| (None, late()))
     }
 
     /// Reads every node's share up to the timestamps `until`. If a node's page ends earlier, repeats with the earlier timestamps, until

@@ -75,7 +75,6 @@ impl Edge {
         let read = (level == ChangeLevel::Strong && matches!(start, Start::Rows))
             .then(|| target.any_row(&request.key, &request.sort_prefix, None));
         let wanted = ChangesQuery {
-            key: target.any_row(&request.key, b"", None).ok(),
             current_only: request.current_only,
             ..ChangesQuery::new(start, filter(target, request)?, wait, budget)
         };

@@ -1,0 +1,144 @@
+//! Reads the writes that an edge site uploads from the site's own logs.
+//!
+//! Unlike a change stream, the read includes the values that have expired at the site, and omits the rows that the site has copied from its
+//! hub. Like a change stream, it reports each version of a register once, although a strong read can log that version again.
+
+use bytes::Bytes;
+
+use super::{ChangeReader, ChangesError, Cursor, Filter, Purpose, RowChange, read_page};
+use crate::clock::Hlc;
+use crate::key::{RegionId, Row};
+use crate::port::{Damaged, Reader};
+use crate::record::Change;
+use crate::replica::Resolved;
+use crate::request::Found;
+use crate::value::State;
+use crate::value::site::is_hub;
+use crate::version::{Ballot, Tag};
+
+/// The content of a site's write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Written {
+    /// A register's value, or `None` for a delete.
+    Register(Option<Bytes>),
+    /// The site's totals of increments and decrements after the write.
+    Counter((u64, u64)),
+}
+
+/// A site's write to one row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SiteWrite {
+    /// The row.
+    pub row: Row,
+    /// The content.
+    pub written: Written,
+    /// The timestamp of the log entry, which the rows of an atomic write share.
+    pub logged: Hlc,
+}
+
+/// A page of a site's writes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Unsent {
+    /// The writes, oldest first.
+    pub writes: Vec<SiteWrite>,
+    /// The time up to which the logs were read.
+    pub until: Hlc,
+    /// Whether more entries are available immediately.
+    pub more: bool,
+    /// Whether the logs had any entry in this time, even one without a write to upload.
+    pub has_entries: bool,
+}
+
+/// Reads about `budget` bytes of the log entries after a time, in a cluster with one region.
+///
+/// # Errors
+/// [`ChangesError`] if the page could miss a write.
+pub fn read_unsent(
+    store: &dyn Reader,
+    resolved: &Resolved,
+    after: Hlc,
+    budget: usize,
+) -> Result<Unsent, ChangesError> {
+    let cursor = Cursor {
+        times: resolved.each(|_, _| after),
+        place: None,
+    };
+    let filter = Filter::all(resolved);
+    let page = read_page(
+        store,
+        resolved,
+        (&cursor, &filter),
+        None,
+        budget,
+        Purpose::Upload,
+    )?;
+    let write = |it: RowChange| SiteWrite {
+        written: match it.found {
+            Found::Value(value) => Written::Register(Some(value)),
+            Found::Total(_) => Written::Counter(totals_in(&it.etag)),
+            _ => Written::Register(None),
+        },
+        row: it.row,
+        logged: it.logged,
+    };
+    Ok(Unsent {
+        writes: page.changes.into_iter().map(write).collect(),
+        until: page.cursor.times.newest().max(after),
+        more: page.more,
+        has_entries: resolved.has_news(&cursor.times),
+    })
+}
+
+/// A counter's totals pass through the reader as the version of its change.
+fn version_of((increments, decrements): (u64, u64)) -> Bytes {
+    [increments.to_be_bytes(), decrements.to_be_bytes()]
+        .concat()
+        .into()
+}
+
+fn totals_in(version: &[u8]) -> (u64, u64) {
+    let total = |bytes: Option<&[u8; 8]>| bytes.map_or(0, |it| u64::from_be_bytes(*it));
+    (total(version.first_chunk()), total(version.last_chunk()))
+}
+
+impl ChangeReader<'_> {
+    /// Reports one change of an entry if an application at the site has made it.
+    pub(super) fn report_unsent(
+        &mut self,
+        change: &Change,
+        region: RegionId,
+        hlc: Hlc,
+    ) -> Result<(), Damaged> {
+        let state = &change.state;
+        match state {
+            State::Register(register) if !is_hub(register.marker.writer()) => {
+                // A strong operation logs the row's version again, and an eventual write can lose to a concurrent strong write. The hub
+                // orders writes by their position, so it must get neither.
+                let is_repeat =
+                    matches!(register.marker.tag, Tag::Entry(_)) && register.marker.hlc != hlc;
+                let had_no_effect = self
+                    .record(&change.row)?
+                    .is_some_and(|it| it.touched.newest() < hlc);
+                match is_repeat || had_no_effect {
+                    true => Ok(()),
+                    false => self.report(change, region, hlc),
+                }
+            }
+            // Only a copy deletes a counter, and its change repeats the site's totals. A strong write logs the whole state.
+            State::Counter(_)
+                if state.own_totals() != (0, 0)
+                    && (!state.has_reset() || change.chosen > Ballot::ZERO) =>
+            {
+                let stored = self.record(&change.row)?.map(|it| it.state);
+                let totals = stored.as_ref().unwrap_or(state).own_totals_as_of(state);
+                self.changes.push(RowChange {
+                    found: Found::Total(0),
+                    etag: version_of(totals),
+                    ..self.version(&change.row, state, Some(region), hlc, Hlc::ZERO)
+                });
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The core's interface for edge sites: the states that cross the link, and the record that keeps unsent writes in the change history.
+
+use std::collections::BTreeMap;
+
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::key::{KeyspaceId, Row, ShardId};
+pub use crate::value::site::{Copied, CounterCopy, RowCopy, SiteWriter};
+
+/// The key of a register in which a site stores the state of its link.
+pub fn link_row(name: &str) -> Row {
+    let shard = ShardId {
+        keyspace: KeyspaceId::SYSTEM,
+        index: 0,
+    };
+    Row::internal(shard, format!("link/{name}").as_bytes())
+}
+
+/// For each keyspace that a site uploads, the time after which the change history must keep all entries, whatever its limits are.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HeldHistory(pub BTreeMap<KeyspaceId, Hlc>);
+
+impl HeldHistory {
+    /// The register whose value is the encoded record.
+    pub fn row() -> Row {
+        link_row("history")
+    }
+}
+
+impl Encode for HeldHistory {
+    fn encode(&self, out: &mut Encoder) {
+        out.list(self.0.iter().map(|(id, time)| (u64::from(id.0), *time)));
+    }
+    fn decode(input: &mut Decoder) -> Decoded<HeldHistory> {
+        let keyspace = |number| u16::try_from(number).ok().map(KeyspaceId);
+        let held = input.map("held keyspaces", keyspace)?;
+        Ok(HeldHistory(BTreeMap::from_iter(held)))
+    }
+}
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(HeldHistory);

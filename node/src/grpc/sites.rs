@@ -1,0 +1,60 @@
+//! The gRPC service `hansa.v1.Sites`.
+
+use std::sync::Arc;
+
+use hansa_proto::v1;
+use hansa_proto::v1::sites_server::Sites;
+use tonic::{Request, Response, Status};
+
+use crate::access::credentials_of;
+use crate::service::Edge;
+
+/// The service `hansa.v1.Sites` of a node.
+pub(super) struct NodeSites {
+    pub(super) edge: Arc<Edge>,
+}
+
+#[tonic::async_trait]
+impl Sites for NodeSites {
+    async fn describe(
+        &self,
+        request: Request<v1::DescribeSiteRequest>,
+    ) -> Result<Response<v1::DescribeSiteReply>, Status> {
+        let shown = credentials_of(&request);
+        self.edge.answer(self.edge.describe_site(&shown).await)
+    }
+
+    async fn download(
+        &self,
+        request: Request<v1::DownloadRequest>,
+    ) -> Result<Response<v1::DownloadReply>, Status> {
+        let shown = credentials_of(&request);
+        self.edge
+            .answer(self.edge.serve_download(&shown, request.get_ref()).await)
+    }
+
+    async fn upload(
+        &self,
+        request: Request<v1::UploadRequest>,
+    ) -> Result<Response<v1::UploadReply>, Status> {
+        let asker = self.edge.asker(&request);
+        self.edge
+            .answer(self.edge.serve_upload(asker, request.into_inner()).await)
+    }
+
+    async fn list(
+        &self,
+        _: Request<v1::ListSitesRequest>,
+    ) -> Result<Response<v1::ListSitesReply>, Status> {
+        self.edge.answer(self.edge.list_sites().await)
+    }
+
+    async fn reset(
+        &self,
+        request: Request<v1::ResetSiteRequest>,
+    ) -> Result<Response<v1::ResetSiteReply>, Status> {
+        let asker = self.edge.asker(&request);
+        self.edge
+            .answer(self.edge.reset_site(&asker, request.get_ref()).await)
+    }
+}

@@ -1,0 +1,163 @@
+//! The hub's side of edge sites: describes a site's links, lists the sites, and resets one.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `hub/download.rs` | `Sites.Download` |
+//! | `hub/upload.rs` | `Sites.Upload` |
+//! | `hub/record.rs` | The record that decides whether a page is new, repeated or from a diverged site |
+
+mod download;
+mod record;
+mod upload;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hansa_consistency::request::Level;
+use hansa_proto::v1;
+
+use super::ROWS_AT_ONCE;
+use crate::access::grant::{Need, Verb};
+use crate::access::{Asker, Credentials, Denial};
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::request::parts::part_for;
+use crate::wire::{self, Target};
+
+/// How often each node refreshes the metrics of the sites.
+const METRICS_EVERY: Duration = Duration::from_secs(15);
+
+impl Edge {
+    /// Serves `Sites.Describe`.
+    pub(crate) async fn describe_site(
+        &self,
+        shown: &Credentials,
+    ) -> Result<v1::DescribeSiteReply, Failure> {
+        let asker = self.identify(shown).await;
+        let described = self.links_of(&asker);
+        let outcome = described.as_ref().map_or_else(|it| it.reason, |_| "ok");
+        self.count(&asker, "describe_site", None, outcome);
+        let ((rules_version, links), status) = (described?, self.driver.status());
+        Ok(v1::DescribeSiteReply {
+            cluster_id: self.names().cluster_id().to_owned(),
+            name: asker.name.to_string(),
+            links,
+            server_hlc: match status.writable && status.strong_available {
+                true => crate::service::now(&self.driver).0,
+                false => 0,
+            },
+            rules_version,
+        })
+    }
+
+    /// The version of the access rules and the caller's links. Fails unless the caller is a user of those rules and this node serves clients.
+    fn links_of(&self, asker: &Asker) -> Result<(u64, Vec<v1::KeyspaceLink>), Failure> {
+        let names = self.names();
+        self.check_accepts_clients()?;
+        self.check_not_witness(&names)?;
+        let (version, links) = asker.links(&names);
+        if version == 0 || *asker.name == *crate::access::ANONYMOUS {
+            asker.check(&names, Need::to(Verb::Link))?;
+            let why = "an edge site must connect as a user of the hub's access rules; add a user with `download` or `upload` grants, \
+                       and give the site that user's token";
+            return Err(Denial::NotGranted(why.to_owned()).into());
+        }
+        asker.spend(self.driver.monotonic())?;
+        Ok((version, links))
+    }
+
+    /// Rejects a call from the data of another site, or for a keyspace whose link has become invalid since it was granted.
+    fn check_link(&self, asker: &Asker, site: &str, keyspace: &str) -> Result<(), Failure> {
+        let (_, links) = self.links_of(asker)?;
+        if site != &*asker.name {
+            return Err(Failure::site_diverged(format!(
+                "the token belongs to `{}`, but the data directory belongs to another site. Give the site its own token, or an empty directory",
+                asker.name
+            )));
+        }
+        match links
+            .into_iter()
+            .find(|it| it.keyspace == keyspace && !it.problem.is_empty())
+        {
+            Some(link) => Err(Failure::invalid("keyspace", link.problem)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the keyspace or part that stores a key or prefix, if the caller has the permission for it.
+    fn linked_target(
+        &self,
+        asker: &Asker,
+        verb: Verb,
+        keyspace: &str,
+        key: &[u8],
+    ) -> Result<Target, Failure> {
+        let names = self.names();
+        let part = part_for(&names, wire::target(&names, keyspace)?.id, key)?;
+        self.permit(asker, Need::to(verb).of(part, key))?;
+        wire::target(&names, names.keyspace_name(part))
+    }
+
+    /// Serves `Sites.List`.
+    pub(crate) async fn list_sites(&self) -> Result<v1::ListSitesReply, Failure> {
+        let deadline = self.after(wire::budget(0, None)?);
+        let status = |name: String| async move {
+            let (record, _) = self.upload_record(&name, Level::Eventual, deadline).await?;
+            Ok::<_, Failure>(record.status(name, self.driver.now().wall_ms))
+        };
+        let sites = stream::iter(self.access().site_names()).map(status);
+        Ok(v1::ListSitesReply {
+            sites: sites.buffered(ROWS_AT_ONCE).try_collect().await?,
+            hub: self.hub_status(),
+        })
+    }
+
+    /// Serves `Sites.Reset`.
+    pub(crate) async fn reset_site(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: &v1::ResetSiteRequest,
+    ) -> Result<v1::ResetSiteReply, Failure> {
+        let name = &request.name;
+        if !self.access().site_names().contains(name) {
+            let message = match self.hub_status() {
+                Some(_) => "this node is itself a site; send the request to a node of its hub",
+                None => {
+                    "no user with this name has a `download` or `upload` grant; run `hansa site list` to see the sites"
+                }
+            };
+            return Err(Failure::invalid("name", message));
+        }
+        let deadline = self.after(wire::budget(0, None)?);
+        let reset = async {
+            let read = self.upload_record(name, Level::Strong, deadline).await?;
+            self.change_upload_record(name, read, deadline, |it| Ok(it.reset()))
+                .await
+        };
+        let (record, _) = self
+            .recorded(asker, "reset_site", None, name.clone(), reset)
+            .await?;
+        Ok(v1::ResetSiteReply {
+            site: Some(record.status(name.clone(), self.driver.now().wall_ms)),
+        })
+    }
+
+    /// Keeps the metrics of the sites current, until the future is dropped.
+    pub(in crate::service) async fn watch_sites(&self) {
+        let mut sites = Vec::new();
+        loop {
+            tokio::time::sleep(METRICS_EVERY).await;
+            match self.list_sites().await {
+                Ok(listed) => sites = listed.sites,
+                Err(failure) => tracing::debug!(
+                    failure.message,
+                    "cannot read the records of the edge sites; retrying"
+                ),
+            }
+            self.metrics
+                .sites
+                .set_sites(&sites, self.driver.now().wall_ms);
+        }
+    }
+}

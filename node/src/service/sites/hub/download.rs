@@ -1,0 +1,208 @@
+//! `Sites.Download`: a change stream of one prefix, in the form in which a site writes it.
+//!
+//! The stream reports a counter's value, but the site needs that value without its own part. The hub therefore reads each reported counter
+//! again, at a replica that has all changes up to the cursor.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hansa_consistency::changes::{Kind, RowChange};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{Row, partition_prefix};
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::session::Context;
+use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::site::SiteWriter;
+use hansa_consistency::unstable::{Answer, Command, Reason, Request};
+use hansa_consistency::value::State;
+use hansa_proto::v1;
+use hansa_proto::v1::changes_request::From;
+use hansa_proto::v1::site_row::Content;
+
+use crate::access::grant::Verb;
+use crate::access::{Asker, Credentials};
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::sites::{COUNTERS_MAX, ROWS_AT_ONCE, keyed};
+use crate::wire::{self, Target};
+
+/// The time limit for reading a page, after the wait for its first change.
+const READ_WITHIN: Duration = Duration::from_secs(10);
+
+/// Converts a change. A counter's value counts as the part of the others, which is right if the site cannot write the counter.
+fn copy_of(change: &RowChange, previous: Option<&RowChange>) -> Result<v1::SiteRow, Failure> {
+    let is_same_entry = |it: &RowChange| {
+        it.logged == change.logged
+            && partition_prefix(it.row.as_bytes()) == partition_prefix(change.row.as_bytes())
+    };
+    Ok(v1::SiteRow {
+        content: match &change.found {
+            Found::Value(value) => Some(Content::Value(value.clone())),
+            Found::Member => Some(Content::Member(true)),
+            Found::Total(total) => Some(Content::Counter(v1::SiteCounter {
+                others: *total,
+                ..v1::SiteCounter::default()
+            })),
+            Found::Nothing | Found::Siblings(_) => None,
+        },
+        expires_at_ms: wire::unix_ms(change.expires_at),
+        joins_previous: change.kind != Kind::Row
+            && change.logged < Hlc(u64::MAX)
+            && previous.is_some_and(is_same_entry),
+        ..keyed(&change.row)?
+    })
+}
+
+impl Edge {
+    /// Serves `Sites.Download`. The caller's permission is checked again before the reply is sent.
+    pub(crate) async fn serve_download(
+        &self,
+        shown: &Credentials,
+        request: &v1::DownloadRequest,
+    ) -> Result<v1::DownloadReply, Failure> {
+        let asker = self.identify(shown).await;
+        let served = async {
+            self.check_link(&asker, &request.name, &request.keyspace)?;
+            let target =
+                self.linked_target(&asker, Verb::Download, &request.keyspace, &request.prefix)?;
+            let reply = self.download(&asker, target, request).await?;
+            let asker = self.identify(shown).await;
+            self.linked_target(&asker, Verb::Download, &request.keyspace, &request.prefix)?;
+            Ok(reply)
+        };
+        let served: Result<_, Failure> = asker.caller.asks(served).await;
+        let keyspace = self.names().keyspace(&request.keyspace).map(|it| it.0);
+        self.count(
+            &asker,
+            "download",
+            keyspace,
+            served.as_ref().map_or_else(|it| it.reason, |_| "ok"),
+        );
+        served
+    }
+
+    async fn download(
+        &self,
+        asker: &Asker,
+        target: Target,
+        request: &v1::DownloadRequest,
+    ) -> Result<v1::DownloadReply, Failure> {
+        let began = self.driver.monotonic();
+        let changes = v1::ChangesRequest {
+            keyspace: self.names().keyspace_name(target.id).to_owned(),
+            key_prefix: request.prefix.clone(),
+            from: Some(match request.cursor.is_empty() {
+                true => From::Rows(true),
+                false => From::Cursor(request.cursor.clone()),
+            }),
+            wait_ms: request.wait_ms,
+            current_only: true,
+            options: Some(v1::RequestOptions {
+                deadline_ms: request.wait_ms.min(crate::limits::CHANGES_WAIT_MAX_MS)
+                    + READ_WITHIN.as_millis() as u32,
+                ..v1::RequestOptions::default()
+            }),
+            ..v1::ChangesRequest::default()
+        };
+        let mut reply = v1::DownloadReply::default();
+        let times = if request.counters.is_empty() {
+            let (served, cursor, rewound_cursor) = self.page_of_changes(&changes).await?;
+            let (page, waited) = (served.page, self.driver.monotonic() - began);
+            let previous = [None].into_iter().chain(page.changes.iter().map(Some));
+            let rows = page
+                .changes
+                .iter()
+                .zip(previous)
+                .map(|(it, previous)| copy_of(it, previous));
+            let staleness = served.staleness.filter(|_| !page.more);
+            reply = v1::DownloadReply {
+                rows: rows.collect::<Result<_, _>>()?,
+                cursor,
+                rewound_cursor,
+                more: page.more,
+                listing: page.cursor.place.is_some(),
+                lost: !page.lost.is_empty(),
+                complete_after_ms: staleness
+                    .map(|it| waited.as_millis() as i64 - it.as_millis() as i64 - 1),
+                ..reply
+            };
+            page.cursor.times
+        } else {
+            let is_foreign = request
+                .counters
+                .iter()
+                .any(|it| !it.key.starts_with(&request.prefix));
+            if target.policy.value_type != ValueType::Counter
+                || request.counters.len() > COUNTERS_MAX
+                || is_foreign
+            {
+                let message = format!(
+                    "a request can name at most {COUNTERS_MAX} counters, all under its prefix"
+                );
+                return Err(Failure::invalid("counters", message));
+            }
+            reply.rows.clone_from(&request.counters);
+            self.cursor_times(&changes)?
+        };
+        if target.policy.value_type == ValueType::Counter {
+            let writer = SiteWriter::new(&asker.name, request.site_id, request.instance);
+            let (deadline, times) = (self.after(READ_WITHIN), &times);
+            let rows = stream::iter(std::mem::take(&mut reply.rows)).map(|it| async move {
+                let row = target.any_row(&it.key, &it.sort, None)?;
+                let (state, expires_at) = self.counter_state(row, times, deadline).await?;
+                // A counter whose value is outside 64 bits cannot be read at the hub either. The site keeps its last value.
+                let Ok(copy) = writer.view(state.as_ref()) else {
+                    return Ok(None);
+                };
+                let content = Content::Counter(v1::SiteCounter {
+                    increments: copy.uploaded.0,
+                    decrements: copy.uploaded.1,
+                    others: copy.others,
+                    deleted: copy.is_deleted,
+                });
+                Ok::<_, Failure>(Some(v1::SiteRow {
+                    content: Some(content),
+                    expires_at_ms: wire::unix_ms(expires_at),
+                    ..it
+                }))
+            });
+            let rows: Vec<Option<v1::SiteRow>> = rows.buffered(ROWS_AT_ONCE).try_collect().await?;
+            reply.rows = rows.into_iter().flatten().collect();
+        }
+        reply.server_ms = self.driver.now().wall_ms;
+        Ok(reply)
+    }
+
+    /// Reads a counter's state and expiry time at a replica that has all changes up to `times`.
+    async fn counter_state(
+        &self,
+        row: Row,
+        times: &Context,
+        deadline: Duration,
+    ) -> Result<(Option<State>, Hlc), Failure> {
+        let eventual = plain(Command::GetState(row), Level::Eventual, 0, deadline);
+        let session = Request {
+            level: Level::Session,
+            context: times.clone(),
+            ..eventual.clone()
+        };
+        let reply = match self.ask(session).await {
+            // No replica has some of those changes. The stream reports the loss, and the site then reloads.
+            Err(failure) if failure.has_reason(Reason::SessionLost) => self.ask(eventual).await?,
+            reply => reply?,
+        };
+        let Answer::Read {
+            found: Found::Value(state),
+            expires_at,
+            ..
+        } = reply.answer
+        else {
+            return Ok((None, Hlc::ZERO));
+        };
+        let state =
+            State::from_record(&state).map_err(|error| Failure::internal(error.to_string()))?;
+        Ok((Some(state), expires_at))
+    }
+}

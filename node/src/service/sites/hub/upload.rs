@@ -1,0 +1,231 @@
+//! `Sites.Upload`: applies a page of a site's writes.
+//!
+//! The hub checks the whole page, claims the site's next position for it, merges its rows, and records that it is applied. The claim keeps two
+//! copies of a site from both merging a page. If the hub fails after the claim, the site sends the page again. The rows then merge into the
+//! same versions, because the hub builds them from the page's timestamp and the rows' positions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{ClusterId, Row};
+use hansa_consistency::limits::{
+    ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, CLOCK_AHEAD_MAX_MS, VALUE_BYTES_MAX,
+};
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::{Keyspace, ValueType};
+use hansa_consistency::unstable::site::SiteWriter;
+use hansa_consistency::unstable::{Answer, Command, Reason};
+use hansa_proto::v1;
+use hansa_proto::v1::site_row::Content;
+
+use super::record::UploadRecord;
+use crate::access::Asker;
+use crate::access::grant::Verb;
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::admin::backup::partly_applied;
+use crate::service::sites::{PAGE_ROWS_MAX, ROWS_AT_ONCE, atomic_groups, one_write};
+
+/// The time limit for applying a page.
+const APPLY_WITHIN: Duration = Duration::from_secs(30);
+
+/// The reasons that show a fault of the site or of its grants, and not of the hub.
+const REJECTIONS: [&str; 4] = ["SITE_DIVERGED", "ACCESS_DENIED", "RESIDENCY", "INVALID"];
+
+/// The checked writes of one log entry at the site.
+struct Group {
+    policy: Keyspace,
+    writes: Vec<(Row, Write)>,
+}
+
+enum Write {
+    Register(Hlc, Option<Bytes>),
+    Counter((u64, u64)),
+}
+
+impl Edge {
+    /// Serves `Sites.Upload`. The page is completed even if the site disconnects, so that only the failure of a node leaves it unrecorded.
+    pub(crate) async fn serve_upload(
+        self: &Arc<Edge>,
+        asker: Asker,
+        request: v1::UploadRequest,
+    ) -> Result<v1::UploadReply, Failure> {
+        let edge = Arc::clone(self);
+        let task = tokio::spawn(async move { edge.count_upload(&asker, &request).await });
+        task.await
+            .map_err(|error| Failure::internal(error.to_string()))?
+    }
+
+    async fn count_upload(
+        &self,
+        asker: &Asker,
+        request: &v1::UploadRequest,
+    ) -> Result<v1::UploadReply, Failure> {
+        let applied = asker.caller.asks(self.apply_page(asker, request)).await;
+        let names = self.names();
+        let keyspace = request
+            .page
+            .as_ref()
+            .and_then(|it| names.keyspace(&it.keyspace));
+        let outcome = applied.as_ref().map_or_else(|it| it.reason, |()| "ok");
+        self.count(asker, "upload", keyspace.map(|it| it.0), outcome);
+        if REJECTIONS.contains(&outcome) {
+            self.metrics.sites.count_rejection(&asker.name, outcome);
+        }
+        applied.map(|()| v1::UploadReply {})
+    }
+
+    async fn apply_page(&self, asker: &Asker, request: &v1::UploadRequest) -> Result<(), Failure> {
+        let page = request
+            .page
+            .as_ref()
+            .ok_or_else(|| Failure::invalid("page", "an upload requires a page"))?;
+        self.check_link(asker, &request.name, &page.keyspace)?;
+        let (name, deadline) = (&*asker.name, self.after(APPLY_WITHIN));
+        let names = self.names();
+        let counters = names
+            .keyspace(&page.keyspace)
+            .filter(|it| it.1.value_type == ValueType::Counter)
+            .map(|it| it.0);
+        let claim = |record: &UploadRecord| record.claimed_by(request, page, counters);
+        let mut read = self.upload_record(name, Level::Strong, deadline).await?;
+        if claim(&read.0)?.is_none() && read.0.has_applied(page) {
+            return Ok(());
+        }
+        let groups = self.checked_groups(asker, page)?;
+        if !groups.is_empty() {
+            read = self
+                .change_upload_record(name, read, deadline, claim)
+                .await?;
+            let writer = SiteWriter::new(name, request.site_id, page.instance);
+            self.merge_groups(writer, groups, deadline)
+                .await
+                .map_err(partly_applied)?;
+        }
+        let finish = |record: &UploadRecord| {
+            let claimed = claim(record)?.unwrap_or_else(|| record.clone());
+            Ok(claimed.after_applying(request, page, self.driver.now().wall_ms))
+        };
+        self.change_upload_record(name, read, deadline, finish)
+            .await
+            .map(drop)
+            .map_err(partly_applied)
+    }
+
+    /// Checks the page's timestamp, and the permission, type and size of every row.
+    fn checked_groups(&self, asker: &Asker, page: &v1::UploadPage) -> Result<Vec<Group>, Failure> {
+        let invalid = |what: &str| Failure::invalid("page", format!("{what}; nothing was applied"));
+        if page.rows.is_empty() != page.keyspace.is_empty() || page.rows.len() > PAGE_ROWS_MAX {
+            return Err(invalid(&format!(
+                "a page must have either a keyspace and 1 to {PAGE_ROWS_MAX} rows, or neither"
+            )));
+        }
+        let ahead_ms = Hlc(page.hlc.saturating_add(page.rows.len() as u64))
+            .ms()
+            .saturating_sub(self.hlc().ms());
+        if ahead_ms > CLOCK_AHEAD_MAX_MS {
+            let message = format!(
+                "the page's timestamp is {ahead_ms} ms ahead of the hub's clock; nothing was applied"
+            );
+            return Err(Failure::rejected(Reason::ClockOutOfBounds, message).at("page"));
+        }
+        if page.hlc == 0 && !page.rows.is_empty() {
+            return Err(invalid("the page has no timestamp"));
+        }
+        let (names, mut hlc, mut groups) = (self.names(), page.hlc, Vec::new());
+        for rows in atomic_groups(&page.rows) {
+            let target = self.linked_target(asker, Verb::Upload, &page.keyspace, &rows[0].key)?;
+            let (mut writes, mut distinct, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+            for it in rows {
+                let write = match (target.policy.value_type, &it.content, &it.element) {
+                    (ValueType::Register, None, None) => Write::Register(Hlc(hlc), None),
+                    (ValueType::Register, Some(Content::Value(value)), None)
+                        if value.len() <= VALUE_BYTES_MAX =>
+                    {
+                        bytes += value.len();
+                        Write::Register(Hlc(hlc), Some(Bytes::copy_from_slice(value)))
+                    }
+                    (ValueType::Counter, Some(Content::Counter(it)), None) => {
+                        Write::Counter((it.increments, it.decrements))
+                    }
+                    _ => {
+                        return Err(invalid(
+                            "a row is too large, or does not have the type of the hub's keyspace",
+                        ));
+                    }
+                };
+                let row = target.any_row(&it.key, &it.sort, None)?;
+                bytes += row.as_bytes().len();
+                let is_too_large =
+                    rows.len() > 1 && (rows.len() > ATOMIC_CHANGES_MAX || bytes > ATOMIC_BYTES_MAX);
+                if it.key != rows[0].key || !distinct.insert(row.clone()) || is_too_large {
+                    return Err(invalid(
+                        "the rows that are marked as one write are not a valid atomic write",
+                    ));
+                }
+                writes.push((row, write));
+                hlc += 1;
+            }
+            let policy = names
+                .topology()
+                .keyspace(target.id)
+                .cloned()
+                .ok_or_else(Failure::unknown_keyspace)?;
+            groups.push(Group { policy, writes });
+        }
+        Ok(groups)
+    }
+
+    /// Merges each group in one log entry. The merges start in the site's order.
+    async fn merge_groups(
+        &self,
+        writer: SiteWriter,
+        groups: Vec<Group>,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        // The read is strong, because a write with the strong version of a lagging replica would lose to older writes, even the site's own.
+        let etag_of = |row: Row| async move {
+            let read = plain(Command::Get(row.clone()), Level::Strong, 0, deadline);
+            Ok::<_, Failure>(match self.ask(read).await?.answer {
+                Answer::Read { etag, .. } => (row, etag),
+                _ => (row, Bytes::new()),
+            })
+        };
+        let writes = groups.iter().flat_map(|it| &it.writes);
+        let registers: BTreeSet<Row> = writes
+            .filter(|it| matches!(it.1, Write::Register(..)))
+            .map(|it| it.0.clone())
+            .collect();
+        let etags: BTreeMap<Row, Bytes> = stream::iter(registers)
+            .map(etag_of)
+            .buffer_unordered(ROWS_AT_ONCE)
+            .try_collect()
+            .await?;
+        // Present the rows as another cluster's. The core would drop an old register of its own cluster if tombstones were collected since.
+        let (cluster, etags) = (ClusterId(!self.names().cluster().0), &etags);
+        let merge = |group: Group| async move {
+            let (first, mut merges) = (group.writes[0].0.clone(), Vec::new());
+            for (row, write) in group.writes {
+                let state = match write {
+                    Write::Counter(totals) => writer.counter(totals),
+                    Write::Register(hlc, value) => {
+                        writer.register(&etags[&row], hlc, value, group.policy.ttl)
+                    }
+                };
+                merges.push(Command::Merge(row, cluster, state));
+            }
+            self.merge_durably(&group.policy, deadline, one_write(first, merges))
+                .await
+        };
+        stream::iter(groups)
+            .map(merge)
+            .buffered(ROWS_AT_ONCE)
+            .try_collect()
+            .await
+    }
+}

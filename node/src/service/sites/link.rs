@@ -1,0 +1,187 @@
+//! The site's side: the *link* to its hub.
+//!
+//! Four kinds of task run the link, and share one [`View`] with the requests of applications. Each task owns the registers in which it
+//! stores its state, so that state is encrypted and verified like any other data.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `link/keyspaces.rs` | The task that follows the grants, creates the keyspaces, and starts the downloads |
+//! | `link/download.rs` | The task that copies one prefix. `link/sweep.rs` removes the rows that the hub no longer has. |
+//! | `link/upload.rs` | The task that sends pages. `link/outbox.rs` stores them. |
+//! | `link/backlog.rs` | The task that counts the unsent writes |
+//! | `link/gate.rs` | The rules for the requests of applications |
+//! | `link/connection.rs` | The connection to the hub |
+//! | `link/view.rs` | The shared state, and the status that operators see |
+
+mod backlog;
+mod connection;
+mod download;
+mod gate;
+mod keyspaces;
+mod outbox;
+mod sweep;
+mod upload;
+mod view;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::Row;
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::{Answer, Command};
+use hansa_proto::v1;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use self::connection::{Connection, LinkError};
+use self::view::View;
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::lock::lock;
+use crate::service::Edge;
+use crate::settings::HubSettings;
+use crate::unstable::Settings;
+
+/// The time limit for the link's reads and writes at the site itself.
+const LOCAL_WITHIN: Duration = Duration::from_secs(30);
+
+/// The link of a site to its hub.
+pub(in crate::service) struct Link {
+    connection: Connection,
+    view: Mutex<View>,
+    /// The size of the unsent writes at which the site rejects further writes, in bytes.
+    backlog_limit: u64,
+    /// The address that the site's topology must report to clients.
+    client_address: String,
+    /// When the link started, on the monotonic clock.
+    started: Duration,
+    /// Becomes true when the view has the stored links. Requests wait for it.
+    is_loaded: watch::Sender<bool>,
+    /// Notified when an application may have written a linked row.
+    written: Notify,
+    /// Notified when there are unsent writes.
+    has_unsent: Notify,
+    /// Notified when the hub first accepts the site, so that the keyspaces can be created.
+    accepted: Notify,
+    /// Changes when a read needs a fresher copy than the waiting downloads have confirmed.
+    refresh: watch::Sender<()>,
+}
+
+impl Link {
+    fn view(&self) -> MutexGuard<'_, View> {
+        lock(&self.view)
+    }
+}
+
+/// The growing pause between the attempts of a task.
+#[derive(Default)]
+struct Backoff {
+    failures: u32,
+}
+
+impl Backoff {
+    /// The pause after another failure. It is random, so that sites do not all return to a hub at once.
+    fn after(&mut self, error: &LinkError) -> Duration {
+        // A rejected page is sent again in full, so wait longer when only an operator can help.
+        let longest = Duration::from_secs(if error.is_rejection() { 15 } else { 4 });
+        self.failures = self.failures.saturating_add(1);
+        let pause = Duration::from_millis(100 << self.failures.min(8)).min(longest);
+        pause.mul_f64(rand::random_range(0.5..1.0))
+    }
+}
+
+impl Edge {
+    /// Makes this node a site. Call this before the node serves.
+    pub(crate) fn become_site(&self, hub: &HubSettings, settings: &Settings) {
+        let node = settings.topology.nodes().next();
+        self.link.get_or_init(|| {
+            Arc::new(Link {
+                connection: Connection::new(hub.clone()),
+                view: Mutex::default(),
+                backlog_limit: settings.history_bytes,
+                client_address: node
+                    .map(|it| it.1.client_address.clone())
+                    .unwrap_or_default(),
+                started: self.driver.monotonic(),
+                is_loaded: watch::Sender::new(false),
+                written: Notify::new(),
+                has_unsent: Notify::new(),
+                accepted: Notify::new(),
+                refresh: watch::Sender::new(()),
+            })
+        });
+    }
+
+    /// The state of the link, if this node is a site.
+    pub(crate) fn hub_status(&self) -> Option<v1::HubStatus> {
+        Some(self.link.get()?.status(self.driver.monotonic()))
+    }
+
+    /// Runs the link, if this node is a site, until the future is dropped.
+    pub(in crate::service) async fn run_link(self: Arc<Edge>) {
+        let Some(link) = self.link.get() else {
+            return;
+        };
+        let mut backoff = Backoff::default();
+        let (outbox, links) = loop {
+            match tokio::try_join!(self.load_outbox(link), self.load_links()) {
+                Ok(loaded) => break loaded,
+                Err(failure) => {
+                    // The first attempts fail while the node is still starting.
+                    if backoff.failures == 5 {
+                        tracing::error!(
+                            failure.message,
+                            "cannot read the state of the link to the hub; retrying"
+                        );
+                    }
+                    link.view().local_error.clone_from(&failure.message);
+                    sleep(backoff.after(&failure.into())).await;
+                }
+            }
+        };
+        link.view().local_error.clear();
+        tokio::join!(
+            self.follow_grants(link, links),
+            self.upload_pages(link, outbox),
+            self.count_backlog(link)
+        );
+    }
+
+    async fn load_register(&self, row: Row) -> Result<Option<Bytes>, Failure> {
+        // A strong read also finds a write that a crash has interrupted, and that would otherwise take effect later.
+        let read = plain(
+            Command::Get(row),
+            Level::Strong,
+            0,
+            self.after(LOCAL_WITHIN),
+        );
+        Ok(match self.submit(read).await?.answer {
+            Answer::Read {
+                found: Found::Value(value),
+                ..
+            } => Some(value),
+            _ => None,
+        })
+    }
+
+    async fn load_message<T: prost::Message + Default>(&self, row: Row) -> Result<T, Failure> {
+        let stored = self.load_register(row).await?.unwrap_or_default();
+        T::decode(stored).map_err(|error| {
+            Failure::internal(format!("cannot decode the state of the link: {error}"))
+        })
+    }
+
+    /// Durably writes or deletes a register. Returns a timestamp that is below those of all later writes.
+    async fn save_register(&self, row: Row, value: Option<Bytes>) -> Result<Hlc, Failure> {
+        let write = match value {
+            Some(value) => Command::Put(row, value),
+            None => Command::Delete(row),
+        };
+        let reply = self
+            .submit(plain(write, Level::Strong, 0, self.after(LOCAL_WITHIN)))
+            .await?;
+        Ok(reply.context.newest())
+    }
+}

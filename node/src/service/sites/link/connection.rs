@@ -1,0 +1,318 @@
+//! The connection from a site to its hub.
+//!
+//! All tasks share one connection to one of the configured URLs. When a call fails in a way that another node might not, the next call
+//! connects to the next URL. Calls in progress continue on the old connection.
+
+use std::error::Error as _;
+use std::fmt;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use hansa_certs::files::Folder;
+use hansa_certs::{Dialler, tls};
+use hansa_proto::v1;
+use hansa_proto::v1::sites_client::SitesClient;
+use tokio::time::timeout;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status};
+use tonic_types::StatusExt as _;
+
+use crate::driver::now;
+use crate::failure::Failure;
+use crate::limits::MESSAGE_BYTES_MAX;
+use crate::lock::lock;
+use crate::settings::HubSettings;
+
+/// The time limit for connecting, and for a call without rows.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The time limit for a call with rows. Pings detect a dead connection much sooner, so this only has to allow for the slowest link.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(15 * 60);
+
+/// The silence after which the site pings the hub. The pings also keep the mapping of a NAT router alive.
+const PING_AFTER: Duration = Duration::from_secs(8);
+
+/// The time limit for the answer to a ping.
+const PONG_WITHIN: Duration = Duration::from_secs(8);
+
+/// The reason why a step of the link failed.
+#[derive(Clone, Debug)]
+pub(super) enum LinkError {
+    /// The hub did not answer.
+    Unreachable(String),
+    /// The hub answered with an error.
+    Hub {
+        code: Code,
+        reason: String,
+        message: String,
+    },
+    /// The site could not read or write its own data.
+    Local(String),
+}
+
+impl LinkError {
+    pub(super) fn has_reason(&self, wanted: &str) -> bool {
+        matches!(self, LinkError::Hub { reason, .. } if reason == wanted)
+    }
+
+    /// Whether the hub would answer the same request in the same way until an operator changes something.
+    pub(super) fn is_rejection(&self) -> bool {
+        use Code::{InvalidArgument, NotFound, PermissionDenied};
+        matches!(
+            self,
+            LinkError::Hub {
+                code: InvalidArgument | NotFound | PermissionDenied,
+                ..
+            }
+        )
+    }
+
+    fn of(status: &Status) -> LinkError {
+        if let Some(info) = status.get_details_error_info() {
+            let (code, reason, message) = (status.code(), info.reason, status.message().to_owned());
+            return LinkError::Hub {
+                code,
+                reason,
+                message,
+            };
+        }
+        if status.code() == Code::Unimplemented {
+            let why = "the server does not support edge sites; use the client address of a node with version 0.3.0 or later";
+            return LinkError::Unreachable(why.to_owned());
+        }
+        let cause = std::iter::successors(status.source(), |it| (*it).source()).last();
+        LinkError::Unreachable(
+            cause.map_or_else(|| status.message().to_owned(), ToString::to_string),
+        )
+    }
+}
+
+impl From<Failure> for LinkError {
+    fn from(failure: Failure) -> LinkError {
+        LinkError::Local(failure.message)
+    }
+}
+
+impl fmt::Display for LinkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LinkError::Unreachable(why) => write!(f, "cannot reach the hub: {why}"),
+            LinkError::Hub {
+                reason, message, ..
+            } => write!(f, "the hub answered {reason}: {message}"),
+            LinkError::Local(why) => write!(f, "at the site: {why}"),
+        }
+    }
+}
+
+/// The outcome of the latest calls.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Contact {
+    pub(super) url: String,
+    /// When the hub last answered, on the monotonic clock.
+    pub(super) answered_at: Option<Duration>,
+    /// Set while the hub does not answer, or does not accept the token.
+    pub(super) error: Option<LinkError>,
+}
+
+/// A channel, and the token that its calls carry.
+#[derive(Clone)]
+struct Session {
+    channel: Channel,
+    token: AsciiMetadataValue,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of connections that were given up. It selects the URL.
+    generation: usize,
+    session: Option<Session>,
+    contact: Contact,
+}
+
+pub(super) struct Connection {
+    settings: HubSettings,
+    state: Mutex<State>,
+}
+
+impl Connection {
+    pub(super) fn new(settings: HubSettings) -> Connection {
+        Connection {
+            settings,
+            state: Mutex::default(),
+        }
+    }
+
+    pub(super) fn contact(&self) -> Contact {
+        let state = lock(&self.state);
+        Contact {
+            url: self.url(state.generation).to_owned(),
+            ..state.contact.clone()
+        }
+    }
+
+    fn url(&self, generation: usize) -> &str {
+        let mut urls = self.settings.urls.iter().cycle();
+        urls.nth(generation % self.settings.urls.len().max(1))
+            .map_or("", String::as_str)
+    }
+
+    /// Prepares a connection. The files are read each time, so a new token or CA certificate needs no restart.
+    fn open(&self, url: &str, pong_within: Duration) -> Result<Session, String> {
+        let path = &self.settings.token_file;
+        let token = std::fs::read_to_string(path)
+            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        let token = format!("Bearer {}", token.trim()).parse();
+        let mut token: AsciiMetadataValue =
+            token.map_err(|_| format!("{} does not contain a token", path.display()))?;
+        token.set_sensitive(true);
+        // The `Dialler` sets up TLS, so the channel must not do that too.
+        let endpoint = Endpoint::from_shared(url.replacen("https://", "http://", 1))
+            .map_err(|it| it.to_string())?;
+        let endpoint = endpoint
+            .connect_timeout(ANSWER_WITHIN)
+            .http2_keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(pong_within)
+            .keep_alive_while_idle(true);
+        if !url.starts_with("https://") {
+            return Ok(Session {
+                channel: endpoint.connect_lazy(),
+                token,
+            });
+        }
+        let folder = Folder::read(&self.settings.certs, None).map_err(|it| it.to_string())?;
+        let dialler = Dialler::new(tls::dialling(&folder).map_err(|it| it.to_string())?);
+        Ok(Session {
+            channel: endpoint.connect_with_connector_lazy(dialler),
+            token,
+        })
+    }
+
+    /// Returns the shared session, or a separate one whose pings may take longer.
+    fn session(&self, pong_within: Duration) -> (usize, Result<Session, String>) {
+        let mut state = lock(&self.state);
+        let url = self.url(state.generation);
+        let session = match &state.session {
+            _ if pong_within > PONG_WITHIN => self.open(url, pong_within),
+            Some(session) => Ok(session.clone()),
+            None => self
+                .open(url, pong_within)
+                .inspect(|it| state.session = Some(it.clone())),
+        };
+        (state.generation, session)
+    }
+
+    async fn call<Q, R, F: Future<Output = Result<Response<R>, Status>>>(
+        &self,
+        message: Q,
+        within: Duration,
+        pong_within: Duration,
+        send: impl FnOnce(SitesClient<Channel>, Request<Q>) -> F,
+    ) -> Result<R, LinkError> {
+        let (generation, session) = self.session(pong_within);
+        let outcome = async {
+            let Session { channel, token } = session.map_err(LinkError::Unreachable)?;
+            let mut request = Request::new(message);
+            request.metadata_mut().insert("authorization", token);
+            let client = SitesClient::new(channel).max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
+            match timeout(within, send(client, request)).await {
+                Ok(reply) => reply
+                    .map(Response::into_inner)
+                    .map_err(|it| LinkError::of(&it)),
+                Err(_) => Err(LinkError::Unreachable(format!(
+                    "no answer within {} s",
+                    within.as_secs()
+                ))),
+            }
+        };
+        let outcome = outcome.await;
+        self.record(generation, outcome.as_ref().err());
+        outcome
+    }
+
+    fn record(&self, generation: usize, error: Option<&LinkError>) {
+        let mut state = lock(&self.state);
+        let is_silent = matches!(error, Some(LinkError::Unreachable(_)));
+        if !is_silent {
+            state.contact.answered_at = Some(now().monotonic);
+        }
+        if generation != state.generation {
+            return;
+        }
+        let is_unauthenticated = error.is_some_and(|it| it.has_reason("UNAUTHENTICATED"));
+        let next = error.filter(|_| is_silent || is_unauthenticated).cloned();
+        let url = self.url(generation);
+        match (&state.contact.error, &next) {
+            (None, Some(error)) => {
+                tracing::warn!(url, %error, "the link to the hub is down; retrying")
+            }
+            (Some(_), None) => tracing::info!(url, "the link to the hub is up"),
+            _ => {}
+        }
+        state.contact.error = next;
+        let is_node_failing = matches!(
+            error,
+            Some(LinkError::Hub {
+                code: Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::DataLoss,
+                ..
+            })
+        );
+        let may_need_new_token = error
+            .is_some_and(|it| it.has_reason("SITE_DIVERGED") || it.has_reason("ACCESS_DENIED"));
+        if is_silent || is_unauthenticated || (is_node_failing && self.settings.urls.len() > 1) {
+            (state.generation, state.session) = (generation.wrapping_add(1), None);
+        } else if may_need_new_token {
+            state.session = None;
+        }
+    }
+
+    /// Continues at the next URL, because the node cannot do what the site needs.
+    pub(super) fn try_next_node(&self) {
+        let mut state = lock(&self.state);
+        if self.settings.urls.len() > 1 {
+            (state.generation, state.session) = (state.generation.wrapping_add(1), None);
+        }
+    }
+
+    pub(super) async fn describe(&self) -> Result<v1::DescribeSiteReply, LinkError> {
+        let request = v1::DescribeSiteRequest {};
+        self.call(
+            request,
+            ANSWER_WITHIN,
+            PONG_WITHIN,
+            |mut hub, it| async move { hub.describe(it).await },
+        )
+        .await
+    }
+
+    pub(super) async fn download(
+        &self,
+        request: v1::DownloadRequest,
+    ) -> Result<v1::DownloadReply, LinkError> {
+        self.call(
+            request,
+            TRANSFER_WITHIN,
+            PONG_WITHIN,
+            |mut hub, it| async move { hub.download(it).await },
+        )
+        .await
+    }
+
+    /// Sends a page. A ping waits behind the page, so on a slow link the page can outlast the ping's time limit. The limit therefore grows
+    /// once the same page has been `interrupted` repeatedly.
+    pub(super) async fn upload(
+        &self,
+        request: v1::UploadRequest,
+        interrupted: u32,
+    ) -> Result<(), LinkError> {
+        let pong_within = PONG_WITHIN * 4u32.pow(interrupted.saturating_sub(1).min(3));
+        let sent = self.call(
+            request,
+            TRANSFER_WITHIN,
+            pong_within,
+            |mut hub, it| async move { hub.upload(it).await },
+        );
+        sent.await.map(drop)
+    }
+}

@@ -1,0 +1,266 @@
+//! The rules for the requests of applications at a site.
+//!
+//! Every request to the core passes here, so the rules also hold for clears, restores and dead letters. A write must be under an upload
+//! prefix. A downloaded row is only as fresh as its download, so it has no level `strong`, and its staleness counts from the hub.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::key::{KeyspaceId, Row, key_prefix, prefix_end};
+use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Command, Reason, Reply, Request};
+use hansa_proto::v1;
+use tokio::time::{sleep, timeout};
+
+use super::Link;
+use super::view::{Download, Linked};
+use crate::access::Denial;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::settings::Names;
+
+/// The longest time for which a read with a staleness bound waits for the hub, and how often it looks.
+const REFRESH_WITHIN: Duration = Duration::from_secs(2);
+const REFRESH_LOOK: Duration = Duration::from_millis(5);
+
+fn has_prefix(row: &Row, prefix: &[u8]) -> bool {
+    row.as_bytes().starts_with(&key_prefix(row.shard(), prefix))
+}
+
+/// Whether a command reads or writes any row under a prefix.
+fn touches(command: &Command, prefix: &[u8]) -> bool {
+    let Command::Scan(scan) = command else {
+        return command.row().is_some_and(|it| has_prefix(it, prefix));
+    };
+    let start = key_prefix(command.shard(), prefix);
+    start < *scan.range.end() && prefix_end(&start).is_none_or(|end| *scan.range.start() < end)
+}
+
+/// The greatest staleness of the downloads that `selects` chooses. `None` if one of them has not caught up since the site started.
+fn lag_of(linked: &Linked, now: Duration, selects: impl Fn(&Bytes) -> bool) -> Option<Duration> {
+    let lag = |it: &Download| Some(now.saturating_sub(it.complete_at?));
+    let mut selected = linked.downloads.iter().filter(|it| selects(it.0));
+    selected.try_fold(Duration::ZERO, |most, it| Some(most.max(lag(it.1)?)))
+}
+
+fn denied(why: String) -> Failure {
+    Denial::NotGranted(why).into()
+}
+
+/// Tells the link about a write when the request ends, even if it is cancelled.
+struct Writing<'a>(&'a Link);
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.0.written.notify_one();
+    }
+}
+
+impl Edge {
+    pub(in crate::service) async fn ask_at_site(
+        &self,
+        link: &Link,
+        mut request: Request,
+    ) -> Result<Reply, Failure> {
+        let id = request.command.shard().keyspace;
+        if id == KeyspaceId::SYSTEM || request.command.row().is_some_and(Row::is_internal) {
+            return self.submit(request).await;
+        }
+        if !*link.is_loaded.borrow() {
+            let (mut is_loaded, left) = (
+                link.is_loaded.subscribe(),
+                request.deadline.saturating_sub(self.driver.monotonic()),
+            );
+            let waited = timeout(left, is_loaded.wait_for(|it| *it)).await;
+            waited.map(drop).map_err(|_| Failure::late(Applied::No))?;
+        }
+        let names = self.names();
+        let name = names.keyspace_name(id);
+        if !link.view().keyspaces.contains_key(name) {
+            return self.submit(request).await;
+        }
+        check_request(link, &names, &request)?;
+        if !request.command.is_read() {
+            let _writing = Writing(link);
+            return self.submit(request).await;
+        }
+        let (command, bound) = (request.command.clone(), request.max_staleness.take());
+        let lag = || {
+            lag_of(
+                link.view().keyspaces.get(name)?,
+                self.driver.monotonic(),
+                |it| touches(&command, it),
+            )
+        };
+        let waits_until = request.deadline.min(self.after(REFRESH_WITHIN));
+        let lag = loop {
+            let (lag, contact) = (lag(), link.connection.contact());
+            if bound.is_none_or(|bound| lag.is_some_and(|it| it <= bound)) {
+                break lag;
+            }
+            if contact.error.is_some() || self.after(REFRESH_LOOK) >= waits_until {
+                let known = lag.map_or("an unknown time".to_owned(), |it| {
+                    format!("{} ms", it.as_millis())
+                });
+                let why = format!(
+                    "this site's copy may be {known} behind its hub; allow more staleness, read at another level, or read at the hub"
+                );
+                return Err(Failure::rejected(Reason::TooStale, why));
+            }
+            link.refresh.send_replace(());
+            sleep(REFRESH_LOOK).await;
+        };
+        request.max_staleness = bound;
+        let mut reply = self.submit(request).await?;
+        reply.receipt.staleness = reply
+            .receipt
+            .staleness
+            .zip(lag)
+            .map(|(own, lag)| own.max(lag));
+        Ok(reply)
+    }
+
+    /// Raises the staleness of a change stream to that of the downloads that it follows.
+    pub(in crate::service) fn with_download_lag(
+        &self,
+        id: KeyspaceId,
+        request: &v1::ChangesRequest,
+        own: Option<Duration>,
+    ) -> Option<Duration> {
+        let Some(link) = self.link.get() else {
+            return own;
+        };
+        let follows = |prefix: &Bytes| match request.key.is_empty() {
+            true => {
+                request.key_prefix.starts_with(prefix) || prefix.starts_with(&request.key_prefix)
+            }
+            false => request.key.starts_with(prefix),
+        };
+        match link.view().keyspaces.get(self.names().keyspace_name(id)) {
+            Some(linked) => Some(own?.max(lag_of(linked, self.driver.monotonic(), follows)?)),
+            None => own,
+        }
+    }
+
+    /// Rejects a topology change that would break a site's link or discard writes that can still be sent.
+    pub(in crate::service) fn check_site_topology(
+        &self,
+        now: &Names,
+        next: &Names,
+    ) -> Result<(), Failure> {
+        let Some(link) = self.link.get() else {
+            return Ok(());
+        };
+        let refused = |why: String| Err(Failure::change_refused(why));
+        if !next.members().map(|it| it.0).eq([self.node]) {
+            return refused(
+                "an edge site has exactly one node; to add a node, change the topology of the hub"
+                    .to_owned(),
+            );
+        }
+        let view = link.view();
+        for (name, linked) in &view.keyspaces {
+            let Some((id, policy, _)) = next.keyspace(name) else {
+                let backlog = now.keyspace(name).and_then(|it| view.backlogs.get(&it.0));
+                if backlog.is_some_and(|it| it.unsent_bytes() > 0 && it.error.is_empty()) {
+                    return refused(format!(
+                        "keyspace `{name}` has writes that the hub has not received; drop it after they are sent"
+                    ));
+                }
+                continue;
+            };
+            let may_expire =
+                policy.value_type == ValueType::Register && linked.downloads.is_empty();
+            if policy.ttl.is_some()
+                && !may_expire
+                && now.keyspace(name).is_none_or(|it| it.1.ttl != policy.ttl)
+            {
+                return refused(format!(
+                    "keyspace `{name}` is linked to the hub, and only a keyspace of uploaded registers can have its own `ttl` at a site"
+                ));
+            }
+            if next.parts(id).next().is_some() {
+                return refused(format!(
+                    "keyspace `{name}` is linked to the hub, so it cannot have parts at a site"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks a request for a linked keyspace.
+fn check_request(link: &Link, names: &Names, request: &Request) -> Result<(), Failure> {
+    let (command, view) = (&request.command, link.view());
+    let id = command.shard().keyspace;
+    let name = names.keyspace_name(id);
+    let Some(linked) = view.keyspaces.get(name) else {
+        return Ok(());
+    };
+    let is_uploaded = linked.uploads.iter().any(|it| touches(command, it));
+    if !command.is_read() && !is_uploaded {
+        let prefixes: Vec<_> = linked
+            .uploads
+            .iter()
+            .map(|it| format!("`{}`", String::from_utf8_lossy(it)))
+            .collect();
+        return Err(denied(match prefixes.is_empty() {
+            true => format!(
+                "this site does not upload keyspace `{name}`, so it cannot write it; nothing was written. Write at the hub"
+            ),
+            false => format!(
+                "this site can write only the keys of `{name}` that start with {}; nothing was written",
+                prefixes.join(" or ")
+            ),
+        }));
+    }
+    if request.level == Level::Strong && linked.downloads.keys().any(|it| touches(command, it)) {
+        return Err(Failure::level_not_supported(
+            "this site has only a copy of the row, so it cannot serve level strong; use another level, or send the request to the hub",
+        ));
+    }
+    if command.is_read() {
+        return Ok(());
+    }
+    let is_counter = names
+        .topology()
+        .keyspace(id)
+        .is_some_and(|it| it.value_type == ValueType::Counter);
+    for part in command.parts() {
+        match part {
+            Command::Merge(..) => {
+                return Err(denied(format!(
+                    "keyspace `{name}` is linked to the hub; restore its rows at the hub"
+                )));
+            }
+            Command::Delete(_) if is_counter => {
+                return Err(denied(
+                    "a linked counter can be deleted only at the hub; nothing was written"
+                        .to_owned(),
+                ));
+            }
+            _ => {}
+        }
+    }
+    if let Some(why) = &view.diverged {
+        return Err(Failure::site_diverged(format!(
+            "nothing was written, because the hub rejects this site: {why}"
+        )));
+    }
+    if linked.id != Some(id) {
+        let why = format!(
+            "this site is still setting up keyspace `{name}`; nothing was written, so retry shortly"
+        );
+        return Err(Failure::rejected(Reason::Overloaded, why));
+    }
+    if view.unsent_bytes() >= link.backlog_limit {
+        let why = format!(
+            "this site has reached its limit of {} bytes of writes that the hub has not received; nothing was written. Restore the link, \
+             which `hansa site list` shows, or raise `history_bytes`",
+            link.backlog_limit
+        );
+        return Err(Failure::rejected(Reason::BacklogFull, why));
+    }
+    Ok(())
+}

@@ -1,0 +1,427 @@
+//! Follows the site's grants: creates the linked keyspaces, starts and stops their downloads, and removes the rows of withdrawn grants.
+//!
+//! The links are stored before they take effect, so a site that starts offline enforces the same rules. Every step can be repeated after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::site::{HeldHistory, link_row};
+use hansa_proto::v1;
+use prost::Message as _;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::Link;
+use super::download::Source;
+use super::sweep::Sweep;
+use super::view::Download;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::sites::keyed;
+use crate::wire::Target;
+
+/// How often the site asks the hub for its grants.
+const GRANTS_EVERY: Duration = Duration::from_secs(10);
+
+/// For this long, the site ignores a hub node with older access rules. Only a hub that was rebuilt has older rules for longer.
+const OLDER_RULES_IGNORED_FOR: Duration = Duration::from_secs(60);
+
+/// The number of shards of a linked keyspace at a site. One node gains nothing from more.
+const SHARDS: u16 = 4;
+
+/// The keyspaces that the link has created, by name.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Links {
+    #[prost(btree_map = "string, message", tag = "1")]
+    keyspaces: BTreeMap<String, StoredLink>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct StoredLink {
+    /// The last usable grants, and the present problem.
+    #[prost(message, required, tag = "1")]
+    link: v1::KeyspaceLink,
+    /// The prefixes that are no longer downloaded, and whose rows may not be deleted yet.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    withdrawn: Vec<Bytes>,
+    /// Whether the keyspace has ever had an upload prefix, so that its log may have unsent writes.
+    #[prost(bool, tag = "3")]
+    is_uploaded: bool,
+    /// A time before the first write to an upload prefix, from which on the history is held. 0 until the keyspace is set up.
+    #[prost(uint64, tag = "4")]
+    uploads_start: u64,
+}
+
+impl StoredLink {
+    fn take(&mut self, link: v1::KeyspaceLink) {
+        let withdrawn = self
+            .link
+            .downloads
+            .iter()
+            .filter(|it| !link.downloads.contains(it));
+        self.withdrawn.extend(withdrawn.cloned());
+        self.is_uploaded |= !link.uploads.is_empty();
+        self.link = link;
+    }
+}
+
+impl Links {
+    /// Applies the hub's description. `exists` tells whether the site has a keyspace. Returns the keyspaces that cannot be linked, with the reasons.
+    fn update(
+        &mut self,
+        granted: &[v1::KeyspaceLink],
+        exists: impl Fn(&str) -> bool,
+    ) -> BTreeMap<String, String> {
+        let mut conflicts = BTreeMap::new();
+        self.keyspaces.retain(|name, _| exists(name));
+        for (name, stored) in self
+            .keyspaces
+            .iter_mut()
+            .filter(|(name, _)| granted.iter().all(|it| it.keyspace != **name))
+        {
+            let (keyspace, r#type) = (name.clone(), stored.link.r#type.clone());
+            stored.take(v1::KeyspaceLink {
+                keyspace,
+                r#type,
+                ..v1::KeyspaceLink::default()
+            });
+        }
+        for link in granted {
+            let name = &link.keyspace;
+            let purge = format!(
+                "save its rows if you need them, and run `hansa keyspace drop {name} --purge` at the site"
+            );
+            match self.keyspaces.get_mut(name) {
+                Some(stored) if !link.problem.is_empty() => {
+                    stored.link.problem.clone_from(&link.problem)
+                }
+                Some(stored) if stored.link.r#type != link.r#type => {
+                    stored.link.problem =
+                        format!("the hub's keyspace now has another type; {purge}")
+                }
+                Some(stored) => stored.take(link.clone()),
+                None if !link.problem.is_empty() => {
+                    drop(conflicts.insert(name.clone(), link.problem.clone()))
+                }
+                None if exists(name) => drop(conflicts.insert(
+                    name.clone(),
+                    format!("the site has a local keyspace with this name; {purge}"),
+                )),
+                None => self
+                    .keyspaces
+                    .entry(name.clone())
+                    .or_default()
+                    .take(link.clone()),
+            }
+        }
+        conflicts
+    }
+}
+
+struct Follower<'a> {
+    edge: &'a Arc<Edge>,
+    link: &'a Arc<Link>,
+    links: Links,
+    /// The task of each download. Dropping a set stops its task.
+    downloads: BTreeMap<Source, JoinSet<()>>,
+    /// The record that was last stored.
+    held: Option<HeldHistory>,
+    /// The newest version of the access rules, and when the hub last reported it.
+    rules: (u64, Instant),
+}
+
+impl Edge {
+    pub(super) async fn load_links(&self) -> Result<Links, Failure> {
+        self.load_message(link_row("keyspaces")).await
+    }
+
+    /// Follows the grants until the future is dropped.
+    pub(super) async fn follow_grants(self: &Arc<Edge>, link: &Arc<Link>, links: Links) {
+        let mut follower = Follower {
+            edge: self,
+            link,
+            links,
+            downloads: BTreeMap::new(),
+            held: None,
+            rules: (0, Instant::now()),
+        };
+        follower.announce();
+        follower.set_up().await;
+        link.is_loaded.send_replace(true);
+        loop {
+            if let Err(failure) = follower.ask_hub().await {
+                tracing::warn!(failure.message, "cannot store the site's grants; retrying");
+            }
+            follower.set_up().await;
+            // The timeout is the normal way to continue.
+            let _ = timeout(GRANTS_EVERY, link.accepted.notified()).await;
+        }
+    }
+}
+
+impl Follower<'_> {
+    async fn ask_hub(&mut self) -> Result<(), Failure> {
+        // The connection records why a call fails. Another user's grants must not change this site's rows.
+        let described = self.link.connection.describe().await.ok();
+        let Some(hub) = described.filter(|it| it.name == self.link.view().name) else {
+            return Ok(());
+        };
+        if hub.rules_version < self.rules.0 && self.rules.1.elapsed() < OLDER_RULES_IGNORED_FOR {
+            return Ok(());
+        }
+        self.rules = (hub.rules_version, Instant::now());
+        let (names, mut next) = (self.edge.names(), self.links.clone());
+        let known = names.known_keyspace_names();
+        let conflicts = next.update(&hub.links, |it| known.contains(it));
+        self.link.view().conflicts = conflicts;
+        self.store(next).await
+    }
+
+    async fn store(&mut self, next: Links) -> Result<(), Failure> {
+        if next != self.links {
+            self.edge
+                .save_register(link_row("keyspaces"), Some(next.encode_to_vec().into()))
+                .await?;
+            self.links = next;
+            self.announce();
+        }
+        Ok(())
+    }
+
+    /// Lists the keyspaces in the view, so that applications cannot write one before it is set up.
+    fn announce(&self) {
+        let mut view = self.link.view();
+        view.keyspaces
+            .retain(|name, _| self.links.keyspaces.contains_key(name));
+        for (name, stored) in &self.links.keyspaces {
+            let shown = view.keyspaces.entry(name.clone()).or_default();
+            if shown.id.is_none() {
+                shown.uploads.clone_from(&stored.link.uploads);
+            }
+        }
+    }
+
+    /// Makes the site match the stored links.
+    async fn set_up(&mut self) {
+        let edge = self.edge;
+        let is_wanted = |it: &Source| {
+            let stored = self.links.keyspaces.get(&it.keyspace).map(|it| &it.link);
+            stored
+                .is_some_and(|link| link.problem.is_empty() && link.downloads.contains(&it.prefix))
+                && edge
+                    .target(&it.keyspace)
+                    .is_ok_and(|target| target.id == it.id)
+        };
+        let stopped: Vec<_> = self
+            .downloads
+            .extract_if(.., |it, _| !is_wanted(it))
+            .collect();
+        for (_, mut task) in stopped {
+            task.shutdown().await;
+        }
+        let names = edge.names();
+        self.link
+            .view()
+            .backlogs
+            .retain(|id, _| !names.holders(*id).is_empty());
+        for (name, stored) in self.links.keyspaces.clone() {
+            let outcome = self.set_up_keyspace(&name, &stored).await;
+            if let Some(shown) = self.link.view().keyspaces.get_mut(&name) {
+                let problem = outcome.map_or_else(
+                    |it| format!("cannot set up the keyspace: {}", it.message),
+                    |()| stored.link.problem,
+                );
+                if shown.problem != problem && !problem.is_empty() {
+                    tracing::warn!(keyspace = name, problem, "a linked keyspace cannot be used");
+                }
+                shown.problem = problem;
+            }
+        }
+        if let Err(failure) = self.hold_history().await.and(self.report_address().await) {
+            tracing::warn!(
+                failure.message,
+                "cannot update the site's own settings; retrying"
+            );
+        }
+    }
+
+    async fn set_up_keyspace(&mut self, name: &str, stored: &StoredLink) -> Result<(), Failure> {
+        let (edge, granted) = (self.edge, &stored.link);
+        if edge.target(name).is_err() {
+            if granted.downloads.is_empty() && granted.uploads.is_empty()
+                || !granted.problem.is_empty()
+            {
+                return Ok(());
+            }
+            let set = vec![
+                format!("keyspaces.{name}.type={}", granted.r#type),
+                format!("keyspaces.{name}.shards={SHARDS}"),
+            ];
+            edge.decide(&v1::ApplyTopologyRequest {
+                set,
+                ..v1::ApplyTopologyRequest::default()
+            })
+            .await?;
+            tracing::info!(keyspace = name, "created a keyspace that the hub grants");
+        }
+        let target = edge.target(name)?;
+        if stored.is_uploaded {
+            self.start_backlog(name, target.id, stored).await?;
+        }
+        if !stored.withdrawn.is_empty() {
+            self.remove_withdrawn(name, target, stored).await?;
+        }
+        let mut view = self.link.view();
+        let shown = view.keyspaces.entry(name.to_owned()).or_default();
+        if shown.id.replace(target.id) != Some(target.id) {
+            shown.downloads.clear();
+        }
+        shown.uploads.clone_from(&granted.uploads);
+        shown
+            .downloads
+            .retain(|prefix, _| granted.downloads.contains(prefix));
+        for prefix in &granted.downloads {
+            shown
+                .downloads
+                .entry(prefix.clone())
+                .or_insert_with(|| Download {
+                    is_loading: true,
+                    ..Download::default()
+                });
+            let source = Source {
+                keyspace: name.to_owned(),
+                id: target.id,
+                prefix: prefix.clone(),
+            };
+            if granted.problem.is_empty() {
+                self.downloads.entry(source.clone()).or_insert_with(|| {
+                    let mut task = JoinSet::new();
+                    task.spawn(Arc::clone(edge).follow_prefix(Arc::clone(self.link), source));
+                    task
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Holds a keyspace's history, and then lets the other tasks count and send its writes.
+    async fn start_backlog(
+        &mut self,
+        name: &str,
+        id: KeyspaceId,
+        stored: &StoredLink,
+    ) -> Result<(), Failure> {
+        if self
+            .link
+            .view()
+            .backlogs
+            .entry(id)
+            .or_default()
+            .starts
+            .is_some()
+        {
+            return Ok(());
+        }
+        self.hold_history().await?;
+        let mut starts = Hlc(stored.uploads_start);
+        if starts == Hlc::ZERO {
+            let mut next = self.links.clone();
+            starts = self
+                .edge
+                .save_register(link_row("keyspaces"), Some(next.encode_to_vec().into()))
+                .await?;
+            next.keyspaces
+                .entry(name.to_owned())
+                .or_default()
+                .uploads_start = starts.0;
+            self.store(next).await?;
+        }
+        let mut view = self.link.view();
+        let backlog = view.backlogs.entry(id).or_default();
+        (backlog.starts, backlog.counted_until) = (Some(starts), backlog.counted_until.max(starts));
+        self.link.written.notify_one();
+        self.link.has_unsent.notify_one();
+        Ok(())
+    }
+
+    /// Deletes the rows and the positions of the withdrawn prefixes.
+    async fn remove_withdrawn(
+        &mut self,
+        name: &str,
+        target: Target,
+        stored: &StoredLink,
+    ) -> Result<(), Failure> {
+        let (edge, downloads) = (self.edge, &stored.link.downloads);
+        for prefix in stored.withdrawn.iter().collect::<BTreeSet<_>>() {
+            let source = Source {
+                keyspace: name.to_owned(),
+                id: target.id,
+                prefix: prefix.clone(),
+            };
+            // The prefix may have been granted again since an interrupted removal, which leaves an incomplete copy.
+            if let Some(mut task) = self.downloads.remove(&source) {
+                task.shutdown().await;
+            }
+            edge.save_register(source.row(), None).await?;
+            let mut sweep = Sweep::new(target, prefix.clone(), Hlc(u64::MAX));
+            while let Some(rows) = sweep.next(edge).await? {
+                let mut rows: Vec<v1::SiteRow> =
+                    rows.iter().map(keyed).collect::<Result<_, _>>()?;
+                rows.retain(|row| !downloads.iter().any(|it| row.key.starts_with(it)));
+                edge.write_copies(target, &rows, 0).await?;
+            }
+        }
+        let mut next = self.links.clone();
+        next.keyspaces
+            .entry(name.to_owned())
+            .or_default()
+            .withdrawn
+            .clear();
+        self.store(next).await
+    }
+
+    /// Tells the core which log entries are still unsent.
+    async fn hold_history(&mut self) -> Result<(), Failure> {
+        let held: BTreeMap<KeyspaceId, Hlc> = self
+            .link
+            .view()
+            .backlogs
+            .iter()
+            .map(|(id, it)| (*id, it.stored_until.max(it.starts.unwrap_or_default())))
+            .collect();
+        let held = HeldHistory(held);
+        if self.held.as_ref() != Some(&held) {
+            self.edge
+                .save_register(HeldHistory::row(), Some(held.to_record()))
+                .await?;
+            self.held = Some(held);
+        }
+        Ok(())
+    }
+
+    /// Updates the address that the topology reports to clients, if the site now listens elsewhere.
+    async fn report_address(&self) -> Result<(), Failure> {
+        let (names, wanted) = (self.edge.names(), &self.link.client_address);
+        match names
+            .node_names(self.edge.node)
+            .filter(|it| it.client_address != *wanted)
+        {
+            Some(node) => {
+                let set = vec![format!("nodes.{}.client_address={wanted}", node.name)];
+                self.edge
+                    .decide(&v1::ApplyTopologyRequest {
+                        set,
+                        ..v1::ApplyTopologyRequest::default()
+                    })
+                    .await
+                    .map(drop)
+            }
+            None => Ok(()),
+        }
+    }
+}

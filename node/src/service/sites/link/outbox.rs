@@ -1,0 +1,227 @@
+//! The *outbox*: the site's identity, its position in each keyspace's log, and the pages that the hub has not acknowledged.
+//!
+//! A page is stored before it is sent, so that a repeat after a crash has the same ID, timestamp and rows. A page can exceed the size of a
+//! value, so its bytes are in registers of their own. They are written first, and count only once the outbox refers to them.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::limits::VALUE_BYTES_MAX;
+use hansa_consistency::unstable::site::link_row;
+use hansa_proto::v1;
+use prost::Message as _;
+
+use super::Link;
+use super::view::Backlog;
+use crate::failure::Failure;
+use crate::service::Edge;
+
+/// The stored state of the uploads.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Outbox {
+    #[prost(fixed64, tag = "1")]
+    pub(super) site_id: u64,
+    /// The name with which the site has first sent a page.
+    #[prost(string, tag = "2")]
+    pub(super) name: String,
+    /// Whether the hub has ever accepted a page.
+    #[prost(bool, tag = "3")]
+    pub(super) is_accepted: bool,
+    /// The hub's message while it rejects the site with `SITE_DIVERGED`.
+    #[prost(string, optional, tag = "4")]
+    pub(super) diverged: Option<String>,
+    /// The lowest timestamp that the next page may have.
+    #[prost(uint64, tag = "5")]
+    pub(super) next_hlc: u64,
+    /// By keyspace name. The empty name has the pages that only report a contact.
+    #[prost(btree_map = "string, message", tag = "6")]
+    pub(super) lanes: BTreeMap<String, Lane>,
+}
+
+/// The sequence of pages of one keyspace.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Lane {
+    /// The keyspace's number at the site.
+    #[prost(uint32, tag = "1")]
+    pub(super) instance: u32,
+    /// The writes up to this time are acknowledged or in the pending page.
+    #[prost(uint64, tag = "2")]
+    pub(super) until: u64,
+    /// The IDs of the last acknowledged page, and of every page that was stored since.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub(super) pages: Vec<u64>,
+    /// The number of registers that hold the pending page, or 0 if there is none.
+    #[prost(uint32, tag = "4")]
+    pub(super) chunks: u32,
+    /// The size with which the pending page counts toward the backlog.
+    #[prost(uint64, tag = "5")]
+    pub(super) pending_bytes: u64,
+}
+
+impl Outbox {
+    pub(super) fn positions(&self) -> Vec<v1::UploadPosition> {
+        let position = |(keyspace, lane): (&String, &Lane)| v1::UploadPosition {
+            keyspace: keyspace.clone(),
+            pages: lane.pages.clone(),
+        };
+        self.lanes.iter().map(position).collect()
+    }
+
+    /// Returns a keyspace's lane. If the site has purged the keyspace and created it again, the lane starts again with the new log.
+    pub(super) fn lane(&self, keyspace: &str, instance: u32) -> Lane {
+        let lane = self.lanes.get(keyspace).cloned().unwrap_or_default();
+        match lane.instance == instance {
+            true => lane,
+            false => Lane {
+                instance,
+                pages: lane.pages,
+                ..Lane::default()
+            },
+        }
+    }
+}
+
+fn chunk_row(keyspace: &str, index: u32) -> Row {
+    link_row(&format!("page/{keyspace}/{index}"))
+}
+
+impl Edge {
+    /// Loads the outbox, or creates the identity of a new site, and publishes both in the view.
+    pub(super) async fn load_outbox(&self, link: &Link) -> Result<Outbox, Failure> {
+        let mut outbox: Outbox = self.load_message(link_row("outbox")).await?;
+        if outbox.site_id == 0 {
+            let site_id = rand::random_range(1..=u64::MAX);
+            self.change_outbox(link, &mut outbox, |it| it.site_id = site_id)
+                .await?;
+        }
+        publish(link, &outbox);
+        let lanes = outbox.lanes.iter().filter(|it| !it.0.is_empty());
+        let backlog = |(_, lane): (_, &Lane)| {
+            let backlog = Backlog {
+                stored_until: Hlc(lane.until),
+                counted_until: Hlc(lane.until),
+                found_bytes: lane.pending_bytes,
+                ..Backlog::default()
+            };
+            (KeyspaceId(lane.instance as u16), backlog)
+        };
+        link.view().backlogs = lanes.map(backlog).collect();
+        Ok(outbox)
+    }
+
+    /// Stores a change, and then applies it to `outbox`. After a failure, the change may still take effect on disk. That is harmless, because
+    /// nothing was sent for it.
+    pub(super) async fn change_outbox(
+        &self,
+        link: &Link,
+        outbox: &mut Outbox,
+        change: impl FnOnce(&mut Outbox),
+    ) -> Result<(), Failure> {
+        let mut next = outbox.clone();
+        change(&mut next);
+        if next != *outbox {
+            self.save_register(link_row("outbox"), Some(next.encode_to_vec().into()))
+                .await?;
+            *outbox = next;
+            publish(link, outbox);
+        }
+        Ok(())
+    }
+
+    /// Stores a page as the pending page of `lane`, which must already have the position after the page.
+    pub(super) async fn store_page(
+        &self,
+        link: &Link,
+        outbox: &mut Outbox,
+        mut lane: Lane,
+        page: &v1::UploadPage,
+    ) -> Result<(), Failure> {
+        // An earlier attempt may have reached the disk although it failed. Replace it, so that the outbox never refers to mixed registers.
+        if link.view().is_outbox_in_doubt {
+            self.save_register(link_row("outbox"), Some(outbox.encode_to_vec().into()))
+                .await?;
+        }
+        link.view().is_outbox_in_doubt = true;
+        for chunk in page.encode_to_vec().chunks(VALUE_BYTES_MAX) {
+            self.save_register(
+                chunk_row(&page.keyspace, lane.chunks),
+                Some(Bytes::copy_from_slice(chunk)),
+            )
+            .await?;
+            lane.chunks += 1;
+        }
+        lane.pages.push(page.id);
+        let store = |it: &mut Outbox| {
+            it.next_hlc = it.next_hlc.max(page.hlc + page.rows.len() as u64);
+            it.lanes.insert(page.keyspace.clone(), lane);
+        };
+        self.change_outbox(link, outbox, store).await?;
+        link.view().is_outbox_in_doubt = false;
+        Ok(())
+    }
+
+    pub(super) async fn pending_page(
+        &self,
+        keyspace: &str,
+        lane: &Lane,
+    ) -> Result<v1::UploadPage, Failure> {
+        let mut bytes = BytesMut::new();
+        for index in 0..lane.chunks {
+            bytes.extend(self.load_register(chunk_row(keyspace, index)).await?);
+        }
+        let page = v1::UploadPage::decode(bytes)
+            .ok()
+            .filter(|it| lane.pages.last() == Some(&it.id));
+        page.ok_or_else(|| {
+            Failure::internal(
+                "a stored page is damaged; export the site's data, and replace its directory",
+            )
+        })
+    }
+
+    /// Records that the hub has acknowledged the pending page, and deletes the page.
+    pub(super) async fn finish_page(
+        &self,
+        link: &Link,
+        outbox: &mut Outbox,
+        page: &v1::UploadPage,
+    ) -> Result<(), Failure> {
+        let mut chunks = 0;
+        let finish = |it: &mut Outbox| {
+            (it.is_accepted, it.diverged) = (true, None);
+            let lane = it.lanes.entry(page.keyspace.clone()).or_default();
+            chunks = std::mem::take(&mut lane.chunks);
+            (lane.pages, lane.pending_bytes) = (vec![page.id], 0);
+        };
+        self.change_outbox(link, outbox, finish).await?;
+        // The rows must not outlive their time to live in these registers. If a delete fails, the next page overwrites the register.
+        for index in (0..chunks).filter(|_| !page.rows.is_empty()) {
+            let _ = self
+                .save_register(chunk_row(&page.keyspace, index), None)
+                .await;
+        }
+        Ok(())
+    }
+}
+
+fn publish(link: &Link, outbox: &Outbox) {
+    let mut view = link.view();
+    view.site_id = outbox.site_id;
+    view.diverged.clone_from(&outbox.diverged);
+    if outbox.is_accepted && view.name.is_empty() {
+        view.name.clone_from(&outbox.name);
+        link.accepted.notify_one();
+    }
+    for lane in outbox
+        .lanes
+        .iter()
+        .filter(|it| !it.0.is_empty())
+        .map(|it| it.1)
+    {
+        if let Some(backlog) = view.backlogs.get_mut(&KeyspaceId(lane.instance as u16)) {
+            backlog.stored_until = Hlc(lane.until);
+        }
+    }
+}

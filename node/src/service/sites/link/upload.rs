@@ -1,0 +1,359 @@
+//! Sends a site's writes to the hub, one page at a time.
+//!
+//! Each keyspace has its own sequence of pages, so a keyspace that the hub rejects does not delay the others. A page's timestamp comes from
+//! the hub just before the page is built, so the site's clock does not matter.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hansa_consistency::changes::{SiteWrite, Written};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_proto::v1;
+use hansa_proto::v1::site_row::Content;
+use tokio::time::{Instant, timeout_at};
+
+use super::backlog::size_of;
+use super::connection::LinkError;
+use super::outbox::{Lane, Outbox};
+use super::view::show_error;
+use super::{Backoff, Link};
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::sites::keyed;
+
+/// How often the site sends a page without rows. A copy of the site's directory is rejected once the site has sent another page.
+const CONTACT_EVERY: Duration = Duration::from_secs(30);
+
+/// The bounds for the size of a page, in bytes of log entries. A single write can be larger. Pages shrink while the link interrupts them.
+const PAGE_BYTES_LEAST: usize = 16 << 10;
+const PAGE_BYTES_MOST: usize = 256 << 10;
+
+/// Pages grow again while one takes less than this time.
+const QUICK_PAGE: Duration = Duration::from_secs(2);
+
+/// When a lane is served next.
+struct Schedule {
+    backoff: Backoff,
+    /// After a failure, the lane waits until this time even if it has writes.
+    is_paused: bool,
+    due: Instant,
+    /// How often the connection has failed during the pending page.
+    interrupted: u32,
+}
+
+struct Uploader<'a> {
+    edge: &'a Edge,
+    link: &'a Link,
+    outbox: Outbox,
+    page_bytes: usize,
+}
+
+/// Converts writes to the rows of a page. A counter's totals include its earlier totals, so a single write that a later one follows is left out.
+fn page_rows(writes: &[SiteWrite]) -> Result<Vec<v1::SiteRow>, Failure> {
+    let (mut later, mut entries): (BTreeSet<&Row>, Vec<&[SiteWrite]>) =
+        (BTreeSet::new(), Vec::new());
+    for entry in writes.chunk_by(|a, b| a.logged == b.logged).rev() {
+        if !matches!(entry, [SiteWrite { row, written: Written::Counter(_), .. }] if later.contains(row))
+        {
+            entries.push(entry);
+        }
+        later.extend(entry.iter().map(|it| &it.row));
+    }
+    let row = |(index, write): (usize, &SiteWrite)| {
+        Ok(v1::SiteRow {
+            content: match &write.written {
+                Written::Register(value) => value.clone().map(Content::Value),
+                Written::Counter((increments, decrements)) => {
+                    Some(Content::Counter(v1::SiteCounter {
+                        increments: *increments,
+                        decrements: *decrements,
+                        ..v1::SiteCounter::default()
+                    }))
+                }
+            },
+            joins_previous: index > 0,
+            ..keyed(&write.row)?
+        })
+    };
+    entries
+        .into_iter()
+        .rev()
+        .flat_map(|it| it.iter().enumerate())
+        .map(row)
+        .collect()
+}
+
+impl Edge {
+    /// Sends pages until the future is dropped.
+    pub(super) async fn upload_pages(&self, link: &Link, outbox: Outbox) {
+        let mut uploader = Uploader {
+            edge: self,
+            link,
+            outbox,
+            page_bytes: PAGE_BYTES_MOST,
+        };
+        // The lane without a keyspace comes first. It tells whether the hub accepts the site at all.
+        let mut schedules: BTreeMap<Option<KeyspaceId>, Schedule> = BTreeMap::new();
+        loop {
+            let lanes: Vec<(Option<KeyspaceId>, bool)> = {
+                let view = link.view();
+                let backlogs = view
+                    .backlogs
+                    .iter()
+                    .filter(|it| it.1.starts.is_some())
+                    .map(|(id, it)| (Some(*id), it.unsent_bytes() > 0));
+                [(None, false)].into_iter().chain(backlogs).collect()
+            };
+            let mut wake_at = Instant::now() + CONTACT_EVERY;
+            for (id, has_writes) in lanes {
+                let schedule = schedules.entry(id).or_insert_with(|| Schedule {
+                    backoff: Backoff::default(),
+                    is_paused: false,
+                    due: Instant::now(),
+                    interrupted: 0,
+                });
+                let is_diverged = uploader.outbox.diverged.is_some();
+                if id.is_some() && is_diverged {
+                    continue;
+                }
+                if Instant::now() >= schedule.due || (has_writes && !schedule.is_paused) {
+                    uploader.serve(id, schedule).await;
+                }
+                wake_at = wake_at.min(schedule.due);
+            }
+            // The timeout is the normal way to continue.
+            let _ = timeout_at(wake_at, link.has_unsent.notified()).await;
+        }
+    }
+}
+
+impl Uploader<'_> {
+    /// Sends one page of a lane, publishes the outcome, and schedules the next attempt.
+    async fn serve(&mut self, id: Option<KeyspaceId>, schedule: &mut Schedule) {
+        let names = self.edge.names();
+        let keyspace = id.map_or("", |it| names.keyspace_name(it));
+        let sent = self.send_next(id, keyspace, schedule).await;
+        if let Err(LinkError::Hub {
+            reason, message, ..
+        }) = &sent
+            && reason == "SITE_DIVERGED"
+        {
+            if self.outbox.diverged.is_none() {
+                tracing::error!(why = message, "the hub rejects this site");
+            }
+            // If this cannot be stored, the site rejects writes for that reason, and the next page is rejected again.
+            let _ = self
+                .edge
+                .change_outbox(self.link, &mut self.outbox, |it| {
+                    it.diverged = Some(message.clone())
+                })
+                .await;
+        }
+        let (mut view, error) = (self.link.view(), sent.as_ref().err());
+        match id.map(|it| view.backlogs.get_mut(&it)) {
+            Some(Some(backlog)) => show_error(&mut backlog.error, keyspace, error),
+            Some(None) => {}
+            // The connection reports an outage and a bad token itself, and sees their end sooner.
+            None => {
+                view.contact_error = error
+                    .filter(|it| {
+                        !matches!(it, LinkError::Unreachable(_))
+                            && !it.has_reason("UNAUTHENTICATED")
+                    })
+                    .cloned()
+            }
+        }
+        let pause = match &sent {
+            Ok(true) if id.is_some() => Duration::ZERO,
+            Ok(_) => CONTACT_EVERY,
+            Err(error) => schedule.backoff.after(error),
+        };
+        if sent.is_ok() {
+            schedule.backoff = Backoff::default();
+        }
+        (schedule.due, schedule.is_paused) = (Instant::now() + pause, sent.is_err());
+    }
+
+    /// Sends the lane's pending page, or builds and sends the next one. Returns whether the lane may have more to do.
+    async fn send_next(
+        &mut self,
+        id: Option<KeyspaceId>,
+        keyspace: &str,
+        schedule: &mut Schedule,
+    ) -> Result<bool, LinkError> {
+        let (edge, link) = (self.edge, self.link);
+        let mut lane = self.outbox.lane(keyspace, id.map_or(0, |it| it.0.into()));
+        let (mut rows, is_pending) = (Vec::new(), lane.chunks > 0);
+        if let Some(id) = id.filter(|_| !is_pending) {
+            let starts = link
+                .view()
+                .backlogs
+                .get(&id)
+                .and_then(|it| it.starts)
+                .unwrap_or_default();
+            let unsent = edge
+                .read_unsent(id, starts.max(Hlc(lane.until)), self.page_bytes)
+                .await?;
+            (rows, lane.until, lane.pending_bytes) = (
+                page_rows(&unsent.writes)?,
+                unsent.until.0,
+                size_of(&unsent.writes),
+            );
+            if rows.is_empty() {
+                return self
+                    .skip(id, keyspace, lane, unsent.has_entries, unsent.more)
+                    .await;
+            }
+        }
+        // This small call also keeps a large page from being sent into an outage.
+        let hub = link.connection.describe().await?;
+        if !self.outbox.is_accepted {
+            edge.change_outbox(link, &mut self.outbox, |it| it.name.clone_from(&hub.name))
+                .await?;
+        }
+        let bytes = lane.pending_bytes;
+        let page = match is_pending {
+            true => edge.pending_page(keyspace, &lane).await?,
+            false => {
+                let page = v1::UploadPage {
+                    id: rand::random(),
+                    keyspace: keyspace.to_owned(),
+                    instance: lane.instance,
+                    hlc: self.page_time(&hub, &rows)?,
+                    rows,
+                };
+                edge.store_page(link, &mut self.outbox, lane, &page).await?;
+                page
+            }
+        };
+        self.send(&page, bytes, schedule).await?;
+        edge.finish_page(link, &mut self.outbox, &page).await?;
+        if let Some(backlog) = link
+            .view()
+            .backlogs
+            .get_mut(&id.unwrap_or(KeyspaceId::SYSTEM))
+        {
+            backlog.sent_bytes += bytes;
+        }
+        Ok(true)
+    }
+
+    /// Advances a lane over log entries without anything to upload, such as downloads, so that the history can discard them.
+    async fn skip(
+        &mut self,
+        id: KeyspaceId,
+        keyspace: &str,
+        lane: Lane,
+        has_entries: bool,
+        more: bool,
+    ) -> Result<bool, LinkError> {
+        let until = Hlc(lane.until);
+        if has_entries {
+            let advance = |it: &mut Outbox| drop(it.lanes.insert(keyspace.to_owned(), lane));
+            self.edge
+                .change_outbox(self.link, &mut self.outbox, advance)
+                .await?;
+        }
+        if let Some(backlog) = self
+            .link
+            .view()
+            .backlogs
+            .get_mut(&id)
+            .filter(|it| it.counted_until <= until)
+        {
+            (
+                backlog.counted_until,
+                backlog.found_bytes,
+                backlog.sent_bytes,
+            ) = (until, 0, 0);
+        }
+        Ok(more)
+    }
+
+    fn page_time(
+        &self,
+        hub: &v1::DescribeSiteReply,
+        rows: &[v1::SiteRow],
+    ) -> Result<u64, LinkError> {
+        match hub.server_hlc {
+            _ if rows.is_empty() => Ok(0),
+            0 => {
+                self.link.connection.try_next_node();
+                Err(LinkError::Hub {
+                    code: tonic::Code::Unavailable,
+                    reason: "QUORUM_UNREACHABLE".to_owned(),
+                    message: "this node cannot reach a majority of the hub's regions".to_owned(),
+                })
+            }
+            now => Ok(now.max(self.outbox.next_hlc)),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        page: &v1::UploadPage,
+        bytes: u64,
+        schedule: &mut Schedule,
+    ) -> Result<(), LinkError> {
+        let (status, began) = (
+            self.link.status(self.edge.driver.monotonic()),
+            Instant::now(),
+        );
+        let request = v1::UploadRequest {
+            site_id: self.outbox.site_id,
+            name: self.outbox.name.clone(),
+            page: Some(page.clone()),
+            positions: self.outbox.positions(),
+            unsent_bytes: status.unsent_bytes.saturating_sub(bytes),
+            lag_ms: status.lag_ms,
+        };
+        let sent = self
+            .link
+            .connection
+            .upload(request, schedule.interrupted)
+            .await;
+        match &sent {
+            _ if page.rows.is_empty() => {}
+            Err(LinkError::Unreachable(_)) => {
+                schedule.interrupted += 1;
+                self.page_bytes = PAGE_BYTES_LEAST.max(self.page_bytes / 2);
+            }
+            Err(_) => {}
+            Ok(()) => {
+                schedule.interrupted = 0;
+                if began.elapsed() < QUICK_PAGE {
+                    self.page_bytes = PAGE_BYTES_MOST.min(self.page_bytes * 2);
+                }
+            }
+        }
+        sent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_keeps_atomic_writes_whole_and_only_the_last_single_write_of_a_counter() {
+        let write = |sort: &str, total, logged| SiteWrite {
+            row: Row::new(KeyspaceId(1), 4, b"k", sort.as_bytes(), None).unwrap(),
+            written: Written::Counter((total, 0)),
+            logged: Hlc(logged),
+        };
+        let writes = [
+            write("a", 1, 1),
+            write("a", 2, 2),
+            write("b", 1, 2),
+            write("a", 3, 3),
+            write("a", 4, 4),
+        ];
+        let shown = |it: v1::SiteRow| match it.content {
+            Some(Content::Counter(counter)) => (it.sort[0], counter.increments, it.joins_previous),
+            other => panic!("{other:?}"),
+        };
+        let rows: Vec<_> = page_rows(&writes).unwrap().into_iter().map(shown).collect();
+        assert_eq!(rows, [(b'a', 2, false), (b'b', 1, true), (b'a', 4, false)]);
+    }
+}

@@ -1,0 +1,181 @@
+//! The state that the link's tasks share with the requests of applications, and the status that operators see.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::KeyspaceId;
+use hansa_proto::v1;
+
+use super::Link;
+use super::connection::LinkError;
+
+/// The present state of the link.
+#[derive(Default)]
+pub(super) struct View {
+    /// The random ID of the site's data.
+    pub(super) site_id: u64,
+    /// The site's name, or empty before the hub has accepted the site.
+    pub(super) name: String,
+    /// The hub's message while it rejects the site with `SITE_DIVERGED`.
+    pub(super) diverged: Option<String>,
+    /// The reason why the hub has not recorded the site's last contact.
+    pub(super) contact_error: Option<LinkError>,
+    /// Whether storing a page has failed, so that the stored outbox may refer to that page.
+    pub(super) is_outbox_in_doubt: bool,
+    /// The reason why the site cannot read the link's state.
+    pub(super) local_error: String,
+    /// Every keyspace that is or was linked, and still exists. Applications can write only its upload prefixes.
+    pub(super) keyspaces: BTreeMap<String, Linked>,
+    /// The granted keyspaces that could not be linked, with the reason.
+    pub(super) conflicts: BTreeMap<String, String>,
+    /// The keyspaces that have or had upload prefixes.
+    pub(super) backlogs: BTreeMap<KeyspaceId, Backlog>,
+}
+
+/// One linked keyspace.
+#[derive(Default)]
+pub(super) struct Linked {
+    /// `None` until the keyspace is set up.
+    pub(super) id: Option<KeyspaceId>,
+    pub(super) uploads: Vec<Bytes>,
+    pub(super) downloads: BTreeMap<Bytes, Download>,
+    /// The reason why the link cannot be used or set up.
+    pub(super) problem: String,
+}
+
+/// The progress of the download of one prefix.
+#[derive(Default)]
+pub(super) struct Download {
+    /// The copy has every write that the hub had acknowledged at this time, on the monotonic clock.
+    pub(super) complete_at: Option<Duration>,
+    pub(super) is_loading: bool,
+    pub(super) error: String,
+}
+
+/// The writes of one keyspace that the hub has not acknowledged.
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// When the keyspace got its first upload prefix. The history may lack older entries. `None` until the keyspace is set up.
+    pub(super) starts: Option<Hlc>,
+    /// The writes up to this time are acknowledged or in a stored page, so the change history may discard them.
+    pub(super) stored_until: Hlc,
+    /// The writes up to this time are counted in `found_bytes`.
+    pub(super) counted_until: Hlc,
+    pub(super) found_bytes: u64,
+    pub(super) sent_bytes: u64,
+    pub(super) error: String,
+}
+
+impl Backlog {
+    pub(super) fn unsent_bytes(&self) -> u64 {
+        self.found_bytes.saturating_sub(self.sent_bytes)
+    }
+}
+
+impl View {
+    pub(super) fn unsent_bytes(&self) -> u64 {
+        self.backlogs.values().map(Backlog::unsent_bytes).sum()
+    }
+
+    pub(super) fn download(&mut self, keyspace: &str, prefix: &Bytes) -> Option<&mut Download> {
+        self.keyspaces.get_mut(keyspace)?.downloads.get_mut(prefix)
+    }
+
+    fn link_status(
+        &self,
+        name: &str,
+        linked: &Linked,
+        lag: impl Fn(&Download) -> Duration,
+    ) -> v1::LinkStatus {
+        let backlog = linked.id.and_then(|it| self.backlogs.get(&it));
+        let downloads = linked.downloads.values();
+        let errors = [&linked.problem]
+            .into_iter()
+            .chain(backlog.map(|it| &it.error));
+        let mut errors = errors.chain(downloads.clone().map(|it| &it.error));
+        v1::LinkStatus {
+            keyspace: name.to_owned(),
+            downloads: linked.downloads.keys().cloned().collect(),
+            uploads: linked.uploads.clone(),
+            loading: linked.id.is_none() || downloads.clone().any(|it| it.is_loading),
+            lag_ms: downloads
+                .clone()
+                .map(lag)
+                .max()
+                .unwrap_or_default()
+                .as_millis() as u64,
+            unsent_bytes: backlog.map_or(0, Backlog::unsent_bytes),
+            error: errors
+                .find(|it| !it.is_empty())
+                .cloned()
+                .unwrap_or_default(),
+        }
+    }
+}
+
+impl Link {
+    /// `now` is on the monotonic clock.
+    pub(super) fn status(&self, now: Duration) -> v1::HubStatus {
+        let (contact, view) = (self.connection.contact(), self.view());
+        let is_denied =
+            |it: &&LinkError| it.has_reason("UNAUTHENTICATED") || it.has_reason("ACCESS_DENIED");
+        let error = contact.error.as_ref().or(view.contact_error.as_ref());
+        let (state, error) = match (&view.diverged, error) {
+            (Some(why), _) => ("diverged", why.clone()),
+            (_, Some(error)) if is_denied(&error) => ("rejected", error.to_string()),
+            (_, Some(error)) if view.name.is_empty() => ("connecting", error.to_string()),
+            (_, Some(error)) => ("offline", error.to_string()),
+            _ if view.name.is_empty() || contact.answered_at.is_none() => {
+                ("connecting", view.local_error.clone())
+            }
+            _ => ("online", String::new()),
+        };
+        let lag = |it: &Download| now.saturating_sub(it.complete_at.unwrap_or(self.started));
+        let linked = view
+            .keyspaces
+            .iter()
+            .map(|(name, it)| view.link_status(name, it, lag));
+        let conflicts = view.conflicts.iter().map(|(name, why)| v1::LinkStatus {
+            keyspace: name.clone(),
+            error: why.clone(),
+            ..v1::LinkStatus::default()
+        });
+        let mut keyspaces: Vec<v1::LinkStatus> = linked.chain(conflicts).collect();
+        keyspaces.sort_by(|a, b| a.keyspace.cmp(&b.keyspace));
+        v1::HubStatus {
+            url: contact.url,
+            name: view.name.clone(),
+            state: state.to_owned(),
+            error,
+            last_contact_age_ms: contact
+                .answered_at
+                .map(|it| now.saturating_sub(it).as_millis() as u64),
+            unsent_bytes: view.unsent_bytes(),
+            backlog_limit_bytes: self.backlog_limit,
+            lag_ms: keyspaces.iter().map(|it| it.lag_ms).max().unwrap_or(0),
+            keyspaces,
+        }
+    }
+}
+
+/// Stores the outcome of a keyspace's step in `shown`, and logs a new error. An outage is not an error of the keyspace.
+pub(super) fn show_error(shown: &mut String, keyspace: &str, error: Option<&LinkError>) {
+    let text = match error {
+        Some(LinkError::Unreachable(_)) => return,
+        Some(error) if error.has_reason("UNAUTHENTICATED") || error.has_reason("SITE_DIVERGED") => {
+            return;
+        }
+        Some(error) => error.to_string(),
+        None => String::new(),
+    };
+    if shown.is_empty() && !text.is_empty() {
+        tracing::warn!(
+            keyspace,
+            error = text,
+            "cannot synchronize a keyspace with the hub; retrying"
+        );
+    }
+    *shown = text;
+}

@@ -1,0 +1,261 @@
+//! A one-node hub and one edge site in this process.
+
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
+use hansa_node::access::Token;
+use hansa_node::server::Listeners;
+use hansa_node::settings::Partial;
+use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
+use hansa_proto::v1;
+use hansa_proto::v1::security_client::SecurityClient;
+use hansa_proto::v1::sites_client::SitesClient;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+use tonic_types::StatusExt as _;
+
+use crate::nodes::support::{Client, Cluster, PATIENCE, Running};
+
+pub(super) struct Shop {
+    pub(super) hub: Cluster,
+    pub(super) token: String,
+    stored_token: Token,
+    dir: TempDir,
+    site: Option<(Running, String)>,
+}
+
+fn channel(address: &str) -> Channel {
+    Endpoint::from_shared(format!("http://{address}"))
+        .unwrap()
+        .connect_lazy()
+}
+
+pub(super) fn reason<T: Debug>(outcome: Result<T, Status>) -> String {
+    outcome
+        .unwrap_err()
+        .get_details_error_info()
+        .unwrap()
+        .reason
+}
+
+/// Polls until `look` returns `expected`.
+pub(super) async fn becomes<T: PartialEq + Debug>(expected: T, mut look: impl AsyncFnMut() -> T) {
+    let began = Instant::now();
+    loop {
+        let seen = look().await;
+        if seen == expected {
+            return;
+        }
+        assert!(
+            began.elapsed() < PATIENCE,
+            "{seen:?} instead of {expected:?}"
+        );
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+impl Shop {
+    /// Starts a hub whose user `shop` has these grants.
+    pub(super) async fn with_grants(grants: Value, change: impl FnOnce(&mut Settings)) -> Shop {
+        let hub = Cluster::start_with(1, Engine::Fjall, |all| change(&mut all[0]));
+        hub.client(0)
+            .await
+            .put_when_there_is_a_quorum("first", "")
+            .await;
+        let (stored_token, token) = Token::fresh("shop", u64::from(u32::MAX));
+        let shop = Shop {
+            hub,
+            token,
+            stored_token,
+            dir: tempfile::tempdir().unwrap(),
+            site: None,
+        };
+        std::fs::write(shop.dir.path().join("token"), &shop.token).unwrap();
+        shop.grant(grants).await;
+        shop
+    }
+
+    pub(super) async fn grant(&self, grants: Value) {
+        let mut security = SecurityClient::new(self.hub_channel());
+        let version = security
+            .access(v1::AccessRequest::default())
+            .await
+            .unwrap()
+            .into_inner()
+            .version;
+        let rules = json!({
+            "format": 1,
+            "version": version,
+            "roles": {"all": [{"may": ["read", "write", "operate", "access"]}], "shop": grants},
+            "users": {"anonymous": {"roles": ["all"]}, "shop": {"roles": ["shop"], "tokens": [self.stored_token]}},
+        });
+        security
+            .set_access(v1::SetAccessRequest {
+                rules: rules.to_string(),
+            })
+            .await
+            .unwrap();
+    }
+
+    pub(super) fn hub_channel(&self) -> Channel {
+        channel(&self.hub.settings(0).listen.to_string())
+    }
+
+    /// Starts the site, or restarts it, with these further settings.
+    pub(super) async fn start_site(&mut self, more: &[(&'static str, &str)]) -> Client {
+        self.stop_site().await;
+        let path = |name| self.dir.path().join(name).display().to_string();
+        let flags = [
+            ("hub", format!("http://{}", self.hub.settings(0).listen)),
+            ("token_file", path("token")),
+            ("data_dir", path("data")),
+            ("listen", "127.0.0.1:0".to_owned()),
+            ("metrics_listen", "off".to_owned()),
+        ];
+        let flags = Partial::flags(
+            flags
+                .into_iter()
+                .chain(more.iter().map(|it| (it.0, it.1.to_owned()))),
+        )
+        .unwrap();
+        let mut settings = Settings::load(flags, Partial::default(), Partial::default()).unwrap();
+        let listeners = Listeners::open(&settings).unwrap();
+        let address = listeners.client_address().unwrap();
+        settings.prepare_site(address).unwrap();
+        self.site = Some((Running::start(settings, listeners), address.to_string()));
+        Client::connect(&address.to_string()).await
+    }
+
+    pub(super) async fn stop_site(&mut self) {
+        if let Some((site, _)) = self.site.take() {
+            site.stop().await.unwrap();
+        }
+    }
+
+    pub(super) async fn status(&self) -> v1::HubStatus {
+        let mut sites = SitesClient::new(channel(&self.site.as_ref().unwrap().1));
+        sites
+            .list(v1::ListSitesRequest {})
+            .await
+            .unwrap()
+            .into_inner()
+            .hub
+            .unwrap()
+    }
+
+    /// Waits until the site is online, has loaded all its keyspaces and has sent all its writes.
+    pub(super) async fn settled(&self) {
+        let look = async || {
+            let status = self.status().await;
+            let is_loaded =
+                !status.keyspaces.is_empty() && status.keyspaces.iter().all(|it| !it.loading);
+            (status.state, is_loaded, status.unsent_bytes)
+        };
+        becomes(("online".to_owned(), true, 0), look).await;
+    }
+
+    pub(super) async fn stop(mut self) {
+        self.stop_site().await;
+        self.hub.stop_all().await;
+    }
+}
+
+/// Calls for any keyspace, at the default level.
+impl Client {
+    pub(super) async fn put_for(
+        &mut self,
+        key: &str,
+        value: &str,
+        ttl_ms: u64,
+    ) -> Result<(), Status> {
+        let request = v1::PutRequest {
+            keyspace: "things".to_owned(),
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            ttl_ms,
+            ..v1::PutRequest::default()
+        };
+        self.kv.put(request).await.map(drop)
+    }
+
+    pub(super) async fn change(
+        &mut self,
+        keyspace: &str,
+        key: &str,
+        field: Option<v1::Field>,
+        change: v1::update_request::Change,
+    ) -> Result<(), Status> {
+        let request = v1::UpdateRequest {
+            keyspace: keyspace.to_owned(),
+            key: key.to_owned().into(),
+            field,
+            change: Some(change),
+            ..v1::UpdateRequest::default()
+        };
+        self.kv.update(request).await.map(drop)
+    }
+
+    pub(super) async fn count(&mut self, key: &str, amount: i64) -> Result<(), Status> {
+        self.change(
+            "counter",
+            key,
+            None,
+            v1::update_request::Change::Increment(amount),
+        )
+        .await
+    }
+
+    pub(super) async fn remove(&mut self, keyspace: &str, key: &str) -> Result<(), Status> {
+        let request = v1::DeleteRequest {
+            keyspace: keyspace.to_owned(),
+            key: key.to_owned().into(),
+            ..v1::DeleteRequest::default()
+        };
+        self.kv.delete(request).await.map(drop)
+    }
+
+    /// The rows under a prefix in key order, without their etags, which differ between clusters.
+    pub(super) async fn rows(&mut self, keyspace: &str, prefix: &str) -> Vec<v1::ScanRow> {
+        let mut request = v1::ScanRequest {
+            keyspace: keyspace.to_owned(),
+            key_prefix: prefix.to_owned().into(),
+            ..v1::ScanRequest::default()
+        };
+        let mut rows = Vec::new();
+        loop {
+            let page = self.kv.scan(request.clone()).await.unwrap().into_inner();
+            rows.extend(page.rows.into_iter().map(|it| v1::ScanRow {
+                etag: Vec::new().into(),
+                ..it
+            }));
+            if page.next_page_token.is_empty() {
+                rows.sort_by(|a, b| a.key.cmp(&b.key));
+                return rows;
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    /// All changes of `things` under a prefix that the history has.
+    pub(super) async fn history(&mut self, prefix: &str) -> Vec<v1::Change> {
+        let mut request = v1::ChangesRequest {
+            keyspace: "things".to_owned(),
+            key_prefix: prefix.to_owned().into(),
+            from: Some(v1::changes_request::From::TimeMs(1)),
+            wait_ms: 300,
+            ..v1::ChangesRequest::default()
+        };
+        let mut changes = Vec::new();
+        loop {
+            let page = self.kv.changes(request.clone()).await.unwrap().into_inner();
+            if page.changes.is_empty() && !page.more {
+                return changes;
+            }
+            changes.extend(page.changes);
+            request.from = Some(v1::changes_request::From::Cursor(page.cursor));
+        }
+    }
+}
