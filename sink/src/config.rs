@@ -84,10 +84,9 @@ impl Config {
                 "two sinks are named {}: rename one",
                 sink.name
             );
-            let source = sink.source();
-            let work = sink
-                .work(&source)
-                .with_context(|| format!("sink {}", sink.name))?;
+            let context = || format!("sink {}", sink.name);
+            let source = sink.source().with_context(context)?;
+            let work = sink.work(&source).with_context(context)?;
             for text in sink.warnings() {
                 source.health.log(&text);
             }
@@ -108,6 +107,7 @@ impl Config {
                 keyspace: String::new(),
                 key_prefix: String::new(),
                 health: Health::new(name),
+                pseudonyms: None,
             };
             if let Some(text) = warning(&settings) {
                 source.health.log(&text);

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
+use hansa_client::{Applied, Change, ChangePage, Changes, Client, Error, Start};
 
 use crate::health::{Dependency, Health};
+use crate::pseudonym::Pseudonyms;
 pub(crate) use history::{HistoryProbe, STABLE_LAG, cursor_time_ms, is_caught_up, is_too_old};
 
 /// The pause before a call is retried. It equals the pause of the SDK's change streams.
@@ -21,6 +22,8 @@ pub(crate) struct Source {
     pub(crate) keyspace: String,
     pub(crate) key_prefix: String,
     pub(crate) health: Arc<Health>,
+    /// `None` if the sink delivers the real keys.
+    pub(crate) pseudonyms: Option<Arc<Pseudonyms>>,
 }
 
 /// Reads pages of changes, and retries after temporary errors.
@@ -45,6 +48,19 @@ impl Source {
         }
     }
 
+    /// Replaces the keys of a change that has just arrived, if the sink uses pseudonyms.
+    pub(crate) fn hide_keys(&self, change: &mut Change) {
+        if let Some(pseudonyms) = &self.pseudonyms {
+            pseudonyms.apply(change);
+        }
+    }
+
+    /// Identifies the sink's secret and key prefix, if the sink uses pseudonyms.
+    pub(crate) fn pseudonym_scope(&self) -> Option<String> {
+        let pseudonyms = self.pseudonyms.as_ref()?;
+        Some(pseudonyms.scope(&self.key_prefix))
+    }
+
     fn changes(&self, client: &Client) -> Changes {
         client
             .changes(&self.keyspace)
@@ -63,7 +79,10 @@ impl Follower<'_> {
                 .await
                 .context("the change stream ended unexpectedly")?
             {
-                Ok(page) => {
+                Ok(mut page) => {
+                    for change in &mut page.changes {
+                        self.source.hide_keys(change);
+                    }
                     for lost in &page.lost {
                         let until = humantime::format_rfc3339_seconds(lost.to);
                         eprintln!(

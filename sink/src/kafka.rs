@@ -151,12 +151,13 @@ fn report_of(error: &KafkaError) -> Report {
 
 impl Destination for Kafka {
     async fn deliver(&self, deliveries: &[Delivery], position: Position) -> DeliveryOutcome {
-        let mut messages = Vec::new();
+        let (scope, mut messages) = (self.source.pseudonym_scope(), Vec::new());
         for Delivery { change, .. } in deliveries {
             messages.push(Message::of_change(
                 &self.source.keyspace,
                 change,
                 position.generation,
+                scope.as_deref(),
             ));
         }
         self.produce(&messages).await

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use hansa_client::{Change, Client, Cursor, Start};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
@@ -88,19 +88,17 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
         "the table no longer exists: restore it, or restart hansa-sink to create a new table from \
          the existing rows"
     );
-    let mut saved = mark.unwrap_or_else(|| Mark::initial(&source.keyspace, &source.key_prefix));
-    ensure!(
-        saved.keyspace == source.keyspace && saved.key_prefix == source.key_prefix,
-        "the table was created for keyspace {:?} with key prefix {:?}: use the same `from` \
-         settings, or set `to` to a new location",
-        saved.keyspace,
-        saved.key_prefix
-    );
+    let mut saved = mark.unwrap_or_else(|| {
+        let mut initial = Mark::initial(&source.keyspace, &source.key_prefix);
+        initial.pseudonym_scope = source.pseudonym_scope();
+        initial
+    });
+    saved.check_source(source)?;
     // A new table is committed with the first page, so that readers find it at once.
     let (start, mut due) = if saved.is_initial() {
         (Start::Rows, Instant::now())
     } else {
-        let cursor = Cursor::new(saved.cursor.clone());
+        let cursor = load_cursor(source, &saved.cursor)?;
         (Start::Cursor(cursor), Instant::now() + every)
     };
     let mut follower = source.follow(client, start);
@@ -120,7 +118,8 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
                 || bytes >= BUFFERED_BYTES_MAX
                 || probe.is_running_out(client, source, saved.time_ms).await
         };
-        let next = saved.advanced(buffered.len(), page.cursor.to_string(), time_ms);
+        let cursor = stored_cursor(source, &page.cursor)?;
+        let next = saved.advanced(buffered.len(), cursor, time_ms);
         if must_commit {
             let changes = std::mem::take(&mut buffered);
             if !commit(source, table, saved, next.clone(), changes).await? {
@@ -147,6 +146,25 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
             time_ms = cursor_time_ms(&page, time_ms);
         }
     }
+}
+
+/// The form in which the table stores a cursor. A cursor can contain a key.
+fn stored_cursor(source: &Source, cursor: &Cursor) -> anyhow::Result<String> {
+    match &source.pseudonyms {
+        Some(pseudonyms) => pseudonyms.encrypt_cursor(&cursor.to_string()),
+        None => Ok(cursor.to_string()),
+    }
+}
+
+fn load_cursor(source: &Source, stored: &str) -> anyhow::Result<Cursor> {
+    let text = match &source.pseudonyms {
+        Some(pseudonyms) => pseudonyms.decrypt_cursor(stored).context(
+            "the table's cursor is damaged: restore the table from a backup, or set `to` to a new \
+             location",
+        )?,
+        None => stored.to_owned(),
+    };
+    Ok(Cursor::new(text))
 }
 
 /// Appends the changes that lead from `base` to `next`. Returns false if the table has neither of these marks.

@@ -19,7 +19,7 @@
 //! 2. `supervise.rs`: starts the sinks, and restarts those that fail. `health/` records and serves their state, and
 //!    `backoff.rs` spaces out retries.
 //! 3. `member/`: the loop that pulls, delivers and acknowledges changes.
-//! 4. `event.rs`: represents a change as a CloudEvent.
+//! 4. `event.rs`: represents a change as a CloudEvent. `pseudonym.rs` replaces its keys.
 //! 5. `webhook/` and `kafka/`: the destinations of that loop.
 //! 6. `follow.rs`: reads the stream at level `stable`.
 //! 7. `lake/`: writes Delta tables.
@@ -45,6 +45,7 @@ mod kafka;
 mod lake;
 mod member;
 mod nodes;
+mod pseudonym;
 #[cfg(test)]
 mod reference;
 mod restore;

@@ -193,6 +193,9 @@ impl<D: Destination> Member<D> {
                     continue;
                 }
             };
+            for delivery in &mut deliveries {
+                self.source.hide_keys(&mut delivery.change);
+            }
             wait = WAIT;
             self.source.health.reached(Dependency::Cluster);
             // A row that is not current is a redelivered dead letter.

@@ -18,6 +18,7 @@ use crate::health::Health;
 use crate::kafka::Topic;
 use crate::lake::{Lake, TableLocation};
 use crate::member::Membership;
+use crate::pseudonym::Pseudonyms;
 use crate::webhook::{Filter, Mode, Secrets, Webhook};
 
 /// The default commit interval of a Delta table. It gives reasonably large files that are still fresh enough for reports.
@@ -78,6 +79,9 @@ pub(super) struct Sink {
     /// Kafka topic is `kafka://HOST:PORT,HOST:PORT/TOPIC`. A Delta table is `file:///FOLDER` or `s3://BUCKET/PREFIX`.
     /// Default: required, except for alerts.
     to: Option<String>,
+    /// A file with a secret of at least 32 bytes, with which the sink replaces keys with
+    /// [pseudonyms](../build/sinks.md#replace-keys-with-pseudonyms). Default: the sink delivers the real keys.
+    pseudonym_secret_file: Option<PathBuf>,
     /// Delta table: the interval between commits, from 1 s to 12 hours. Default: `"5m"`.
     every: Option<String>,
     /// Alerts: a table that defines the threshold. Default: required for alerts.
@@ -149,16 +153,20 @@ struct Count {
 }
 
 impl Sink {
-    pub(super) fn source(&self) -> Source {
-        Source {
+    pub(super) fn source(&self) -> anyhow::Result<Source> {
+        let file = self.pseudonym_secret_file.as_deref();
+        let pseudonyms = file.map(Pseudonyms::read).transpose()?;
+        Ok(Source {
             name: self.name.clone(),
             keyspace: self.from.keyspace.clone(),
             key_prefix: self.from.key_prefix.clone().unwrap_or_default(),
             health: Health::new(&self.name),
-        }
+            pseudonyms: pseudonyms.map(Arc::new),
+        })
     }
 
-    /// Describes the filters that are set but select everything, as after an unset variable in a template.
+    /// Describes the settings that may not have the intended effect, such as a filter that selects everything after an
+    /// unset variable in a template.
     pub(super) fn warnings(&self) -> Vec<String> {
         let (from, mut warnings) = (&self.from, Vec::new());
         if from.key_prefix.as_deref() == Some("") {
@@ -169,6 +177,12 @@ impl Sink {
         }
         if from.fields.as_ref().is_some_and(BTreeMap::is_empty) {
             warnings.push("warning: `match` is empty, so it accepts every change".to_owned());
+        }
+        if let (Some(_), Some(keyspace)) = (&self.pseudonym_secret_file, &self.dead_letters) {
+            warnings.push(format!(
+                "warning: the nodes store dead letters with their real keys, so do not let the \
+                 readers of the pseudonyms read the keyspace `{keyspace}`"
+            ));
         }
         warnings
     }
@@ -242,6 +256,11 @@ impl Sink {
                 count.by
             ),
         };
+        ensure!(
+            field.is_none() || self.pseudonym_secret_file.is_none(),
+            "`pseudonym_secret_file` replaces only keys, but these alerts contain the values of a \
+             field: remove it, or count by \"key\""
+        );
         Ok(SinkKind::Detect(AlertRule {
             field,
             window: time("window", &count.window, SPANS)?,

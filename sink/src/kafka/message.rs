@@ -13,6 +13,9 @@ use crate::event::{self, Payload};
 /// The header that contains the generation of the consumer that delivered the change.
 pub(super) const GENERATION_HEADER: &str = "hansa-generation";
 
+/// The header that identifies the secret and the key prefix of a sink with pseudonyms, whose subjects do not show the prefix.
+pub(super) const SCOPE_HEADER: &str = "hansa-scope";
+
 /// The prefix of the message key of a row that has several parts.
 const PARTS_BEGIN: &[u8] = b"[\"";
 
@@ -28,7 +31,12 @@ pub(super) struct Message {
 }
 
 impl Message {
-    pub(super) fn of_change(keyspace: &str, change: &Change, generation: Option<u64>) -> Message {
+    pub(super) fn of_change(
+        keyspace: &str,
+        change: &Change,
+        generation: Option<u64>,
+        scope: Option<&str>,
+    ) -> Message {
         let data = Payload::of(change);
         let mut headers = Vec::new();
         for (name, value) in event::attributes(keyspace, change) {
@@ -42,6 +50,7 @@ impl Message {
             headers.push(("content-type".to_owned(), data.media_type().to_owned()));
         }
         headers.extend(generation.map(|it| (GENERATION_HEADER.to_owned(), it.to_string())));
+        headers.extend(scope.map(|it| (SCOPE_HEADER.to_owned(), it.to_owned())));
         Message {
             key: key_of(change),
             data,

@@ -25,7 +25,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Headers as _};
 
 use super::Kafka;
-use super::message::{self, GENERATION_HEADER, Message};
+use super::message::{self, GENERATION_HEADER, Message, SCOPE_HEADER};
 use super::reader::Reader;
 use crate::event;
 use crate::health::Dependency;
@@ -92,6 +92,8 @@ fn read_error(error: KafkaError) -> anyhow::Error {
 struct Candidates {
     source: String,
     subject_prefix: String,
+    /// Takes the place of the prefix if the sink uses pseudonyms.
+    scope: Option<String>,
     generation: Option<String>,
     keys: HashSet<Vec<u8>>,
 }
@@ -101,8 +103,11 @@ impl Candidates {
         let Some(key) = message.key() else {
             return;
         };
+        let subject = header(message, "ce_subject");
+        let has_prefix = subject.is_some_and(|it| it.starts_with(&self.subject_prefix));
         let is_ours = header(message, "ce_source") == Some(self.source.as_str())
-            && header(message, "ce_subject").is_some_and(|it| it.starts_with(&self.subject_prefix));
+            && header(message, SCOPE_HEADER) == self.scope.as_deref()
+            && (has_prefix || self.scope.is_some());
         let is_recent = self.generation.is_some()
             && header(message, GENERATION_HEADER) == self.generation.as_deref();
         if is_ours && !is_recent && message.payload().is_some() {
@@ -163,6 +168,7 @@ impl Kafka {
         let mut candidates = Candidates {
             source: event::source(&self.source.keyspace),
             subject_prefix: event::text(self.source.key_prefix.as_bytes()),
+            scope: self.source.pseudonym_scope(),
             generation: generation.map(|it| it.to_string()),
             keys: HashSet::new(),
         };

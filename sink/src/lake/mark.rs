@@ -31,6 +31,7 @@ use uuid::Uuid;
 
 use super::columns::POSITION;
 use super::table::Table;
+use crate::follow::Source;
 
 /// The application ID of the `txn` action whose version is the mark's position.
 pub(super) const POSITION_APP_ID: &str = "hansa-sink";
@@ -49,7 +50,9 @@ const ROW_OPERATIONS: [&str; 3] = ["DELETE", "UPDATE", "MERGE"];
 pub(super) struct Mark {
     pub(super) keyspace: String,
     pub(super) key_prefix: String,
-    /// Empty if the sink has not read anything yet.
+    /// Identifies the secret of the table's pseudonyms. `None` if the table has real keys.
+    pub(super) pseudonym_scope: Option<String>,
+    /// Empty if the sink has not read anything yet. It is encrypted if the table has pseudonyms.
     pub(super) cursor: String,
     /// The number of changes in the table.
     pub(super) position: i64,
@@ -80,12 +83,37 @@ impl Mark {
         Mark {
             keyspace: keyspace.to_owned(),
             key_prefix: key_prefix.to_owned(),
+            pseudonym_scope: None,
             cursor: String::new(),
             position: 0,
             id: short_id(Uuid::new_v4()),
             previous: Some(0),
             time_ms: None,
         }
+    }
+
+    /// Checks that the table was created with the settings of this sink.
+    pub(super) fn check_source(&self, source: &Source) -> anyhow::Result<()> {
+        ensure!(
+            self.keyspace == source.keyspace && self.key_prefix == source.key_prefix,
+            "the table was created for keyspace {:?} with key prefix {:?}: use the same `from` \
+             settings, or set `to` to a new location",
+            self.keyspace,
+            self.key_prefix
+        );
+        let (problem, fix) = match (&self.pseudonym_scope, &source.pseudonym_scope()) {
+            (stored, configured) if stored == configured => return Ok(()),
+            (None, _) => ("real keys", "remove `pseudonym_secret_file`"),
+            (_, None) => ("pseudonyms", "set `pseudonym_secret_file`"),
+            _ => (
+                "the pseudonyms of another secret",
+                "restore the secret in `pseudonym_secret_file`",
+            ),
+        };
+        bail!(
+            "the table contains {problem}, so the sink did not commit: {fix}, or set `to` to a new \
+             location"
+        )
     }
 
     pub(super) fn is_initial(&self) -> bool {
@@ -111,7 +139,7 @@ impl Mark {
     pub(super) fn commit_info(&self) -> anyhow::Result<(Box<dyn EngineData>, SchemaRef)> {
         let text = |it: &str| Arc::new(StringArray::from(vec![it])) as ArrayRef;
         let long = |it: Option<i64>| Arc::new(Int64Array::from(vec![it])) as ArrayRef;
-        let fields = StructArray::try_from(vec![
+        let mut fields = vec![
             ("keyspace", text(&self.keyspace)),
             ("key_prefix", text(&self.key_prefix)),
             ("cursor", text(&self.cursor)),
@@ -119,7 +147,10 @@ impl Mark {
             ("id", long(Some(self.id))),
             ("previous", long(self.previous)),
             ("time_ms", long(self.time_ms)),
-        ])?;
+        ];
+        let scope = self.pseudonym_scope.as_deref();
+        fields.extend(scope.map(|it| ("pseudonym_scope", text(it))));
+        let fields = StructArray::try_from(fields)?;
         let row = RecordBatch::try_from_iter([("hansa", Arc::new(fields) as ArrayRef)])?;
         let schema = StructType::try_from_arrow(row.schema())?;
         Ok((Box::new(ArrowEngineData::new(row)), Arc::new(schema)))

@@ -87,6 +87,7 @@ mod tests {
             keyspace: "orders".to_owned(),
             key_prefix: String::new(),
             health: Health::new(name),
+            pseudonyms: None,
         };
         RequestIds::new(&source, mode)
     }

@@ -14,14 +14,14 @@ use crate::world::{World, recipe, until};
 
 const PARTITIONS: i32 = 3;
 
-struct Topic {
+pub(crate) struct Topic {
     reader: BaseConsumer,
     messages: Vec<OwnedMessage>,
     brokers: MockCluster<'static, DefaultProducerContext>,
 }
 
 impl Topic {
-    fn start() -> Topic {
+    pub(crate) fn start() -> Topic {
         let brokers = MockCluster::new(2).unwrap();
         brokers.create_topic("orders", PARTITIONS, 2).unwrap();
         let reader: BaseConsumer = ClientConfig::new()
@@ -45,14 +45,14 @@ impl Topic {
     }
 
     /// The manual's sink configuration, adapted to these brokers, which do not support TLS.
-    fn sink(&self) -> String {
+    pub(crate) fn sink(&self) -> String {
         let sink = recipe("toml", "kafka://")
             .replace("k1:9092,k2:9092", &self.brokers.bootstrap_servers());
         sink.replace("SASL_SSL", "PLAINTEXT") + "timeout = '1s'\n"
     }
 
     /// Writes a row as an earlier sink of this keyspace would have.
-    async fn write(&self, keyspace: &str, key: &str) {
+    pub(crate) async fn write(&self, keyspace: &str, key: &str) {
         let producer: FutureProducer = ClientConfig::new()
             .set("bootstrap.servers", self.brokers.bootstrap_servers())
             .set("partitioner", "murmur2_random")
@@ -70,7 +70,7 @@ impl Topic {
         sent.await.unwrap();
     }
 
-    fn read(&mut self) -> &[OwnedMessage] {
+    pub(crate) fn read(&mut self) -> &[OwnedMessage] {
         while let Some(message) = self.reader.poll(Duration::ZERO) {
             // An error means that the test has stopped a broker.
             self.messages.extend(message.map(|it| it.detach()));
@@ -79,7 +79,7 @@ impl Topic {
     }
 
     /// Returns the messages that log compaction would keep.
-    fn compacted(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    pub(crate) fn compacted(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut rows = BTreeMap::new();
         for message in self.read() {
             let key = message.key().unwrap().to_vec();

@@ -13,6 +13,7 @@ mod import;
 mod kafka;
 mod lake;
 mod node;
+mod pseudonyms;
 mod rebuild;
 mod receiver;
 mod refusals;
