@@ -236,6 +236,8 @@ groups:
           runbook: docs/operate/runbooks.md#hansasiteoffline
       - alert: HansaSiteUploadsRejected
         expr: "sum by (site, reason) (increase(hansa_site_rejections_total[15m]) > 0 or (hansa_site_rejections_total unless hansa_site_rejections_total offset 15m))"
+      - alert: HansaTableMissedValues
+        expr: "max by (sink) (increase(hansa_sink_table_expired_changes_total[1h]) > 0 or (hansa_sink_table_expired_changes_total > 0 unless hansa_sink_table_expired_changes_total offset 1h))"
         for: 0m
         labels:
           severity: warning
@@ -274,3 +276,13 @@ groups:
         annotations:
           summary: "The site at {{ $labels.instance }} cannot download or upload {{ $value }} of its keyspaces"
           runbook: docs/operate/runbooks.md#hansasitelinkerror
+          summary: "Values expired before sink {{ $labels.sink }} read them, so its Delta table lacks their data"
+          runbook: docs/operate/runbooks.md#hansatablemissedvalues
+      - alert: HansaTableMaintenanceFailing
+        expr: "min by (sink) (hansa_sink_table_maintenance_failing) == 1"
+        for: 180m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Sink {{ $labels.sink }} cannot compact its Delta table or remove old data from it"
+          runbook: docs/operate/runbooks.md#hansatablemaintenancefailing

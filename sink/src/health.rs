@@ -102,6 +102,14 @@ struct Counters {
     delivered_at: Option<SystemTime>,
     /// `None` unless the sink is a continuous backup.
     backup: Option<BackupGauges>,
+    /// `None` unless the sink writes a Delta table.
+    table: Option<TableCounters>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct TableCounters {
+    expired: u64,
+    is_maintenance_failing: bool,
 }
 
 /// The state of a continuous backup. Times are Unix times in milliseconds, or 0 if there is no such time.
@@ -224,6 +232,17 @@ impl Health {
             inner.counters.delivered += changes as u64;
             inner.counters.delivered_at = Some(SystemTime::now());
         }
+    }
+
+    /// Counts changes that a Delta table has received without their values, because the values had expired.
+    pub(crate) fn expired(&self, changes: usize) {
+        self.lock().counters.table.get_or_insert_default().expired += changes as u64;
+    }
+
+    pub(crate) fn set_maintenance_failing(&self, is_failing: bool) {
+        let mut inner = self.lock();
+        let table = inner.counters.table.get_or_insert_default();
+        table.is_maintenance_failing = is_failing;
     }
 
     /// Counts changes that the destination has rejected.

@@ -18,26 +18,36 @@
 //! 5. `columns.rs`: the table's schema, and the conversion of changes to rows.
 //! 6. `location.rs`: opens the directory or bucket that stores the table.
 //! 7. `upload.rs`: stores data files and checkpoints in small requests.
+//! 8. `maintenance.rs`: schedules `expire.rs`, `compact.rs` and `vacuum.rs`, which share `files.rs`. `cluster.rs` checks
+//!    the clock on which they rely.
 
 mod checkpoint;
+mod cluster;
 mod columns;
+mod compact;
+mod expire;
+mod files;
 mod location;
+mod maintenance;
 mod mark;
 mod protocol;
 mod table;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod vacuum;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use hansa_client::{Change, Client, Cursor, Start};
+use hansa_client::{Change, ChangeKind, Client, Cursor, Start};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use crate::connect::ConnectionOptions;
 use crate::follow::{HistoryProbe, Source, cursor_time_ms};
 use crate::health::Dependency;
 pub(crate) use location::TableLocation;
@@ -56,21 +66,47 @@ const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest wait for a page before the sink checks again whether to commit or to save its cursor.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The location of a table, and its commit interval.
+/// The location of a table, and its settings.
 pub(crate) struct Lake {
     pub(crate) location: TableLocation,
     pub(crate) every: Duration,
+    /// The age at which a day is removed. `None` keeps all days.
+    pub(crate) keep: Option<Duration>,
+    /// The S3 storage class of compacted files.
+    pub(crate) storage_class: Option<&'static str>,
     /// Whether this process has seen the table. It outlives restarts of the sink, so that they do not replace a deleted
     /// table with a new one.
     pub(crate) has_existed: AtomicBool,
 }
 
-/// Feeds the table until a permanent error occurs.
-pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow::Result<()> {
+/// Feeds and maintains the table until a permanent error occurs.
+pub(crate) async fn run(
+    client: &Client,
+    connection: &ConnectionOptions,
+    source: &Source,
+    lake: &Lake,
+) -> anyhow::Result<()> {
+    source.health.expired(0);
     let (store, root) = lake.location.open()?;
     let table = Table::new(store, root);
+    let (sender, progress) = watch::channel(None);
+    let (outcome, ()) = tokio::join!(
+        feed_until_error(client, source, lake, &table, sender),
+        maintenance::run(client, connection, source, lake, &table, progress),
+    );
+    outcome
+}
+
+/// Drops `progress` when it returns, which ends the maintenance.
+async fn feed_until_error(
+    client: &Client,
+    source: &Source,
+    lake: &Lake,
+    table: &Table,
+    progress: watch::Sender<Option<i64>>,
+) -> anyhow::Result<()> {
     loop {
-        feed(client, source, lake, &table).await?;
+        feed(client, source, lake, table, &progress).await?;
         source.health.warn(
             "the table's latest commit is from another writer; resuming from the cursor of that \
              commit",
@@ -79,7 +115,13 @@ pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow
 }
 
 /// Resumes from the table's mark. Returns when another writer has replaced the mark.
-async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> anyhow::Result<()> {
+async fn feed(
+    client: &Client,
+    source: &Source,
+    lake: &Lake,
+    table: &Table,
+    progress: &watch::Sender<Option<i64>>,
+) -> anyhow::Result<()> {
     let every = lake.every;
     let mark = access(source, table, Table::resume).await?;
     let has_existed = lake.has_existed.fetch_or(mark.is_some(), Ordering::Relaxed);
@@ -101,6 +143,10 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
         let cursor = load_cursor(source, &saved.cursor)?;
         (Start::Cursor(cursor), Instant::now() + every)
     };
+    let report = |saved: &Mark| {
+        progress.send_replace((!saved.is_initial()).then_some(saved.time_ms.unwrap_or(0)));
+    };
+    report(&saved);
     let mut follower = source.follow(client, start);
     let mut page = follower.next().await?;
     let mut time_ms = cursor_time_ms(&page, saved.time_ms);
@@ -137,6 +183,7 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
             access(source, table, move |it| it.save_cursor(&mark)).await?;
             (saved, saved_at) = (next, Instant::now());
         }
+        report(&saved);
         if is_due || must_commit {
             due = Instant::now() + every;
         }
@@ -176,12 +223,23 @@ async fn commit(
     changes: Vec<Change>,
 ) -> anyhow::Result<bool> {
     let (count, first_position) = (changes.len(), base.position + 1);
+    let expired = changes
+        .iter()
+        .filter(|it| it.kind == ChangeKind::End)
+        .count();
     let days = spawn_blocking(move || columns::days(first_position, &changes)).await??;
     let Some(snapshot) = access(source, table, move |it| it.append(&base, &next, &days)).await?
     else {
         return Ok(false);
     };
     source.health.delivered(count);
+    source.health.expired(expired);
+    if expired > 0 {
+        source.health.warn(&format!(
+            "{expired} value(s) expired before the sink read them, so the table has rows of kind \
+             `end` without their data: keep the sink running, or raise the TTL"
+        ));
+    }
     let table = table.clone();
     if let Err(error) = spawn_blocking(move || table.checkpoint_if_due(&snapshot)).await? {
         source.health.warn(&format!(

@@ -22,7 +22,7 @@
 //! 4. `event.rs`: represents a change as a CloudEvent. `pseudonym.rs` replaces its keys.
 //! 5. `webhook/` and `kafka/`: the destinations of that loop.
 //! 6. `follow.rs`: reads the stream at level `stable`.
-//! 7. `lake/`: writes Delta tables.
+//! 7. `lake/`: writes and maintains Delta tables.
 //! 8. `detect.rs`: raises alerts about frequent writes.
 //! 9. `import.rs`: the `import` command, which is independent of the sinks.
 //! 10. `archive.rs` and `capture.rs`: the files of a continuous backup, and the sink that writes them. `nodes.rs` finds the
@@ -206,7 +206,7 @@ async fn serve(
     kind: &SinkKind,
 ) -> anyhow::Result<()> {
     match kind {
-        SinkKind::Lake(lake) => lake::run(client, source, lake).await,
+        SinkKind::Lake(lake) => lake::run(client, connection, source, lake).await,
         SinkKind::Backup(backup) => capture::run(connection, &source.health, backup).await,
         SinkKind::Detect(rule) => detect::run(client, source, rule).await,
         SinkKind::Webhook(membership, webhook) => {

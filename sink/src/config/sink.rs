@@ -28,6 +28,19 @@ const EVERY: Duration = Duration::from_secs(300);
 /// day of history by default.
 const SPANS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(12 * 3600);
 
+/// The range of `keep`. A table loses whole days, so a shorter period would promise more than it does.
+const KEEPS: RangeInclusive<Duration> =
+    Duration::from_secs(24 * 3600)..=Duration::from_secs(36_525 * 24 * 3600);
+
+/// The S3 storage classes whose objects can be read without a restore request.
+const STORAGE_CLASSES: [&str; 5] = [
+    "STANDARD",
+    "STANDARD_IA",
+    "ONEZONE_IA",
+    "INTELLIGENT_TIERING",
+    "GLACIER_IR",
+];
+
 /// The default response timeout, which is the minimum that Standard Webhooks recommends.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -84,6 +97,12 @@ pub(super) struct Sink {
     pseudonym_secret_file: Option<PathBuf>,
     /// Delta table: the interval between commits, from 1 s to 12 hours. Default: `"5m"`.
     every: Option<String>,
+    /// Delta table: how long to [keep](../build/delta-tables.md#remove-old-days) a day after its end, from 1 day to
+    /// 100 years. Default: forever.
+    keep: Option<String>,
+    /// Delta table in S3: the [storage class](../build/delta-tables.md#storage-classes) of compacted files. Default:
+    /// the default class of the store.
+    storage_class: Option<String>,
     /// Alerts: a table that defines the threshold. Default: required for alerts.
     count: Option<Count>,
     /// Alerts: the register keyspace that receives the alerts. Default: required for alerts.
@@ -208,6 +227,8 @@ impl Sink {
     fn takes_only(&self, kind: &str, own: &[&[&str]]) -> anyhow::Result<()> {
         for (setting, is_given) in [
             ("every", self.every.is_some()),
+            ("keep", self.keep.is_some()),
+            ("storage_class", self.storage_class.is_some()),
             ("secret_file", self.secret_file.is_some()),
             ("mode", self.mode.is_some()),
             ("batch", self.batch.is_some()),
@@ -230,11 +251,19 @@ impl Sink {
     }
 
     fn lake(&self, to: &str) -> anyhow::Result<SinkKind> {
-        self.takes_only("a table", &[&["every"]])?;
-        let every = self.every.as_ref();
+        self.takes_only("a table", &[&["every", "keep", "storage_class"]])?;
+        let location = TableLocation::parse(to)?;
+        ensure!(
+            self.storage_class.is_none() || matches!(location, TableLocation::Bucket { .. }),
+            "`storage_class` does not apply to a table in a directory: remove it"
+        );
+        let (every, keep) = (self.every.as_ref(), self.keep.as_deref());
+        let class = self.storage_class.as_deref();
         Ok(SinkKind::Lake(Lake {
-            location: TableLocation::parse(to)?,
+            location,
             every: every.map_or(Ok(EVERY), |it| time("every", it, SPANS))?,
+            keep: keep.map(|it| time("keep", it, KEEPS)).transpose()?,
+            storage_class: class.map(storage_class).transpose()?,
             has_existed: false.into(),
         }))
     }
@@ -352,6 +381,17 @@ impl Sink {
     }
 }
 
+fn storage_class(name: &str) -> anyhow::Result<&'static str> {
+    let class = STORAGE_CLASSES.into_iter().find(|it| *it == name);
+    class.with_context(|| {
+        format!(
+            "`storage_class` is {name:?}: use a class that can be read without a restore request, \
+             which is one of {}",
+            STORAGE_CLASSES.join(", ")
+        )
+    })
+}
+
 pub(super) fn check_name(name: &str) -> anyhow::Result<()> {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
     ensure!(
@@ -370,6 +410,8 @@ pub(super) fn time(
     let time = humantime::parse_duration(text).ok();
     let example = if *range.end() < Duration::from_secs(60) {
         "5s"
+    } else if *range.start() > Duration::from_secs(60) {
+        "90d"
     } else {
         "1m"
     };

@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::{BackupGauges, Counters, Dependency, Health, State};
+use super::{BackupGauges, Counters, Dependency, Health, State, TableCounters};
 use crate::clock::milliseconds;
 
 /// The pause after a connection could not be accepted, which usually means that no file descriptor is free.
@@ -120,6 +120,11 @@ fn of_backup(counters: &Counters, value: fn(&BackupGauges) -> u64) -> Vec<Sample
     backup.map(value).map_or_else(Vec::new, unlabeled)
 }
 
+/// Returns no sample for a sink that does not write a Delta table.
+fn of_table(counters: &Counters, value: fn(TableCounters) -> u64) -> Vec<Sample> {
+    counters.table.map(value).map_or_else(Vec::new, unlabeled)
+}
+
 fn missing_regions(counters: &Counters) -> Vec<Sample> {
     let regions = counters.backup.iter().flat_map(|it| &it.missing);
     let samples = regions.map(|(name, since_ms)| (format!(",region={name:?}"), since_ms / 1000));
@@ -127,7 +132,7 @@ fn missing_regions(counters: &Counters) -> Vec<Sample> {
 }
 
 /// A metric is a counter if its name ends in `_total`, and otherwise a gauge.
-const METRICS: [Metric; 13] = [
+const METRICS: [Metric; 15] = [
     Metric {
         name: "hansa_sink_state",
         help: "1 for the sink's current state, and 0 for the other states.",
@@ -170,6 +175,16 @@ const METRICS: [Metric; 13] = [
         samples: |_, counters| {
             unlabeled(counters.delivered_at.map_or(0, milliseconds).unsigned_abs() / 1000)
         },
+    },
+    Metric {
+        name: "hansa_sink_table_expired_changes_total",
+        help: "Changes that a Delta table received without their values, because the values had expired.",
+        samples: |_, counters| of_table(counters, |it| it.expired),
+    },
+    Metric {
+        name: "hansa_sink_table_maintenance_failing",
+        help: "1 if the last maintenance of a Delta table failed or could not start, and otherwise 0.",
+        samples: |_, counters| of_table(counters, |it| it.is_maintenance_failing.into()),
     },
     Metric {
         name: "hansa_sink_backup_writer",

@@ -19,7 +19,7 @@ pub(super) const POSITION: &str = "position";
 /// The partition column: the day in UTC on which a change was written.
 pub(super) const DAY: &str = "day";
 
-const DAY_MS: i64 = 24 * 3600 * 1000;
+pub(super) const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// The last millisecond of the year 9999. Statistics and most readers cannot represent later times.
 const TIME_MS_MAX: i64 = 253_402_300_799_999;

@@ -50,6 +50,16 @@ impl TableLocation {
         }
     }
 
+    /// Returns the directory of a local table.
+    pub(super) fn folder(&self) -> anyhow::Result<Option<PathBuf>> {
+        match self {
+            TableLocation::Folder { decoded, literal } => {
+                Ok(Some(choose_folder(decoded, literal)?.to_owned()))
+            }
+            TableLocation::Bucket { .. } => Ok(None),
+        }
+    }
+
     /// Returns a store whose root is the table's directory, and the URL of that root.
     ///
     /// The URL has no path, so the kernel does not have to escape the directory's name. Its scheme and host tell the

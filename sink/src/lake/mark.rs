@@ -39,6 +39,9 @@ pub(super) const POSITION_APP_ID: &str = "hansa-sink";
 /// The application ID of the `txn` action whose version is the mark's ID.
 pub(super) const MARK_APP_ID: &str = "hansa-sink.mark";
 
+/// The application ID of the `txn` action whose version is the position at which `keep` last removed the newest change.
+pub(super) const EXPIRED_APP_ID: &str = "hansa-sink.expired";
+
 /// The directory of the cursor files. `VACUUM` skips names that start with an underscore.
 const CURSORS: &str = "_hansa/";
 
@@ -320,7 +323,8 @@ impl Table {
         }))
     }
 
-    /// Whether the highest position in the table's rows is `position`. Statistics exclude almost all files.
+    /// Whether the highest position in the table's rows is `position`, or was until `keep` removed that row. Statistics
+    /// exclude almost all files.
     fn ends_at(&self, snapshot: &SnapshotRef, position: i64) -> anyhow::Result<bool> {
         let predicate = Expression::column([POSITION]).ge(lit(position));
         let scan = Arc::clone(snapshot)
@@ -334,6 +338,9 @@ impl Table {
             let positions = rows.column(0).as_primitive::<Int64Type>();
             highest = positions.iter().flatten().fold(highest, i64::max);
         }
-        Ok(highest == position)
+        if highest >= position {
+            return Ok(highest == position);
+        }
+        Ok(snapshot.get_app_id_version(EXPIRED_APP_ID, &*self.engine)? == Some(position))
     }
 }

@@ -9,11 +9,11 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::num::NonZero;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
-use delta_kernel::arrow::array::{RecordBatch, new_null_array};
+use delta_kernel::arrow::array::{RecordBatch, StructArray, new_null_array};
 use delta_kernel::arrow::datatypes::Schema;
 use delta_kernel::committer::FileSystemCommitter;
 use delta_kernel::engine::arrow_conversion::TryFromKernel as _;
@@ -41,7 +41,7 @@ use super::{location, protocol};
 use crate::clock::milliseconds;
 
 /// The `engineInfo` of the sink's commits.
-const ENGINE_INFO: &str = concat!("hansa-sink/", env!("CARGO_PKG_VERSION"));
+pub(super) const ENGINE_INFO: &str = concat!("hansa-sink/", env!("CARGO_PKG_VERSION"));
 
 /// How many of the sink's commits are checked for continuity on every read of the log. All commits since the last
 /// checkpoint are checked at startup and before the next checkpoint.
@@ -56,6 +56,8 @@ pub(super) struct Table {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) uploader: Uploader,
     pub(super) root: Url,
+    /// Held while this process tries to commit. An append that loses to a maintenance commit has to upload its files again.
+    pub(super) turn: Arc<Mutex<()>>,
 }
 
 /// The store has accepted or rejected a commit, but does not list any commit with that version yet.
@@ -75,6 +77,16 @@ pub(super) fn is_temporary(error: &anyhow::Error) -> bool {
     error.is::<NotListed>() || location::is_outage(error)
 }
 
+/// The context for writing the files of one day.
+pub(super) fn partition_context(
+    transaction: &Transaction,
+    date: i32,
+) -> anyhow::Result<BoundWriteContext> {
+    let partition = HashMap::from([(columns::DAY.to_owned(), Scalar::Date(date))]);
+    let builder = transaction.write_state()?.write_context_builder();
+    Ok(builder.with_partition_values(partition).build()?)
+}
+
 impl Table {
     /// Must be called in a multi-threaded Tokio runtime, which then runs the table's requests.
     pub(super) fn new(store: Arc<dyn ObjectStore>, root: Url) -> Table {
@@ -88,6 +100,7 @@ impl Table {
             engine: Arc::new(engine),
             uploader,
             root,
+            turn: Arc::default(),
         }
     }
 
@@ -108,6 +121,7 @@ impl Table {
         next: &Mark,
         days: &[Day],
     ) -> anyhow::Result<Option<SnapshotRef>> {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         // The version that this call last tried to create, and whether that was the commit of `next`.
         let (mut attempted, mut has_tried_next) = (None::<Version>, false);
         loop {
@@ -154,6 +168,10 @@ impl Table {
         }
     }
 
+    pub(super) fn existing_snapshot(&self) -> anyhow::Result<SnapshotRef> {
+        self.snapshot()?.context("the table no longer exists")
+    }
+
     /// Writes version 0, unless another writer is first.
     ///
     /// The kernel only creates tables that require reader version 3, which many query engines do not support. This
@@ -193,13 +211,8 @@ impl Table {
         }
         let mut transaction: Transaction =
             builder.build(&*self.engine, Box::new(FileSystemCommitter::new()))?;
-        let state = transaction.write_state()?;
         for day in days {
-            let partition = HashMap::from([(columns::DAY.to_owned(), Scalar::Date(day.date))]);
-            let context = state
-                .write_context_builder()
-                .with_partition_values(partition)
-                .build()?;
+            let context = partition_context(&transaction, day.date)?;
             transaction.add_files(self.write_file(&context, &day.rows)?);
         }
         self.save_cursor(mark)?;
@@ -215,6 +228,25 @@ impl Table {
         context: &BoundWriteContext,
         rows: &RecordBatch,
     ) -> anyhow::Result<Box<dyn EngineData>> {
+        let physical = self.physical_rows(context, rows)?;
+        let statistics = collect_stats(
+            &physical,
+            context.stats_columns(),
+            context.physical_data_schema(),
+        )?;
+        let mut writer = parquet_writer(physical.schema())?;
+        writer.write(&physical)?;
+        let name = format!("{}.parquet", Uuid::new_v4());
+        let location = context.write_dir().join(&name)?;
+        self.upload_file(context, &location, writer.into_inner()?, statistics, None)
+    }
+
+    /// Converts rows to the columns of a data file.
+    pub(super) fn physical_rows(
+        &self,
+        context: &BoundWriteContext,
+        rows: &RecordBatch,
+    ) -> anyhow::Result<RecordBatch> {
         // Columns that a user has added to the table are null.
         let schema = Schema::try_from_kernel(context.logical_data_schema().as_ref())?;
         let arrays = schema.fields().iter().map(|field| {
@@ -229,26 +261,25 @@ impl Table {
             context.logical_to_physical(),
             Arc::clone(context.physical_data_schema()).into(),
         )?;
-        let physical = to_physical
-            .evaluate(&ArrowEngineData::new(logical))?
-            .try_into_record_batch()?;
-        let statistics = collect_stats(
-            &physical,
-            context.stats_columns(),
-            context.physical_data_schema(),
-        )?;
+        let physical = to_physical.evaluate(&ArrowEngineData::new(logical))?;
+        Ok(physical.try_into_record_batch()?)
+    }
 
-        let mut writer = parquet_writer(physical.schema())?;
-        writer.write(&physical)?;
-        let bytes = writer.into_inner()?;
-
-        let name = format!("{}.parquet", Uuid::new_v4());
+    /// Stores an encoded data file, and returns its `add` action.
+    pub(super) fn upload_file(
+        &self,
+        context: &BoundWriteContext,
+        location: &Url,
+        bytes: Vec<u8>,
+        statistics: StructArray,
+        storage_class: Option<&'static str>,
+    ) -> anyhow::Result<Box<dyn EngineData>> {
         let file = FileMeta {
-            location: context.write_dir().join(&name)?,
+            location: location.clone(),
             last_modified: milliseconds(SystemTime::now()),
             size: bytes.len() as u64,
         };
-        self.uploader.put(&file.location, bytes)?;
+        self.uploader.put_in_class(location, bytes, storage_class)?;
         let metadata = DataFileMetadata::new(file, statistics);
         Ok(build_add_file_metadata(metadata, context)?)
     }

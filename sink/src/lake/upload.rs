@@ -9,8 +9,9 @@ use bytes::Bytes;
 use delta_kernel::arrow::datatypes::SchemaRef;
 use delta_kernel_default_engine::executor::TaskExecutor as _;
 use delta_kernel_default_engine::executor::tokio::TokioMultiThreadExecutor;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{ObjectStore, PutMultipartOptions, PutOptions};
+use object_store::{Attribute, Attributes, ObjectStore, PutMultipartOptions, PutOptions};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
@@ -30,7 +31,7 @@ pub(super) fn parquet_writer(schema: SchemaRef) -> anyhow::Result<ArrowWriter<Ve
     Ok(writer)
 }
 
-/// Uploads files to the store of a table.
+/// Uploads, lists and deletes the files in the store of a table.
 #[derive(Clone)]
 pub(super) struct Uploader {
     store: Arc<dyn ObjectStore>,
@@ -49,10 +50,65 @@ impl Uploader {
 
     /// Creates or replaces a file atomically, and blocks until it is stored.
     pub(super) fn put(&self, url: &Url, bytes: Vec<u8>) -> anyhow::Result<()> {
+        self.put_in_class(url, bytes, None)
+    }
+
+    /// Like [`Uploader::put`], but can select an S3 storage class.
+    pub(super) fn put_in_class(
+        &self,
+        url: &Url,
+        bytes: Vec<u8>,
+        storage_class: Option<&'static str>,
+    ) -> anyhow::Result<()> {
         let path = Path::from_url_path(url.path())?;
-        let task = upload(Arc::clone(&self.store), path, Bytes::from(bytes));
+        let mut attributes = Attributes::new();
+        if let Some(class) = storage_class {
+            attributes.insert(Attribute::StorageClass, class.into());
+        }
+        let task = upload(
+            Arc::clone(&self.store),
+            path,
+            Bytes::from(bytes),
+            attributes,
+        );
         Ok(self.executor.block_on(task)?)
     }
+
+    /// Returns the paths of all Parquet files outside the log and the other hidden directories.
+    pub(super) fn list_data_files(&self) -> anyhow::Result<Vec<String>> {
+        let task = list_data_files(Arc::clone(&self.store));
+        Ok(self.executor.block_on(task)?)
+    }
+
+    /// Deletes files. A file that another sink has already deleted is not an error.
+    pub(super) fn delete(&self, paths: &[String]) -> anyhow::Result<()> {
+        let paths = paths.iter().map(Path::parse);
+        let task = delete(Arc::clone(&self.store), paths.collect::<Result<_, _>>()?);
+        Ok(self.executor.block_on(task)?)
+    }
+}
+
+async fn list_data_files(store: Arc<dyn ObjectStore>) -> object_store::Result<Vec<String>> {
+    let (mut files, mut paths) = (store.list(None), Vec::new());
+    while let Some(file) = files.try_next().await? {
+        let path = file.location.to_string();
+        if path.ends_with(".parquet") && !path.starts_with(['_', '.']) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+async fn delete(store: Arc<dyn ObjectStore>, paths: Vec<Path>) -> object_store::Result<()> {
+    let paths: Vec<object_store::Result<Path>> = paths.into_iter().map(Ok).collect();
+    let mut outcomes = store.delete_stream(stream::iter(paths).boxed());
+    while let Some(outcome) = outcomes.next().await {
+        match outcome {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Sends one part at a time, because concurrent parts would share the link and each take longer.
@@ -60,13 +116,20 @@ async fn upload(
     store: Arc<dyn ObjectStore>,
     path: Path,
     mut bytes: Bytes,
+    attributes: Attributes,
 ) -> object_store::Result<()> {
     if bytes.len() <= PART_BYTES {
-        let options = PutOptions::default();
+        let options = PutOptions {
+            attributes,
+            ..PutOptions::default()
+        };
         store.put_opts(&path, bytes.into(), options).await?;
         return Ok(());
     }
-    let options = PutMultipartOptions::default();
+    let options = PutMultipartOptions {
+        attributes,
+        ..PutMultipartOptions::default()
+    };
     let mut parts = store.put_multipart_opts(&path, options).await?;
     let mut outcome: object_store::Result<()> = Ok(());
     while outcome.is_ok() && !bytes.is_empty() {

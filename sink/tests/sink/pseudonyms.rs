@@ -89,8 +89,9 @@ async fn no_destination_receives_a_real_key() {
     .await;
     drop(running);
     for entry in fs::read_dir(table.join("_hansa")).unwrap() {
-        // A kill can leave an incomplete file.
-        if let Ok(mark) = serde_json::from_slice::<Json>(&fs::read(entry.unwrap().path()).unwrap())
+        // The directory also has incomplete files and the ledger.
+        if let Ok(mark) =
+            serde_json::from_slice::<Json>(&fs::read(entry.unwrap().path()).unwrap_or_default())
         {
             let cursor = mark["cursor"].as_str().unwrap();
             assert!(cursor.starts_with("encrypted:"), "{cursor}");

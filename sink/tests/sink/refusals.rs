@@ -49,6 +49,18 @@ fn an_invalid_configuration_reports_the_fix_and_shows_no_secret() {
             "write s3://BUCKET/PREFIX",
         ),
         ("\"5m\"", "\"0s\"", "from 1s to 12h"),
+        ("every = \"5m\"", "keep = '12h'", "from 1day to 100years"),
+        (
+            "every = \"5m\"",
+            "storage_class = 'STANDARD'",
+            "a table in a directory",
+        ),
+        (
+            "\"file:///data/orders\"",
+            "'s3://lake/orders'\nstorage_class = 'GLACIER'",
+            "without a restore request",
+        ),
+        ("alerts =", "keep = '3d'\nalerts =", "`keep` does not apply"),
         ("\"1h\"", "\"soon\"", "from 1s to 12h"),
         ("by = \"key\"", "by = \"town\"", "value.FIELD"),
         ("alerts =", "every =", "set either"),

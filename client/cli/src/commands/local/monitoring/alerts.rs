@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 34] = [
+const ALERTS: [Alert; 36] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -271,6 +271,21 @@ const ALERTS: [Alert; 34] = [
         minutes: 5,
         severity: Severity::Warning,
         summary: "The site at {{ $labels.instance }} cannot download or upload {{ $value }} of its keyspaces",
+    },
+    Alert {
+        name: "HansaTableMissedValues",
+        // A sink counts these values right after its startup, often before the first scrape. `increase` alone would miss them.
+        expression: "max by (sink) (increase(hansa_sink_table_expired_changes_total[1h]) > 0 or (hansa_sink_table_expired_changes_total > 0 unless hansa_sink_table_expired_changes_total offset 1h))",
+        minutes: 0,
+        severity: Severity::Warning,
+        summary: "Values expired before sink {{ $labels.sink }} read them, so its Delta table lacks their data",
+    },
+    Alert {
+        name: "HansaTableMaintenanceFailing",
+        expression: "min by (sink) (hansa_sink_table_maintenance_failing) == 1",
+        minutes: 180,
+        severity: Severity::Warning,
+        summary: "Sink {{ $labels.sink }} cannot compact its Delta table or remove old data from it",
     },
 ];
 

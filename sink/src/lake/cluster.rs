@@ -1,0 +1,139 @@
+//! Checks the sink's clock and settings against the cluster.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, ensure};
+use hansa_client::{Client, Start};
+
+use super::columns::DAY_MS;
+use crate::clock::{format_period, format_time, milliseconds};
+use crate::connect::ConnectionOptions;
+use crate::follow::Source;
+use crate::nodes::Nodes;
+
+/// A node rejects a stream whose start is more than this far in its future.
+const START_AHEAD_MAX: Duration = Duration::from_secs(60);
+
+/// The largest accepted difference between the clocks of the sink and the cluster.
+pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
+
+/// The default of the node setting `history`.
+const HISTORY_MS: u64 = DAY_MS as u64;
+
+/// Returns this machine's Unix time in milliseconds, if the cluster confirms it within [`CLOCK_TOLERANCE`].
+///
+/// The times of changes cannot confirm it, because `keep` must also work while nothing changes.
+pub(super) async fn confirmed_time_ms(client: &Client, source: &Source) -> anyhow::Result<i64> {
+    let now = SystemTime::now();
+    let is_ahead = !has_passed(client, source, now - CLOCK_TOLERANCE).await?;
+    let is_behind = has_passed(client, source, now + CLOCK_TOLERANCE).await?;
+    ensure!(
+        !is_ahead && !is_behind,
+        "this machine's clock shows {}, which differs from the cluster's time by more than {}: \
+         correct the clock",
+        format_time(milliseconds(now).unsigned_abs()),
+        humantime::format_duration(CLOCK_TOLERANCE)
+    );
+    Ok(milliseconds(now))
+}
+
+/// Whether the cluster's agreed time has reached this time. Unlike a node's status, this needs no further permission.
+async fn has_passed(client: &Client, source: &Source, time: SystemTime) -> anyhow::Result<bool> {
+    let mut changes = client
+        .changes(&source.keyspace)
+        .key_prefix(source.key_prefix.clone())
+        .keys_only()
+        .from(Start::Time(time + START_AHEAD_MAX));
+    let page = changes.next().await;
+    match page.context("the change stream ended unexpectedly")? {
+        Ok(_) => Ok(true),
+        Err(error) if error.reason() == "CURSOR_TOO_OLD" => Ok(true),
+        Err(error) if error.field() == "time_ms" => Ok(false),
+        Err(error) => Err(error).context("cannot compare this machine's clock with the cluster's"),
+    }
+}
+
+/// Logs the ways in which the keyspace's TTL can make the table lose data.
+pub(super) async fn warn_about_ttl(
+    connection: &ConnectionOptions,
+    source: &Source,
+    keep: Option<Duration>,
+) {
+    let nodes = match Nodes::find(connection).await {
+        Ok(nodes) => nodes,
+        Err(error) => {
+            source.health.log(&format!(
+                "skipping the check of the keyspace's TTL, which needs the `status` permission: {error:#}"
+            ));
+            return;
+        }
+    };
+    let Some(keyspace) = nodes.keyspace(&source.keyspace) else {
+        return;
+    };
+    // Nodes report how far their history reaches, but not the setting.
+    let mut history_ms = HISTORY_MS;
+    if let Some(node) = nodes.responding.first()
+        && let Ok(metrics) = node.admin.metrics().await
+    {
+        history_ms = history_ms.max(reported_history_ms(&metrics).unwrap_or(0));
+    }
+    let keep_ms = keep.map(|it| it.as_millis() as u64);
+    for text in ttl_warnings(keyspace.ttl_ms, keep_ms, history_ms) {
+        source.health.log(&text);
+    }
+}
+
+fn reported_history_ms(metrics: &str) -> Option<u64> {
+    let mut lines = metrics.lines();
+    let line = lines.find(|it| it.starts_with("hansa_history_seconds"))?;
+    let seconds: f64 = line.rsplit_once(' ')?.1.parse().ok()?;
+    Some((seconds * 1000.0) as u64)
+}
+
+/// `ttl_ms` is 0 if the keyspace has no TTL.
+fn ttl_warnings(ttl_ms: u64, keep_ms: Option<u64>, history_ms: u64) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if keep_ms.is_some_and(|it| ttl_ms == 0 || ttl_ms > it) {
+        let ttl = match ttl_ms {
+            0 => "no TTL".to_owned(),
+            _ => format!("a TTL of {}", format_period(ttl_ms)),
+        };
+        warnings.push(format!(
+            "warning: the keyspace has {ttl}, so `keep` also removes the latest value of a key \
+             that still exists in the cluster: set a TTL that is not longer than `keep`"
+        ));
+    }
+    if (1..history_ms).contains(&ttl_ms) {
+        warnings.push(format!(
+            "warning: the keyspace's TTL of {} is shorter than the change history, which is 24h by \
+             default. If the sink falls further behind than the TTL, it continues, and the table \
+             misses the expired values: raise the TTL, or watch the alert HansaTableMissedValues",
+            format_period(ttl_ms)
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ttl_is_compared_with_keep_and_the_history() {
+        for (ttl_ms, keep_ms, expected) in [
+            (0, None, None),
+            (0, Some(50), Some("no TTL")),
+            (51, Some(50), Some("a TTL of 51ms")),
+            (50, Some(50), None),
+            (10, None, None),
+            (9, None, Some("shorter than the change history")),
+        ] {
+            let warnings = ttl_warnings(ttl_ms, keep_ms, 10);
+            assert_eq!(warnings.len(), usize::from(expected.is_some()));
+            assert!(warnings.concat().contains(expected.unwrap_or_default()));
+        }
+        let metrics = "# TYPE hansa_history_seconds gauge\nhansa_history_seconds{node=\"n1\"} 90\n";
+        assert_eq!(reported_history_ms(metrics), Some(90_000));
+    }
+}
