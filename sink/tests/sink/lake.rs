@@ -2,6 +2,7 @@
 
 mod history;
 mod s3;
+mod tiering;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,8 +1,8 @@
 //! SeaweedFS, an S3-compatible store, on loopback.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::{env, fs};
 
 use object_store::ObjectStoreExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -33,6 +33,20 @@ pub(crate) struct Weed {
 impl Weed {
     /// Starts a store that keeps its files in `folder`. It uses `s3_port` and the next seven ports.
     pub(crate) fn start(binary: &Path, folder: &Path, s3_port: u16) -> Weed {
+        Weed::start_with(binary, folder, s3_port, &[])
+    }
+
+    /// Like [`Weed::start`], but the store also accepts requests without a signature, for clients whose clocks are faked.
+    pub(crate) fn start_with_unsigned_access(binary: &Path, folder: &Path, s3_port: u16) -> Weed {
+        let identities = r#"{"identities": [
+            {"name": "anonymous", "actions": ["Read", "Write", "List"]},
+            {"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": "test", "secretKey": "test"}]}
+        ]}"#;
+        fs::write(folder.join("s3.json"), identities).unwrap();
+        Weed::start_with(binary, folder, s3_port, &["-s3.config=s3.json"])
+    }
+
+    fn start_with(binary: &Path, folder: &Path, s3_port: u16, options: &[&str]) -> Weed {
         let mut command = Command::new(binary);
         command
             .env_clear()
@@ -64,6 +78,7 @@ impl Weed {
             command.arg(format!("-{server}.port={port}"));
             command.arg(format!("-{server}.port.grpc={}", port + 1));
         }
+        command.args(options);
         command.stdout(Stdio::null()).stderr(Stdio::null());
         Weed {
             _process: command.spawn().map(Running).unwrap(),

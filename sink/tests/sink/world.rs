@@ -52,7 +52,7 @@ pub(crate) fn has_python(test: &str) -> bool {
     let is_there = env::var_os("HANSA_SINK_PYTHON").is_some();
     if !is_there {
         println!(
-            "not run: {test}: HANSA_SINK_PYTHON names no Python with duckdb, deltalake and standardwebhooks"
+            "not run: {test}: HANSA_SINK_PYTHON names no Python with duckdb, deltalake, pyarrow and standardwebhooks"
         );
     }
     is_there
