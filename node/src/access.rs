@@ -17,9 +17,11 @@
 //! 3. `access/credentials.rs`: the certificate and token that a caller presents.
 //! 4. `access/asker.rs`: the caller's identity and the authorization decision.
 //! 5. `access/links.rs`: the `download` and `upload` grants of edge sites.
+//! 6. `access/fields.rs`: grants that cover only some fields of a value.
 
 mod asker;
 mod credentials;
+pub(crate) mod fields;
 pub(crate) mod grant;
 #[cfg(test)]
 mod legacy_tests;

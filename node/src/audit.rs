@@ -45,6 +45,8 @@ const FOLDER: &str = "audit";
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Call {
     pub(crate) who: Arc<str>,
+    /// The user's purpose in the access rules.
+    pub(crate) purpose: Option<Arc<str>>,
     pub(crate) from: RegionId,
     pub(crate) did: &'static str,
     pub(crate) keyspace: Option<KeyspaceId>,
@@ -100,6 +102,7 @@ impl Audit {
         let names = self.names.get();
         Event {
             who: Some(call.who.to_string()),
+            purpose: call.purpose.as_deref().map(str::to_owned),
             from: Some(names.region_name(call.from).to_owned()),
             keyspace: call.keyspace.map(|it| names.keyspace_name(it).to_owned()),
             outcome: Some(call.outcome.to_owned()),

@@ -30,7 +30,7 @@ use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 pub const DOMAIN: &str = "hansa";
 
 /// The reasons that only a node's request handlers produce. The core's reasons are in [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 23] = [
+pub const EDGE_REASONS: [&str; 24] = [
     "CHANGE_REFUSED",
     "CHANGE_UNDER_WAY",
     "TOO_FAR",
@@ -44,6 +44,7 @@ pub const EDGE_REASONS: [&str; 23] = [
     "UNKNOWN_CONSUMER",
     "CONSUMER_EXISTS",
     "TOO_FEW",
+    "NOT_JSON_OBJECT",
     "REPLY_TOO_LARGE",
     "NOT_SERVED",
     "UNAUTHENTICATED",
@@ -270,6 +271,14 @@ impl Failure {
         Failure::new(Code::FailedPrecondition, "TOO_FEW", message)
     }
 
+    /// A read is limited to some fields, but the value has no fields.
+    pub(crate) fn not_json_object() -> Failure {
+        let message = "the read is limited to some fields, but a stored value is not a valid JSON \
+                       object; read it without `fields` and with a grant that has no `fields`, or \
+                       store a JSON object";
+        Failure::new(Code::FailedPrecondition, "NOT_JSON_OBJECT", message)
+    }
+
     /// The rows that one atomic write changed do not fit into one reply.
     pub fn changes_too_large() -> Failure {
         let message = "the rows changed by one write do not fit into one reply; set `keys_only` \
@@ -396,6 +405,11 @@ impl Failure {
     pub(crate) fn with_current(mut self, row: v1::BatchRow) -> Failure {
         Arc::make_mut(self.details.get_or_insert_default()).current = Some(row);
         self
+    }
+
+    /// Removes the row's current contents from a failed condition, and returns them.
+    pub(crate) fn take_current(&mut self) -> Option<v1::BatchRow> {
+        Arc::make_mut(self.details.as_mut()?).current.take()
     }
 
     /// Converts the failure to the status of a unary call. `server` is the node's hybrid clock, or zero if there is none.

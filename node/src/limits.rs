@@ -507,6 +507,12 @@ pub const ROLES_MAX: usize = 256;
 /// The most grants in one role. Each request is checked against all grants of its user.
 pub const GRANTS_MAX: usize = 64;
 
+/// The most names in the `fields` of a grant or a request. A reply repeats them in its receipt.
+pub const FIELDS_MAX: usize = 128;
+
+/// The longest name in the `fields` of a grant or a request, in bytes.
+pub const FIELD_NAME_BYTES_MAX: usize = 256;
+
 /// The most access tokens of one user. Several are allowed so that they can be rotated.
 pub const TOKENS_MAX: usize = 8;
 

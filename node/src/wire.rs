@@ -564,6 +564,7 @@ fn receipt_to_wire(names: &Names, node: NodeId, receipt: &Receipt) -> v1::Receip
         path: receipt.path.map_or(v1::Path::Unspecified, path_to_wire) as i32,
         wish: None,
         missed_wishes: Vec::new(),
+        projection: None,
     }
 }
 

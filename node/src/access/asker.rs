@@ -1,7 +1,7 @@
 //! Resolves credentials to a user under the access rules. [`Asker::check`] is the only function that decides whether
-//! the rules allow a request.
+//! the rules allow a request, and [`Asker::fields`] gives the fields to which they limit it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use hansa_consistency::clock::Now;
 use hansa_consistency::key::RegionId;
 
 use super::credentials::{Credentials, Who};
+use super::fields::Fields;
 use super::grant::{Need, Verb};
 use super::rules::{ANONYMOUS, ROOT, Rules, User};
 use super::{Access, KnownRules};
@@ -61,6 +62,9 @@ struct Account {
     name: Arc<str>,
     user: User,
     offline: Option<Duration>,
+    purpose: Option<Arc<str>>,
+    /// Whether a grant of the user has `fields`. The requests of other users skip all checks of fields.
+    has_field_grants: bool,
     /// Selects the queue in which the user's requests wait. All connections of the user share that queue.
     caller: Caller,
     /// The state of the rate limiter (generic cell rate algorithm): the time up to which the user's rate is used up, in nanoseconds
@@ -83,6 +87,8 @@ impl Users {
                 name: name.as_str().into(),
                 user: user.clone(),
                 offline: user.offline(),
+                purpose: user.purpose.as_deref().map(Arc::from),
+                has_field_grants: rules.grants_of(user).any(|it| it.fields.is_some()),
                 caller: Caller::fresh(),
                 used_until: AtomicU64::new(0),
             });
@@ -161,6 +167,8 @@ enum Rights {
 pub(crate) struct Asker {
     /// The caller's name in the audit log.
     pub(crate) name: Arc<str>,
+    /// The user's purpose, for the audit log.
+    pub(crate) purpose: Option<Arc<str>>,
     /// The caller's region: the user's configured region, or else the region of this node. If the caller is a node, its own region.
     pub(crate) region: RegionId,
     /// Selects the queue in which the caller's requests wait.
@@ -192,6 +200,7 @@ impl Access {
         };
         let mut asker = Asker {
             name,
+            purpose: None,
             region: names.region_of(beside),
             caller: shown.connection,
             rights,
@@ -199,6 +208,7 @@ impl Access {
         if let Rights::Of(users, at) = &asker.rights {
             let account = &users.accounts[*at];
             asker.name = Arc::clone(&account.name);
+            asker.purpose.clone_from(&account.purpose);
             if *account.name != *ANONYMOUS {
                 asker.caller = account.caller;
             }
@@ -258,6 +268,25 @@ impl Asker {
                      {from}"
                 )))
             }
+        }
+    }
+
+    /// Whether any grant of the caller has `fields`.
+    pub(crate) fn has_field_grants(&self) -> bool {
+        matches!(&self.rights, Rights::Of(users, at) if users.accounts[*at].has_field_grants)
+    }
+
+    /// The fields for which the caller has the permission `need`. The set is empty if the caller lacks the permission.
+    pub(crate) fn fields(&self, names: &Names, need: Need<'_>) -> Fields<'_> {
+        match &self.rights {
+            Rights::All => Fields::All,
+            Rights::Of(users, at) => {
+                let user = &users.accounts[*at].user;
+                users
+                    .rules
+                    .fields(&self.name, user, names, self.region, need)
+            }
+            Rights::None | Rights::Refused(_) => Fields::Only(BTreeSet::new()),
         }
     }
 

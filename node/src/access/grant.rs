@@ -8,6 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use hansa_consistency::key::{KeyspaceId, RegionId};
+use hansa_consistency::topology::ValueType;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +78,15 @@ impl Verb {
                     | (Operate | Backup | Erase | Audit | Access, Status)
                     | (Download | Upload, Link)
             )
+    }
+
+    /// Whether the permission is for reads or writes of clients, which a grant can limit to some fields.
+    pub(super) fn is_for_data(self) -> bool {
+        use Verb::{Delete, Get, Overlap, Put, Read, Scan, Update, Write};
+        matches!(
+            self,
+            Get | Scan | Overlap | Put | Update | Delete | Read | Write
+        )
     }
 
     /// Whether the permission applies to the whole cluster and not to a keyspace.
@@ -155,6 +165,9 @@ pub struct Grant {
     /// [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
+    /// Only these fields of a map, or these top-level members of a register that holds a JSON object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fields: Option<Vec<String>>,
 }
 
 /// One permission that a call requires.
@@ -213,7 +226,8 @@ impl<'a> Need<'a> {
 }
 
 impl Grant {
-    /// Whether this grant allows `need` for the user with the name `user`, who calls from the region `from`.
+    /// Whether this grant allows `need` for the user with the name `user`, who calls from the region `from`. The grant's `fields`
+    /// may limit the request further.
     pub fn covers(&self, user: &str, names: &Names, from: RegionId, need: Need<'_>) -> bool {
         let levels = self.levels.as_ref().zip(need.level);
         self.may.iter().any(|verb| verb.includes(need.verb))
@@ -222,6 +236,17 @@ impl Grant {
             && need.rows.is_none_or(|(keyspace, key)| {
                 self.covers_keyspace(names, keyspace) && self.covers_key(user, key)
             })
+            && self.can_enforce_fields(names, need)
+    }
+
+    /// Whether the node can limit `need` to the grant's fields. A valid grant can fail this check later, if its keyspace is dropped and
+    /// created again with another type. The grant then allows nothing.
+    fn can_enforce_fields(&self, names: &Names, need: Need<'_>) -> bool {
+        self.fields.as_ref().is_none_or(|fields| {
+            !fields.is_empty()
+                && need.verb.is_for_data()
+                && need.rows.is_none_or(|(id, _)| has_fields(names, id))
+        })
     }
 
     /// Whether the grant has `download` or `upload`, and so links a keyspace to an edge site.
@@ -268,6 +293,12 @@ impl Grant {
             || (DiskRules::of_process().broken(DiskMutant::PrefixEndIgnored)
                 && prefix.starts_with(key))
     }
+}
+
+/// Whether the values of a keyspace can be limited to some fields.
+pub(crate) fn has_fields(names: &Names, id: KeyspaceId) -> bool {
+    let value_type = names.topology().keyspace(id).map(|it| it.value_type);
+    matches!(value_type, Some(ValueType::Register | ValueType::Map)) && !names.holds_keys(id)
 }
 
 fn is_among(names: &Names, region: RegionId, listed: Option<&[String]>) -> bool {

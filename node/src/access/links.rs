@@ -120,18 +120,32 @@ impl Rules {
 
     /// The reason why these rules cannot replace the `current` rules in the cluster's stored format.
     ///
-    /// A node that predates format 4 cannot parse `download` and `upload`. It would keep its old rules, and miss later revocations. If
-    /// the current rules have links, the cluster already writes format 4, even if this node has not learned that yet.
+    /// A node that predates format 4 cannot parse `download`, `upload`, `fields` and `purpose`. It would keep its old rules, and miss later
+    /// revocations. If the current rules use one of them, the cluster already writes format 4, even if this node has not learned that yet.
     pub(crate) fn format_problem(
         &self,
         current: &Rules,
         writes_format_4: bool,
     ) -> Option<&'static str> {
         let has_links = |rules: &Rules| rules.roles.values().flatten().any(Grant::is_link);
-        (!writes_format_4 && has_links(self) && !has_links(current)).then_some(
-            "the permissions `download` and `upload` require stored format 4, which the cluster \
-             does not write yet; nothing was changed. Upgrade and start all nodes, remove any \
-             `format_max` setting, and try again",
+        let minimizes = |rules: &Rules| {
+            rules.roles.values().flatten().any(|it| it.fields.is_some())
+                || rules.users.values().any(|it| it.purpose.is_some())
+        };
+        if writes_format_4 || has_links(current) || minimizes(current) {
+            return None;
+        }
+        if has_links(self) {
+            return Some(
+                "the permissions `download` and `upload` require stored format 4, which the \
+                 cluster does not write yet; nothing was changed. Upgrade and start all nodes, \
+                 remove any `format_max` setting, and try again",
+            );
+        }
+        minimizes(self).then_some(
+            "`fields` and `purpose` require stored format 4, which the cluster does not write \
+             yet; nothing was changed. Upgrade and start all nodes, remove any `format_max` \
+             setting, and try again",
         )
     }
 

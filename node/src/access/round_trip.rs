@@ -63,6 +63,7 @@ fn grant(random: &mut StdRng) -> Grant {
         from: optional(random, |it| several(it, text)),
         held_in: optional(random, |it| several(it, text)),
         at_least: optional(random, |it| it.random_range(0..1000)),
+        fields: optional(random, |it| several(it, text)),
     }
 }
 
@@ -81,6 +82,7 @@ fn user(random: &mut StdRng) -> User {
         region: optional(random, text),
         rate: optional(random, |it| it.random_range(0..1000)),
         offline: optional(random, text),
+        purpose: optional(random, text),
         tokens: several(random, token),
     }
 }

@@ -13,7 +13,7 @@ use hansa_consistency::key::RegionId;
 use serde::{Deserialize, Serialize};
 
 use super::grant::{Grant, Need, Verb};
-use super::links;
+use super::{fields, links};
 use crate::cipher::{fresh_secret, sha256};
 use crate::limits::{
     ACCESS_BYTES_MAX, GRANTS_MAX, OFFLINE_MIN, OVERLAP_STEP, ROLES_MAX, TOKENS_MAX,
@@ -60,6 +60,9 @@ pub struct User {
     /// of the rules is current.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offline: Option<String>,
+    /// The purpose for which the user processes data. The audit log records it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<String>,
     /// The user's tokens. They cannot be set in `access.toml`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<Token>,
@@ -182,6 +185,12 @@ impl Rules {
         user.roles
             .iter()
             .find(|role| grants(role).any(|it| it.covers(name, names, from, need)))
+    }
+
+    /// The grants of all roles of a user.
+    pub(super) fn grants_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Grant> {
+        let roles = user.roles.iter().filter_map(|it| self.roles.get(it));
+        roles.flatten()
     }
 
     /// Whether a caller without a certificate can change the rules at the Unix time `now`, in seconds.
@@ -392,6 +401,8 @@ impl RuleProblems<'_> {
                 "for example, write { may = [\"overlap\"], at_least = 100 }",
             );
         }
+        self.problems
+            .extend(fields::problems(field, grant, self.names));
         let is_narrowed = grant.keyspace.is_some()
             || grant.prefix.is_some()
             || grant.levels.is_some()
@@ -430,6 +441,9 @@ impl RuleProblems<'_> {
             );
         }
         self.regions(&field(".region"), &user.region);
+        if let Some(purpose) = &user.purpose {
+            self.name(&field(".purpose"), purpose);
+        }
         if user.rate == Some(0) {
             self.add(
                 &field(".rate"),

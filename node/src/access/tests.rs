@@ -345,3 +345,94 @@ fn rules_can_reach_each_size_limit_but_not_exceed_it() {
     ];
     assert!(!beyond.into_iter().any(holds));
 }
+
+#[test]
+fn fields_are_the_union_of_the_grants_for_a_key_permission_and_level() {
+    let text = r#"roles.r = [
+          { may = ["read"], keyspace = "all", fields = ["town"] },
+          { may = ["get"], keyspace = "all", prefix = "fr/", fields = ["age"] },
+          { may = ["get"], keyspace = "all", levels = ["strong"], fields = ["score"] },
+          { may = ["get"], keyspace = "all", prefix = "open/" },
+        ]
+        users.a_b = { roles = ["r"], purpose = "marketing" }"#;
+    let asker = applying(&read(text).unwrap()).identify(&user(), at(0));
+    assert!(asker.has_field_grants());
+    assert_eq!(asker.purpose.as_deref(), Some("marketing"));
+    let (eventual, strong) = (GrantLevel::Eventual, GrantLevel::Strong);
+    for (verb, key, level, expected) in [
+        (Verb::Get, "us/1", eventual, Some(vec!["town"])),
+        (Verb::Get, "fr/1", eventual, Some(vec!["age", "town"])),
+        (Verb::Scan, "fr/1", eventual, Some(vec!["town"])),
+        (Verb::Get, "us/1", strong, Some(vec!["score", "town"])),
+        (Verb::Put, "us/1", eventual, Some(Vec::new())),
+        (Verb::Get, "open/1", eventual, None),
+    ] {
+        let need = Need {
+            level: Some(level),
+            ..Need::to(verb).of(KeyspaceId(0), key.as_bytes())
+        };
+        let expected = expected.map_or(fields::Fields::All, |it| {
+            fields::Fields::Only(it.into_iter().collect())
+        });
+        assert_eq!(asker.fields(&names(), need), expected, "{verb} {key}");
+    }
+}
+
+#[test]
+fn invalid_fields_and_purposes_are_reported() {
+    for (grant, problem) in [
+        (r#"may = ["get"], fields = ["a"]"#, "must name its keyspace"),
+        (r#"may = ["get"], keyspace = "all", fields = []"#, "empty"),
+        (
+            r#"may = ["get"], keyspace = "all", fields = [""]"#,
+            "0 bytes",
+        ),
+        (
+            r#"may = ["backup"], keyspace = "all", fields = ["a"]"#,
+            "`backup` cannot",
+        ),
+        (
+            r#"may = ["erase"], keyspace = "all", fields = ["a"]"#,
+            "`erase` cannot",
+        ),
+        (
+            r#"may = ["download"], keyspace = "all", fields = ["a"]"#,
+            "`download` cannot",
+        ),
+    ] {
+        let error = read(&format!("roles.r = [{{ {grant} }}]")).unwrap_err();
+        assert!(error.contains(problem), "{grant}: {error}");
+    }
+    let error = read(r#"users.a = { purpose = "Direct Mail" }"#).unwrap_err();
+    assert!(error.contains("the name is not valid"), "{error}");
+}
+
+#[test]
+fn first_fields_or_purpose_require_stored_format_4() {
+    let plain = rules(GET, "");
+    let limited = rules(r#"may = ["get"], keyspace = "all", fields = ["a"]"#, "");
+    for newer in [limited, rules(GET, r#"purpose = "billing""#)] {
+        assert!(newer.format_problem(&plain, false).is_some());
+        assert_eq!(newer.format_problem(&plain, true), None);
+        assert_eq!(newer.format_problem(&newer, false), None);
+    }
+}
+
+#[test]
+fn user_who_can_put_a_partly_hidden_register_gets_a_warning() {
+    for (other, count) in [
+        (r#"may = ["status"]"#, 0),
+        (r#"may = ["put"]"#, 1),
+        (
+            r#"may = ["put"], keyspace = "all", prefix = "fr/a", fields = ["a"]"#,
+            1,
+        ),
+        (r#"may = ["put"], prefix = "us/""#, 0),
+        (r#"may = ["put", "get"]"#, 0),
+    ] {
+        let limited = r#"may = ["read"], keyspace = "all", prefix = "fr/", fields = ["a"]"#;
+        let text = format!("roles.r = [{{ {limited} }}, {{ {other} }}]\nusers.a.roles = [\"r\"]");
+        let warnings = read(&text).unwrap().field_warnings(&names());
+        assert_eq!(warnings.len(), count, "{other}");
+    }
+}

@@ -96,6 +96,7 @@ fn request_counts_are_bounded_and_survive_a_disk_failure() {
     for user in 0..10 * AUDIT_COUNTS_MAX {
         audit.count(Call {
             who: user.to_string().into(),
+            purpose: None,
             from: RegionId(0),
             did: "get",
             keyspace: None,
@@ -128,4 +129,34 @@ fn append_fails_if_the_line_cannot_be_synced() {
 #[test]
 fn timestamps_are_formatted_as_rfc_3339() {
     assert_eq!(timestamp(1_000_000_000), "2001-09-09T01:46:40Z");
+}
+
+#[test]
+fn log_with_and_without_purposes_is_verified() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = Audit::new(
+        dir.path(),
+        LiveNames::new(names()),
+        NodeId(0),
+        Arc::new(Metrics::new(names(), NodeId(0))),
+    );
+    for purpose in [None, Some("marketing")] {
+        audit.count(Call {
+            who: "campaigns".into(),
+            purpose: purpose.map(Arc::from),
+            from: RegionId(0),
+            did: "get",
+            keyspace: None,
+            outcome: "ok",
+        });
+        audit.write(Vec::new()).unwrap();
+    }
+    let log = fs::read_to_string(path_of(&audit.folder, 1)).unwrap();
+    assert!(log.contains(r#""who":"campaigns","from""#), "{log}");
+    assert!(
+        log.contains(r#""who":"campaigns","purpose":"marketing","#),
+        "{log}"
+    );
+    let verdict = verify(&[dir.path().to_owned()], &[]).unwrap();
+    assert!(verdict.findings.is_empty(), "{verdict:?}");
 }

@@ -8,6 +8,7 @@ mod clear;
 mod conflicts;
 mod defaults;
 mod faces;
+mod fields;
 mod large;
 mod links;
 mod pipes;

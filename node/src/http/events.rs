@@ -168,7 +168,11 @@ fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
                 ("time_ms", time.into())
             }
             ("from", cursor) => ("cursor", cursor.into()),
-            ("level", level) => ("options", json!({ "level": level })),
+            ("level" | "fields", text) => {
+                let options = request.entry("options").or_insert(Value::Null);
+                options[name] = option_value(name, text);
+                continue;
+            }
             ("key" | "key_prefix" | "sort_prefix" | "slice" | "slices", text) => {
                 (name, text.into())
             }
@@ -178,8 +182,8 @@ fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
             ) => (name, (word == "true").into()),
             _ => {
                 let message = "unknown query parameter or invalid value; the parameters are \
-                               from, level, key, key_prefix, sort_prefix, slice and slices, and \
-                               the flags (true or false) current_only, ends, keys_only and \
+                               from, level, fields, key, key_prefix, sort_prefix, slice and slices, \
+                               and the flags (true or false) current_only, ends, keys_only and \
                                without_parts";
                 return Err(Failure::invalid("query", message));
             }
@@ -187,6 +191,14 @@ fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
         request.insert(name.to_owned(), value);
     }
     Ok(request)
+}
+
+/// Converts the query parameter for a request option. The names in `fields` are separated by commas.
+pub(super) fn option_value(name: &str, text: &str) -> Value {
+    match name {
+        "fields" => json!(text.split(',').collect::<Vec<_>>()),
+        _ => text.into(),
+    }
 }
 
 /// The names and values in a query string. A name without a value means `true`.

@@ -9,7 +9,7 @@ use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 
-use super::events::pairs;
+use super::events::{option_value, pairs};
 use super::gateway::{Gateway, page};
 use crate::access::Credentials;
 use crate::failure::Failure;
@@ -40,7 +40,13 @@ pub(super) async fn get(
         }
         Err(failure) => return gateway.answer(Err(failure)),
     };
-    let version = xxhash_rust::xxh3::xxh3_128(row["etag"].to_string().as_bytes());
+    // The same version has different contents if the caller's fields change.
+    let mut version = row["etag"].to_string();
+    let projection = &row["header"]["receipt"]["projection"];
+    if projection.is_object() {
+        version.push_str(&projection.to_string());
+    }
+    let version = xxhash_rust::xxh3::xxh3_128(version.as_bytes());
     let tag = format!("\"{version:032x}\"");
     let known = headers.get_all(IF_NONE_MATCH).into_iter();
     let mut known = known.flat_map(|it| it.to_str().unwrap_or_default().split(','));
@@ -61,12 +67,12 @@ fn request(mut request: Value, uri: &Uri) -> Result<Value, Failure> {
     for (name, value) in pairs(uri.query().unwrap_or_default())? {
         match name {
             "sort" => request["sort"] = value.into(),
-            "level" => request["options"] = json!({ "level": value }),
+            "level" | "fields" => request["options"][name] = option_value(name, &value),
             _ => {
                 return Err(Failure::invalid(
                     "query",
-                    "unknown query parameter; this endpoint accepts only sort and level, so use \
-                     POST /v1/kv/get for other options",
+                    "unknown query parameter; this endpoint accepts only sort, level and fields, \
+                     so use POST /v1/kv/get for other options",
                 ));
             }
         }

@@ -18,12 +18,14 @@
 //! 6. `request/slow.rs`: the log of slow requests.
 //! 7. `request/closing.rs`: ending long-lived streams at shutdown.
 //! 8. `request/current.rs`: the current value in the error of a failed compare-and-set.
+//! 9. `request/projection.rs`: limiting requests and replies to some fields.
 
 pub(crate) mod closing;
 mod current;
 pub(crate) mod gate;
 mod needs;
 pub(crate) mod parts;
+pub(super) mod projection;
 mod repeated;
 pub(crate) mod serve;
 mod slow;

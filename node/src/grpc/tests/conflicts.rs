@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::*;
 
 /// A backup page with one value that an unknown node wrote long ago.
-fn foreign(node: &Running, key: &[u8], value: &[u8]) -> v1::MergePageRequest {
+pub(super) fn foreign(node: &Running, key: &[u8], value: &[u8]) -> v1::MergePageRequest {
     let origin = Origin {
         node: NodeId(7),
         incarnation: 1,

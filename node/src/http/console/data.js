@@ -1,7 +1,7 @@
 // The data browser: the partition keys of a keyspace, and a range of one key's rows. Both lists come from `Kv.Scan`.
 import { kv } from "./api.js";
 import { change, changesOf, closeComparison, compare, offerWrites } from "./query.js";
-import { address, byId, content, count, element, fill, link, offer, preview, row, say, tag, text, time } from "./view.js";
+import { address, byId, content, count, element, fill, link, offer, preview, projection, row, say, tag, text, time } from "./view.js";
 
 /** The number of keys or rows that one click loads. */
 const PAGE = 100;
@@ -31,6 +31,7 @@ async function advance(scan) {
   for (let calls = 0; calls < CALLS_MAX && !scan.isComplete && scan.rows.length < wanted; calls += 1) {
     const reply = await kv("scan", { ...scan.request, page_size: wanted - scan.rows.length, page_token: scan.token }, scan.level);
     scan.rows.push(...reply.rows);
+    if (projection(reply)) scan.fields = [...new Set([...(scan.fields ?? []), ...projection(reply)])];
     scan.token = reply.next_page_token;
     scan.isComplete = scan.token === "";
   }
@@ -127,7 +128,8 @@ async function loadRows(scan) {
   fill("rows", scan.rows.map((it) => row(shown.map(([, cell, className]) => [cell(it), className]))), error ? "" : "No rows.");
   offerMore(scan, "more-rows");
   Object.assign(byId("count"), { hidden: byId("more-rows").hidden, disabled: false });
-  const summary = `${count(scan.rows.length, "row")}${scan.isComplete ? "" : " so far"}`;
+  const limited = scan.fields ? `, limited to the fields ${scan.fields.join(", ")}` : "";
+  const summary = `${count(scan.rows.length, "row")}${scan.isComplete ? "" : " so far"}${limited}`;
   say("rows-note", error?.message ?? summary, error ? "note bad" : "note");
 }
 

@@ -1,6 +1,6 @@
 // Operations on one row: the same read at every level, writes, and the editor.
 import { kv } from "./api.js";
-import { PREVIEW, byId, content, element, offer, preview, row, say, tag, text, time } from "./view.js";
+import { PREVIEW, byId, content, element, offer, preview, projection, row, say, tag, text, time } from "./view.js";
 
 const LEVELS = ["eventual", "session", "strong"];
 
@@ -48,6 +48,12 @@ function describeFailure(error) {
 
 const confirmEmpty = () => confirm("The value is empty. Store an empty value in place of the current one?\n\nTo remove the row, use Delete instead.");
 
+/** Resolves to whether a put to a register may proceed. The user must confirm a put that would delete fields that the user cannot read. */
+async function confirmOverwrite({ keyspace, key, sort }, level) {
+  const hidesFields = await kv("get", { keyspace, key, sort }, level).then(projection, (error) => error.refusal?.reason === "NOT_JSON_OBJECT");
+  return !hidesFields || confirm("You can read only some fields of this row. A put replaces the whole value and deletes the hidden fields. Continue?");
+}
+
 /** Reads one row at every level. `where` has the fields of a GetRequest. */
 export async function compare(where) {
   const mine = (latest = {});
@@ -62,6 +68,7 @@ export async function compare(where) {
       if (mine !== latest) return;
       const { staleness_ms: stale, wan_round_trips: trips, regions } = reply.header.receipt;
       const result = reply.found ? (content(reply) ?? tag("present")) : tag("not found");
+      if (reply.found && !where.field && projection(reply)) result.append(tag(` only ${projection(reply).join(", ")}`));
       byId("answers").append(row([level, [result, "wide"], [time(took), "n"], [time(stale), "n"], [String(trips), "n"], regions.join(", ")]));
       const values = (reply.siblings?.values ?? [reply.value ?? ""]).map(text);
       byId("whole-value").replaceChildren(...values.map((it) => element("div", "sibling", it)));
@@ -102,6 +109,7 @@ export function offerWrites({ name: keyspace, type }, key, written) {
     // A double click must not increment twice.
     byId("write").disabled = true;
     try {
+      if (type === "register" && !(await confirmOverwrite(request, byId("level").value))) return;
       const [{ header }, took] = await timed(input === "value" ? "put" : "update", request, byId("level").value);
       say("told", `Written at level ${header.level} in ${time(took)}. Durable in ${header.receipt.durable_regions.join(", ")}.`, "good");
       written(request.sort);
@@ -144,7 +152,8 @@ async function readForChange(where) {
   const reply = await kv("get", where, "strong");
   const expiresAt = Date.now() + Number(reply.expires_at_ms) - Number(BigInt(reply.header.server_hlc) >> 16n);
   const msLeft = reply.expires_at_ms === "0" ? undefined : () => Math.max(TTL_MIN, expiresAt - Date.now());
-  return { found: reply.found, etag: reply.etag, values: reply.siblings?.values ?? [reply.value ?? ""], msLeft };
+  const hidesFields = !where.field && Boolean(projection(reply));
+  return { found: reply.found, etag: reply.etag, hidesFields, values: reply.siblings?.values ?? [reply.value ?? ""], msLeft };
 }
 
 /** Identifies the open editor. The calls of one that has been closed do not change the dialog. */
@@ -166,6 +175,7 @@ export async function change(label, keyspace, where, changed) {
       stored = await readForChange(where);
       if (mine !== editing) return false;
       if (!stored.found) throw new Error("The row no longer exists.");
+      if (isEdit && stored.hidesFields) throw new Error("You can read only some fields of this row. It cannot be edited here, because saving would delete the hidden fields.");
     } catch (error) {
       if (mine === editing) say("editor-told", error.message, "bad");
       return false;
@@ -175,6 +185,7 @@ export async function change(label, keyspace, where, changed) {
     byId("keep-label").hidden = !(isEdit && stored.msLeft);
     if (stored.msLeft) say("keep-text", `Keep the expiration time, which is in ${time(stored.msLeft())}`);
     const notes = [
+      stored.hidesFields && "This also deletes the fields that you cannot read.",
       stored.values.length > 1 && `This ${isEdit ? "replaces" : "deletes"} all ${stored.values.length} siblings.`,
       isEdit && keyspace.ttl_ms !== "0" && `A new value expires after ${time(keyspace.ttl_ms)}${byId("keep-label").hidden ? "" : ", unless you keep its expiration time"}.`,
     ];

@@ -76,10 +76,14 @@ export function preview(bytes) {
 
 /** The value of a row or of a get. It is undefined for a set element or a flag. */
 export function content(found) {
+  if (found.withheld) return tag("withheld, because the value is not a JSON object");
   if (found.siblings) return element("div", "", ...found.siblings.values.map((it) => element("div", "sibling", preview(it))));
   const value = found.total ?? found.value;
   return value === undefined ? undefined : preview(value);
 }
+
+/** The fields to which a reply was limited, or undefined if it is complete. */
+export const projection = (reply) => reply.header?.receipt?.projection?.fields;
 
 /** The address `#keyspace/key/sort` of the data browser, or a prefix of it. */
 export function address(...parts) {

@@ -23,6 +23,7 @@ use crate::access::Asker;
 use crate::failure::Failure;
 use crate::limits::{PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
 use crate::service::Edge;
+use crate::service::request::projection::object;
 use crate::store::{StoreError, View};
 use crate::wire;
 
@@ -77,7 +78,7 @@ impl Edge {
         let mut page = page
             .map_err(|error| unread(&error))?
             .map_err(|error| unread(&error))?;
-        let mut left = Vec::new();
+        let mut left: Vec<v1::Conflict> = Vec::new();
         for some in page.conflicts.chunks(SUBJECTS_AT_ONCE) {
             left.extend(
                 try_join_all(some.iter().map(|it| self.decrypt_conflict(it.clone())))
@@ -86,8 +87,21 @@ impl Edge {
                     .flatten(),
             );
         }
+        for conflict in left.iter_mut().filter(|it| it.projected) {
+            self.project_conflict(asker, conflict);
+        }
         page.conflicts = left;
         Ok(page)
+    }
+
+    /// Limits the decrypted value of a conflict to the caller's fields. The original length would reveal the length of the hidden fields.
+    fn project_conflict(&self, asker: &Asker, conflict: &mut v1::Conflict) {
+        if let Some(value) = conflict.value.take() {
+            let fields = self.shown_fields(asker, &conflict.keyspace, &conflict.key);
+            conflict.value = object::project(&value, &fields);
+            conflict.withheld = conflict.value.is_none();
+        }
+        conflict.value_bytes = conflict.value.as_ref().map_or(0, Bytes::len) as u64;
     }
 
     /// Decrypts the value of a conflict. Returns `None` if the value's encryption key was destroyed by an erasure (`security/erase.rs`).
@@ -163,6 +177,11 @@ impl Edge {
         let parts = row
             .parts()
             .filter(|it| self.shows(&wanted.asker, name, &it.partition))?;
+        let fields = self.shown_fields(&wanted.asker, name, &parts.partition);
+        let field = row.field();
+        if field.as_ref().is_some_and(|it| !fields.includes(&it.name)) {
+            return None;
+        }
         let (winner, loser) = (&conflict.winner, &conflict.loser);
         let value = loser.bytes();
         Some(v1::Conflict {
@@ -182,6 +201,8 @@ impl Edge {
             value_bytes: value.map_or(0, Bytes::len) as u64,
             value: value.filter(|_| wanted.values).cloned(),
             winner_etag: winner.etag_at(wanted.now),
+            projected: fields.is_limited() && field.is_none(),
+            withheld: false,
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::key::{Field, NodeId, Row};
 use hansa_consistency::replica::PairProgress;
 use hansa_proto::v1;
 
@@ -32,10 +32,18 @@ impl Edge {
         }
         let mut reply = self.repair_reply();
         for pair in &mut reply.pairs {
-            pair.rows
-                .retain(|it| self.shows(asker, &it.keyspace, &it.key));
+            pair.rows.retain(|it| self.shows_row(asker, it));
         }
         Ok(reply)
+    }
+
+    /// Whether the caller may see a row's name. In a map, the element contains the field's name.
+    fn shows_row(&self, asker: &Asker, row: &v1::RepairRow) -> bool {
+        let fields = self.shown_fields(asker, &row.keyspace, &row.key);
+        let is_visible =
+            |element: &[u8]| Field::decode(element).is_some_and(|it| fields.includes(&it.name));
+        self.shows(asker, &row.keyspace, &row.key)
+            && (!fields.is_limited() || row.element.as_deref().is_none_or(is_visible))
     }
 
     /// Starts a repair, and returns when the driver's status shows it.

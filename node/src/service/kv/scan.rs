@@ -11,7 +11,7 @@ mod token;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::key::{FieldType, KeyRange};
+use hansa_consistency::key::{FieldType, KeyRange, Order};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::request::{Level, ScannedRow};
 use hansa_consistency::topology::ValueType;
@@ -28,10 +28,15 @@ use crate::limits::{
     MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PAGE_SHARDS_MAX, PIPE_REPLY_BYTES,
 };
 use crate::service::Edge;
+use crate::service::request::projection::{Projection, common_prefix};
 use crate::wire::{self, Options, Target};
 
 /// The number of rows in the first read of a page that lists partition keys. Later reads adapt to the size of the partitions.
 const FIRST_PROBE_ROWS: usize = 16;
+
+/// The number of additional rows in each read of a scan that hides some fields of maps. Without them, a page that is almost full would
+/// read the hidden rows one at a time.
+const HIDDEN_EXTRA_ROWS: usize = 256;
 
 /// A page while it is assembled.
 #[derive(Default)]
@@ -54,7 +59,19 @@ impl Edge {
         request: v1::ScanRequest,
         within: Option<Duration>,
     ) -> Result<v1::ScanReply, Failure> {
-        self.scan_page(request, true, within).await
+        self.scan_page(request, true, None, within).await
+    }
+
+    /// Like `scan`, but omits the map fields that the projection hides. The caller must still project the values of registers.
+    pub(in crate::service) async fn scan_projected(
+        &self,
+        request: v1::ScanRequest,
+        projection: &Projection<'_>,
+        within: Option<Duration>,
+    ) -> Result<v1::ScanReply, Failure> {
+        let hides_rows = projection.hides_rows(common_prefix(&request.key, &request.key_prefix));
+        self.scan_page(request, true, hides_rows.then_some(projection), within)
+            .await
     }
 
     /// Scans without decrypting, so that the page includes the rows of erased subjects.
@@ -63,13 +80,14 @@ impl Edge {
         request: v1::ScanRequest,
         within: Option<Duration>,
     ) -> Result<v1::ScanReply, Failure> {
-        self.scan_page(request, false, within).await
+        self.scan_page(request, false, None, within).await
     }
 
     async fn scan_page(
         &self,
         request: v1::ScanRequest,
         decrypts: bool,
+        projection: Option<&Projection<'_>>,
         within: Option<Duration>,
     ) -> Result<v1::ScanReply, Failure> {
         let target = self.target(&request.keyspace)?;
@@ -79,7 +97,8 @@ impl Edge {
         let mut size = page_rows(request.page_size)?;
         loop {
             // Box this large future, so that it does not enlarge the future of every request.
-            let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
+            let token = &request.page_token;
+            let page = Box::pin(self.page(target, &query, projection, size, token, &options));
             let (reply, items) = page.await?;
             // If the reply is too large, retry with half as many items, because an oversized reply would end the client's request
             // stream (`Pipe`) and all of its open requests. Only bundles can cause this, because each of their registers repeats the
@@ -103,7 +122,7 @@ impl Edge {
         let query = Query::of_members(target, &request)?;
         let options = self.scan_options(target, request.options, within)?;
         let size = page_rows(request.page_size)?;
-        let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
+        let page = Box::pin(self.page(target, &query, None, size, &request.page_token, &options));
         let (page, _) = page.await?;
         let elements: Option<Vec<Bytes>> = page.rows.into_iter().map(|row| row.element).collect();
         Ok(v1::MembersReply {
@@ -148,6 +167,7 @@ impl Edge {
         &self,
         target: Target,
         query: &Query<'_>,
+        projection: Option<&Projection<'_>>,
         size: usize,
         token: &Bytes,
         options: &Options,
@@ -169,9 +189,19 @@ impl Edge {
                 RangeSelect::Unspecified | RangeSelect::Keys => size - page.items,
             };
             let limit = position.remaining.min(wanted as u64) as usize;
-            let range = range.remainder(query.order, position.from);
-            let scan = Scan::new(target.id, &range, query.order, limit);
-            let (stored, mut next) = self.read_rows(&mut page, scan, options).await?;
+            let (from, most) = match projection {
+                Some(it) => (
+                    it.skip_hidden(position.from, query.order),
+                    (limit + HIDDEN_EXTRA_ROWS).min(SCAN_ROWS_MAX),
+                ),
+                None => (position.from, limit),
+            };
+            let range = range.remainder(query.order, from);
+            let scan = Scan::new(target.id, &range, query.order, most);
+            let (mut stored, mut next) = self.read_rows(&mut page, scan, options).await?;
+            if let Some(projection) = projection {
+                next = drop_hidden(projection, &mut stored, next, limit, &range, query.order);
+            }
             let (items, bytes) = (stored.len(), stored.iter().map(stored_size).sum::<usize>());
             let mut rows = self.visible_rows(target, query, stored, options).await?;
             if query.select == RangeSelect::PartitionKeys {
@@ -205,6 +235,10 @@ impl Edge {
                 // These queries may need many reads. End the page after half of the time, because a missed deadline would lose all
                 // progress.
                 RangeSelect::Count | RangeSelect::PartitionKeys => {
+                    self.driver.monotonic() >= halfway
+                }
+                // A read may find only hidden fields. Maps have no atomic writes, so a page can combine several reads.
+                RangeSelect::Unspecified | RangeSelect::Keys if projection.is_some() => {
                     self.driver.monotonic() >= halfway
                 }
                 // A page for one partition key ends after one read, so that it does not combine rows from before and after an atomic
@@ -332,6 +366,26 @@ impl Page {
     }
 }
 
+/// Keeps the first `limit` visible rows of a read. Returns the position at which the range continues, which is not in a hidden field.
+fn drop_hidden(
+    projection: &Projection<'_>,
+    stored: &mut Vec<ScannedRow>,
+    next: Option<Bytes>,
+    limit: usize,
+    range: &KeyRange,
+    order: Order,
+) -> Option<Bytes> {
+    stored.retain(|it| projection.shows(&it.row));
+    if let Some(surplus) = stored.get(limit) {
+        let position = order.position_of(surplus.row.as_bytes());
+        stored.truncate(limit);
+        return Some(position);
+    }
+    let position = projection.skip_hidden(next?, order);
+    let is_inside = !range.remainder(order, position.clone()).is_empty();
+    is_inside.then_some(position)
+}
+
 fn stored_size(row: &ScannedRow) -> usize {
     row.row.as_bytes().len() + row.etag.len() + row.found.size()
 }
@@ -366,5 +420,6 @@ fn scanned(map: bool, row: ScannedRow) -> Result<v1::ScanRow, Failure> {
         content: wire::content!(scan_row, row.found),
         etag: row.etag,
         expires_at_ms: wire::unix_ms(row.expires_at),
+        withheld: false,
     })
 }

@@ -2,8 +2,11 @@
 //! within their regions, before any row is read. Requests for data come here from `service/request/serve.rs`. The table [`CALLS`] gives
 //! the permission that each other call requires.
 
+use std::collections::BTreeSet;
+
 use tokio::time::timeout;
 
+use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Asker, Credentials, Denial};
 use crate::failure::Failure;
@@ -134,12 +137,24 @@ impl Edge {
         let known = names.keyspace(keyspace);
         known.is_some_and(|(id, ..)| self.permit(asker, Need::to(Verb::Get).of(id, key)).is_ok())
     }
+
+    /// The fields of a row that a report may show to the caller, if [`Edge::shows`] allows the row's key.
+    pub(in crate::service) fn shown_fields<'a>(
+        &self,
+        asker: &'a Asker,
+        keyspace: &str,
+        key: &[u8],
+    ) -> Fields<'a> {
+        let names = self.names();
+        match names.keyspace(keyspace) {
+            Some((id, ..)) => asker.fields(&names, Need::to(Verb::Get).of(id, key)),
+            None => Fields::Only(BTreeSet::new()),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use prost_reflect::DescriptorPool;
 
     use super::*;

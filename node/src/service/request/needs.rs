@@ -35,34 +35,32 @@ pub(super) fn each_need<E>(
             }
         };
         let rows = id.map(|id| (part(id), key));
-        let level = match level {
-            "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
-            "session" => Some(GrantLevel::Session),
-            "strong" => Some(GrantLevel::Strong),
-            // The request either has ranked preferences, whose levels are checked separately, or is rejected later.
-            _ => None,
-        };
-        each(Need { verb, rows, level })?;
-        let wished = [
-            GrantLevel::Eventual,
-            GrantLevel::Session,
-            GrantLevel::Strong,
-        ];
-        let mut wished = wished.into_iter().filter(|level| {
-            wishes
-                .iter()
-                .take(WISHES_MAX)
-                .any(|it| level_of(it) == *level)
-        });
-        wished.try_for_each(|level| {
-            each(Need {
-                verb,
-                rows,
-                level: Some(level),
-            })
-        })
+        levels(level, wishes).try_for_each(|level| each(Need { verb, rows, level }))
     };
     each_verb(body, needs)
+}
+
+/// The levels at which a request needs its permissions. There is at least one item.
+pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = Option<GrantLevel>> {
+    let level = match level {
+        "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
+        "session" => Some(GrantLevel::Session),
+        "strong" => Some(GrantLevel::Strong),
+        // The request either has ranked preferences, whose levels are checked separately, or is rejected later.
+        _ => None,
+    };
+    let all = [
+        GrantLevel::Eventual,
+        GrantLevel::Session,
+        GrantLevel::Strong,
+    ];
+    let wished = all.into_iter().filter(move |level| {
+        wishes
+            .iter()
+            .take(WISHES_MAX)
+            .any(|it| level_of(it) == *level)
+    });
+    std::iter::once(level).chain(wished.map(Some))
 }
 
 /// Calls `needs` with each permission that a request requires, and the partition key or key prefix that it applies to.

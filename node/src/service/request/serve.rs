@@ -17,6 +17,7 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 use tokio::time::timeout;
 
 use super::needs::each_need;
+use super::projection::Projection;
 use super::slow::FinishedRequest;
 use super::{parts, repeated};
 use crate::access::grant::{Need, Verb};
@@ -100,10 +101,15 @@ impl Edge {
                 self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
                     .await;
             }
+            let given = options.as_ref();
             let mut reply = match body {
                 // Box the large futures of these calls, so that they do not enlarge the future of every request.
+                _ if Projection::is_needed(&asker, given) => {
+                    Box::pin(self.call_projected(&asker, id, level, given, body, within, &asked))
+                        .await?
+                }
                 Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
-                    Box::pin(self.call_long(&asker, id, level, body, &asked)).await?
+                    Box::pin(self.call_long(&asker, id, level, given, body, &asked)).await?
                 }
                 Ask::CompareAndSet(request) => {
                     Box::pin(self.compare_and_set_or_read(id, request, within)).await?
@@ -143,35 +149,90 @@ impl Edge {
             .is_err()
     }
 
-    /// Serves a call that may take a long time. The caller's permissions are checked again before the reply is sent.
+    /// Serves a call that may be limited to some fields (`projection.rs`).
+    async fn call_projected(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        id: Option<KeyspaceId>,
+        level: &str,
+        options: Option<&v1::RequestOptions>,
+        mut body: Ask,
+        within: TransportTimeout,
+        asked: &RequestContext<'_>,
+    ) -> Result<Reply, Failure> {
+        let names = self.names();
+        let projection = Projection::new(asker, &names, id, level, options, &body)?;
+        self.check_fields(&projection, &mut body)?;
+        let room = asked.batch_capacity.unwrap_or(self.batch_capacity());
+        let served = match body.clone() {
+            // `call_long` projects the reply itself, because the caller's grants can change while the call waits.
+            Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
+                return Box::pin(self.call_long(asker, id, level, options, body, asked)).await;
+            }
+            Ask::CompareAndSet(request) => {
+                Box::pin(self.compare_and_set_or_read(id, request, within)).await
+            }
+            Ask::Scan(request) => {
+                let page = Box::pin(self.scan_projected(request, &projection, within));
+                page.await.map(Reply::Scan)
+            }
+            request => Box::pin(self.call_in(id, request, within, room)).await,
+        };
+        let mut reply = served.map_err(|failure| projection.project_failure(&body, failure))?;
+        self.project(&projection, &body, &mut reply)?;
+        Ok(reply)
+    }
+
+    /// Serves a call that may take a long time. The caller's permissions and fields are checked again before the reply is sent.
     async fn call_long(
         self: &Arc<Edge>,
         asker: &Asker,
         id: Option<KeyspaceId>,
         level: &str,
+        options: Option<&v1::RequestOptions>,
         body: Ask,
         asked: &RequestContext<'_>,
     ) -> Result<Reply, Failure> {
-        let within = asked.within;
-        let reply = match body.clone() {
-            // Return without the second permission check, because this call may already have changed a consumer.
-            Ask::Consumers(it) => {
-                return self
-                    .consumers(asker, it, within)
-                    .await
-                    .map(Reply::Consumers);
+        let (began, mut within, mut next) = (Instant::now(), asked.within, body.clone());
+        loop {
+            let mut reply = match next {
+                // Return without the second permission check, because this call may already have changed a consumer.
+                Ask::Consumers(it) => {
+                    return self
+                        .consumers(asker, it, within)
+                        .await
+                        .map(Reply::Consumers);
+                }
+                Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
+                request => {
+                    self.call_in(id, request, within, self.batch_capacity())
+                        .await?
+                }
+            };
+            let current = self.identify(asked.shown).await;
+            let names = self.names();
+            each_need(&names, id, &body, level, &[], |need| {
+                self.permit(&current, need)
+            })?;
+            if !Projection::is_needed(&current, options) {
+                return Ok(reply);
             }
-            Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
-            body => {
-                self.call_in(id, body, within, self.batch_capacity())
-                    .await?
-            }
-        };
-        let asker = self.identify(asked.shown).await;
-        each_need(&self.names(), id, &body, level, &[], |need| {
-            self.permit(&asker, need)
-        })?;
-        Ok(reply)
+            let had_deliveries = has_deliveries(&reply);
+            let projection = Projection::new(&current, &names, id, level, options, &body)?;
+            self.project(&projection, &body, &mut reply)?;
+            // If all pulled changes were hidden, pull again, because an empty reply would suggest that the consumer has caught up.
+            let budget = wire::budget(options.map_or(0, |it| it.deadline_ms), asked.within)?;
+            let elapsed = began.elapsed();
+            let repeats = had_deliveries && !has_deliveries(&reply) && elapsed < budget / 2;
+            let mut pull = match &body {
+                Ask::Pull(pull) if repeats => pull.clone(),
+                _ => return Ok(reply),
+            };
+            pull.wait_ms = pull.wait_ms.saturating_sub(elapsed.as_millis() as u32);
+            within = asked.within;
+            spend(elapsed, &mut pull.options, &mut within);
+            next = Ask::Pull(pull);
+        }
     }
 
     /// Serves a call for a keyspace whose values may be encrypted.
@@ -336,6 +397,10 @@ impl Edge {
         id.filter(|id| id.attempt > 0 && is_said(id))
             .is_some_and(|id| id.first_node == self.names().node_name(self.node))
     }
+}
+
+fn has_deliveries(reply: &Reply) -> bool {
+    matches!(reply, Reply::Pull(page) if !page.deliveries.is_empty())
 }
 
 /// The etag of the version that the caller of a get already has.

@@ -59,6 +59,7 @@ fn call(
 ) -> Call {
     Call {
         who: Arc::clone(&asker.name),
+        purpose: asker.purpose.clone(),
         from: asker.region,
         did,
         keyspace,

@@ -140,6 +140,23 @@ impl Edge {
         Ok(URL_SAFE_NO_PAD.encode(cursor))
     }
 
+    /// If a cursor is listing the existing rows, replaces its position among those rows with the result of `moved`.
+    pub(in crate::service) fn move_place(
+        &self,
+        keyspace: &str,
+        text: &mut String,
+        moved: impl FnOnce(Bytes) -> Bytes,
+    ) -> Result<(), Failure> {
+        let target = self.target(keyspace)?;
+        if let Start::Cursor(mut cursor) = self.start(target, Some(&From::Cursor(text.clone())))?
+            && let Some(place) = cursor.place.take()
+        {
+            cursor.place = Some(moved(place));
+            *text = URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), target.id));
+        }
+        Ok(())
+    }
+
     pub(super) fn cursor_text(&self, asked: &ReplyOptions, cursor: &Cursor) -> String {
         URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
     }
@@ -328,5 +345,6 @@ fn change(asked: &ReplyOptions, told: RowChange) -> Result<v1::Change, Failure> 
         expires_at_ms: wire::unix_ms(told.expires_at),
         hlc: told.hlc.0,
         region: String::new(),
+        withheld: false,
     })
 }

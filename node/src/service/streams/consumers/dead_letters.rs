@@ -199,14 +199,22 @@ fn sort_key(slice: u32, letter: &v1::DeadLetter) -> Bytes {
 }
 
 fn encode(letter: &v1::DeadLetter) -> Result<Bytes, String> {
-    let messages = MESSAGES.as_ref()?;
-    let text = messages.write(MESSAGE, letter)?.to_string();
+    let text = to_json(letter)?;
     if text.len() <= VALUE_BYTES_MAX {
         return Ok(text.into());
     }
     let mut cut = letter.clone();
     (cut.change.get_or_insert_default().content, cut.is_cut) = (None, true);
-    Ok(messages.write(MESSAGE, &cut)?.to_string().into())
+    Ok(to_json(&cut)?.into())
+}
+
+fn to_json(letter: &v1::DeadLetter) -> Result<String, String> {
+    let mut written = MESSAGES.as_ref()?.write(MESSAGE, letter)?;
+    // A stored change is never withheld, and a node of an earlier version could not decode a dead letter with this field.
+    if let Some(change) = written.get_mut("change").and_then(|it| it.as_object_mut()) {
+        change.remove("withheld");
+    }
+    Ok(written.to_string())
 }
 
 /// Decodes the change in a dead letter. The change is marked as not being the row's current version, because workers may already have
@@ -264,6 +272,7 @@ mod tests {
             expires_at_ms: random.random(),
             hlc: random.random(),
             region: random.random::<u32>().to_string(),
+            withheld: false,
         }
     }
 

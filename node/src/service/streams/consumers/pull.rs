@@ -152,6 +152,18 @@ impl Edge {
         }
     }
 
+    /// The dead-letter keyspace of the consumer that a pull has just read, which is empty if the consumer has none. Returns `None` if this
+    /// node does not know the consumer's definition.
+    pub(in crate::service) fn dead_letter_keyspace(
+        &self,
+        request: &v1::PullRequest,
+    ) -> Option<String> {
+        let name = (request.keyspace.clone(), request.consumer.clone());
+        let member = self.streams.members.known(&name)?;
+        let state = member.borrow();
+        state.spec.as_ref().map(|it| it.dead_letters.clone())
+    }
+
     fn parse_pull_request(
         &self,
         request: &v1::PullRequest,

@@ -1,0 +1,575 @@
+//! Limits requests and replies to some fields.
+//!
+//! A *field* is a field of a map, or a top-level member of a register that holds a JSON object. A request is *projected* if its caller has
+//! a grant with `fields` (`access/fields.rs`), or if it sets `RequestOptions.fields`. Other requests skip this file.
+//!
+//! `Edge::check_fields` runs before a projected request, and `Edge::project` runs after it, when the values are decrypted. A new call
+//! does not compile without a rule in `Edge::check_fields`, and fails without a rule in `Edge::project`.
+//!
+//! # Invariants
+//!
+//! - Each row gets the fields that the caller has for the row's own key, also in a scan or a stream over a shorter prefix.
+//! - A value that cannot be parsed is never returned.
+//! - A page token or a cursor never points into a hidden field of a map, because it would contain the field's name or a set element.
+//!   Positions from a client are moved in the same way, so that forged positions cannot probe for hidden rows.
+//! - Errors contain no names from a value.
+//!
+//! Keys, sort keys, expiry times and the times of writes are not hidden. The etag of a register is not derived from its value.
+
+pub(in crate::service) mod object;
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use hansa_consistency::key::{KeyRange, KeyspaceId, Order, Row};
+use hansa_consistency::topology::ValueType;
+use hansa_proto::v1;
+use hansa_proto::v1::atomic_change::Change;
+use hansa_proto::v1::changes_request::From as Start;
+use hansa_proto::v1::compare_and_set_request::Expect;
+use hansa_proto::v1::field::Of;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body as Ask;
+
+use super::needs::levels;
+use crate::access::fields::{Fields, limit_problem};
+use crate::access::grant::{Need, Verb, has_fields};
+use crate::access::{Asker, Denial, GrantLevel};
+use crate::failure::Failure;
+use crate::limits::BATCH_KEYS_MAX;
+use crate::service::Edge;
+use crate::service::streams::changes;
+use crate::settings::Names;
+
+const OPTION: &str = "options.fields";
+
+/// The member of a dead letter that holds the failed change.
+const DEAD_LETTER_CHANGE: &[u8] = b"change";
+
+/// Limits the content of a row to some members, for any message type that has such content. Evaluates to `false` if the content is not a
+/// JSON object and was removed. The content of a map field is unchanged.
+macro_rules! project_content {
+    ($projection:expr, $message:ident, $row:expr, $fields:expr) => {{
+        use v1::$message::Content;
+        let is_limited = !$projection.is_map && $fields.is_limited();
+        match $row.content.take_if(|_| is_limited) {
+            Some(Content::Value(value)) => {
+                $row.content = object::project(&value, &$fields).map(Content::Value);
+                $row.content.is_some()
+            }
+            Some(_) => false,
+            None => true,
+        }
+    }};
+}
+
+/// The fields that one request may read and write.
+pub(in crate::service) struct Projection<'a> {
+    asker: &'a Asker,
+    names: &'a Names,
+    /// `None` only for a request that manages consumers.
+    keyspace: Option<KeyspaceId>,
+    is_map: bool,
+    /// Whether the request's keys may be stored in different parts of the keyspace.
+    spans_parts: bool,
+    /// The levels at which the request may be served. A field must be granted at all of them.
+    levels: Vec<Option<GrantLevel>>,
+    requested: Fields<'a>,
+}
+
+/// The projection that a receipt reports: the union of the fields of all limited rows.
+#[derive(Default)]
+struct Reported<'a>(Option<BTreeSet<&'a str>>);
+
+impl<'a> Reported<'a> {
+    fn of(fields: &Fields<'a>) -> Reported<'a> {
+        let mut reported = Reported::default();
+        reported.add(fields);
+        reported
+    }
+
+    fn add(&mut self, fields: &Fields<'a>) {
+        if let Fields::Only(names) = fields {
+            self.0.get_or_insert_default().extend(names.iter().copied());
+        }
+    }
+
+    fn write_to(self, header: &mut Option<v1::ReplyHeader>) {
+        if let Some(names) = self.0 {
+            let fields = names.into_iter().map(str::to_owned).collect();
+            let header = header.get_or_insert_default();
+            header.receipt.get_or_insert_default().projection = Some(v1::Projection { fields });
+        }
+    }
+}
+
+/// Whether `fields` includes the map field of a row. It is true for a row that is not a map field.
+fn includes(fields: &Fields<'_>, field: Option<&v1::Field>) -> bool {
+    match field.and_then(|it| it.of.as_ref()) {
+        Some(Of::Register(name) | Of::Counter(name) | Of::Set(name) | Of::Flag(name)) => {
+            fields.includes(name)
+        }
+        None => true,
+    }
+}
+
+/// The partition key of a scan or a stream, or else its key prefix. Grants only add fields for longer keys, so every row has at least the
+/// fields of this prefix.
+pub(in crate::service) fn common_prefix<'k>(key: &'k [u8], key_prefix: &'k [u8]) -> &'k [u8] {
+    if key.is_empty() { key_prefix } else { key }
+}
+
+impl<'a> Projection<'a> {
+    /// Whether a request is projected.
+    pub(super) fn is_needed(asker: &Asker, options: Option<&v1::RequestOptions>) -> bool {
+        asker.has_field_grants() || options.is_some_and(|it| !it.fields.is_empty())
+    }
+
+    /// Validates `RequestOptions.fields`. `level` is the name of the requested level.
+    pub(super) fn new(
+        asker: &'a Asker,
+        names: &'a Names,
+        keyspace: Option<KeyspaceId>,
+        level: &str,
+        options: Option<&'a v1::RequestOptions>,
+        body: &Ask,
+    ) -> Result<Projection<'a>, Failure> {
+        if keyspace.is_none() && !matches!(body, Ask::Consumers(_)) {
+            return Err(Failure::unknown_keyspace());
+        }
+        let listed = options.map_or(&[][..], |it| &it.fields);
+        let requested = if listed.is_empty() {
+            Fields::All
+        } else {
+            check_option(names, keyspace, listed, body)?;
+            Fields::Only(listed.iter().map(String::as_str).collect())
+        };
+        let policy = keyspace.and_then(|id| names.topology().keyspace(id));
+        let wishes = options.map_or(&[][..], |it| &it.wishes);
+        Ok(Projection {
+            asker,
+            names,
+            keyspace,
+            is_map: policy.is_some_and(|it| it.value_type == ValueType::Map),
+            spans_parts: matches!(body, Ask::BatchGet(_)),
+            levels: levels(level, wishes).collect(),
+            requested,
+        })
+    }
+
+    /// The fields for which the caller has a permission under a key.
+    fn granted(&self, verb: Verb, key: &[u8]) -> Fields<'a> {
+        let Some(mut id) = self.keyspace else {
+            return Fields::Only(BTreeSet::new());
+        };
+        if self.spans_parts {
+            id = self.names.part_for(id, key);
+        }
+        let (asker, mut granted) = (self.asker, Fields::All);
+        for level in &self.levels {
+            let need = Need {
+                level: *level,
+                ..Need::to(verb).of(id, key)
+            };
+            granted = asker.fields(self.names, need).intersection(&granted);
+        }
+        granted
+    }
+
+    /// The fields that a read returns under a key.
+    fn returned(&self, verb: Verb, key: &[u8]) -> Fields<'a> {
+        self.granted(verb, key).intersection(&self.requested)
+    }
+
+    fn denied(&self, verb: Verb, consequence: &str) -> Failure {
+        let user = &self.asker.name;
+        Failure::from(Denial::NotGranted(format!(
+            "user `{user}` has the permission `{verb}` only for some fields, \
+             {consequence}"
+        )))
+    }
+
+    /// Checks the map field that a request names. The handler rejects a request that omits the field of a map.
+    fn check_field(
+        &self,
+        verb: Verb,
+        key: &[u8],
+        field: Option<&v1::Field>,
+    ) -> Result<(), Failure> {
+        let field = field.filter(|_| self.is_map);
+        if !includes(&self.granted(verb, key), field) {
+            let consequence = "and not for this field; ask an administrator to add it to the grant";
+            return Err(self.denied(verb, consequence).at("field"));
+        }
+        if !includes(&self.requested, field) {
+            let message = "the list does not include the requested field; add it, or omit the list";
+            return Err(Failure::invalid(OPTION, message));
+        }
+        Ok(())
+    }
+
+    fn check_put(
+        &self,
+        key: &[u8],
+        field: Option<&v1::Field>,
+        value: &[u8],
+    ) -> Result<(), Failure> {
+        if self.is_map {
+            return self.check_field(Verb::Put, key, field);
+        }
+        let granted = self.granted(Verb::Put, key);
+        if !granted.is_limited() {
+            return Ok(());
+        }
+        let consequence = match object::has_only(value, &granted) {
+            Some(true) => return Ok(()),
+            Some(false) => {
+                "and the value has another member; remove the members that are not granted"
+            }
+            None => "so the value must be a valid JSON object",
+        };
+        Err(self.denied(Verb::Put, consequence).at("value"))
+    }
+
+    /// Rejects a condition on a value that is partly hidden, with which the caller could test guesses.
+    fn check_value_condition(&self, key: &[u8]) -> Result<(), Failure> {
+        if self.granted(Verb::Get, key).is_limited() {
+            let consequence = "so it cannot use a condition on the value; use the etag instead";
+            return Err(self.denied(Verb::Get, consequence));
+        }
+        Ok(())
+    }
+
+    /// Whether a scan under this key or key prefix may pass rows that it must not return.
+    pub(in crate::service) fn hides_rows(&self, prefix: &[u8]) -> bool {
+        self.is_map && self.returned(Verb::Scan, prefix).is_limited()
+    }
+
+    /// Whether a scan returns this row of a map.
+    pub(in crate::service) fn shows(&self, row: &Row) -> bool {
+        let named = row.parts().zip(row.field());
+        named.is_some_and(|(parts, field)| {
+            self.returned(Verb::Scan, &parts.partition)
+                .includes(&field.name)
+        })
+    }
+
+    /// Moves the position of a scan out of the hidden fields of a map, to the next visible field or to the end of that map. The position
+    /// passes only hidden rows, and the result contains no hidden name or element.
+    pub(in crate::service) fn skip_hidden(&self, position: Bytes, order: Order) -> Bytes {
+        let Some(parts) = Row::from_bytes(position.clone()).and_then(|it| it.parts()) else {
+            return position;
+        };
+        let (Some(element), Fields::Only(visible)) =
+            (&parts.element, self.returned(Verb::Scan, &parts.partition))
+        else {
+            return position;
+        };
+        // The storage key of a field is the key of its map, one marker byte and the element.
+        let Some(map) = Row::from_bytes(position.slice(..position.len() - element.len() - 1))
+        else {
+            return position;
+        };
+        let mut ranges = visible.iter().map(|name| {
+            let bound = Bound::Included(name.as_bytes());
+            KeyRange::fields(&map, (bound, bound))
+        });
+        if order.is_descending() {
+            match ranges.rfind(|it| *it.start() < position) {
+                Some(range) => Ord::min(position, range.end().clone()),
+                None => map.as_bytes().clone(),
+            }
+        } else {
+            match ranges.find(|it| position < *it.end()) {
+                Some(range) => Ord::max(position, range.start().clone()),
+                None => map.elements_end(),
+            }
+        }
+    }
+
+    /// Whether the caller may get a map field at any level.
+    fn may_get(&self, key: &[u8], field: Option<&v1::Field>) -> bool {
+        self.keyspace.is_some_and(|id| {
+            let need = Need::to(Verb::Get).of(id, key);
+            includes(&self.asker.fields(self.names, need), field)
+        })
+    }
+
+    /// Projects a change. Returns `false` if the change must be omitted.
+    fn project_change(&self, change: &mut v1::Change, reported: &mut Reported<'a>) -> bool {
+        let fields = self.returned(Verb::Scan, &change.key);
+        reported.add(&fields);
+        change.withheld = !project_content!(self, change, change, fields);
+        includes(&fields, change.field.as_ref())
+    }
+
+    /// Projects the current value in the error of a failed compare-and-set, or removes a value that cannot be projected.
+    pub(super) fn project_failure(&self, body: &Ask, mut failure: Failure) -> Failure {
+        let (Some(mut row), Ask::CompareAndSet(request)) = (failure.take_current(), body) else {
+            return failure;
+        };
+        let fields = self.granted(Verb::Get, &request.key);
+        let is_projected = project_content!(self, batch_row, row, fields);
+        if is_projected {
+            failure.with_current(row)
+        } else {
+            failure
+        }
+    }
+}
+
+/// Checks a non-empty `RequestOptions.fields`.
+fn check_option(
+    names: &Names,
+    keyspace: Option<KeyspaceId>,
+    listed: &[String],
+    body: &Ask,
+) -> Result<(), Failure> {
+    // An acknowledgment ignores the option, so that a worker can use the same options as for its pulls.
+    let is_read = matches!(
+        body,
+        Ask::Get(_)
+            | Ask::BatchGet(_)
+            | Ask::Scan(_)
+            | Ask::Members(_)
+            | Ask::Changes(_)
+            | Ask::Pull(_)
+            | Ask::Ack(_)
+    );
+    if !is_read {
+        let message = "this option applies only to calls that return rows or changes; omit it";
+        return Err(Failure::invalid(OPTION, message));
+    }
+    if !keyspace.is_some_and(|id| has_fields(names, id)) {
+        let message = "only keyspaces of type register or map have fields; omit this option";
+        return Err(Failure::wrong_type(OPTION, message));
+    }
+    limit_problem(listed).map_or(Ok(()), |why| Err(Failure::invalid(OPTION, why)))
+}
+
+impl Edge {
+    /// Rejects a request that would read or write a hidden field, and moves its cursor out of hidden fields.
+    pub(super) fn check_fields(
+        &self,
+        projection: &Projection<'_>,
+        body: &mut Ask,
+    ) -> Result<(), Failure> {
+        match body {
+            Ask::Get(it) => projection.check_field(Verb::Get, &it.key, it.field.as_ref()),
+            Ask::BatchGet(batch) => {
+                let mut keys = batch.keys.iter().take(BATCH_KEYS_MAX);
+                keys.try_for_each(|it| {
+                    projection.check_field(Verb::Get, &it.key, it.field.as_ref())
+                })
+            }
+            Ask::Members(it) => projection.check_field(Verb::Scan, &it.key, it.field.as_ref()),
+            Ask::Put(it) => projection.check_put(&it.key, it.field.as_ref(), &it.value),
+            Ask::Delete(it) => projection.check_field(Verb::Delete, &it.key, it.field.as_ref()),
+            Ask::Update(it) => projection.check_field(Verb::Update, &it.key, it.field.as_ref()),
+            Ask::Clear(it) => {
+                for verb in [Verb::Delete, Verb::Scan] {
+                    if projection.is_map && projection.granted(verb, &it.key).is_limited() {
+                        let consequence =
+                            "so it cannot clear a map; delete the fields individually";
+                        return Err(projection.denied(verb, consequence));
+                    }
+                }
+                Ok(())
+            }
+            Ask::CompareAndSet(it) => {
+                let field = it.field.as_ref();
+                projection.check_field(Verb::Get, &it.key, field)?;
+                if matches!(it.expect, Some(Expect::ExpectValue(_))) {
+                    projection.check_value_condition(&it.key)?;
+                }
+                match &it.value {
+                    Some(value) => projection.check_put(&it.key, field, value),
+                    None => projection.check_field(Verb::Delete, &it.key, field),
+                }
+            }
+            // An atomic write cannot name a field, so the handler rejects it in a map.
+            Ask::Atomic(it) => {
+                if !it.conditions.is_empty() {
+                    projection.check_value_condition(&it.key)?;
+                }
+                for change in &it.changes {
+                    if let Some(Change::Put(value)) = &change.change {
+                        projection.check_put(&it.key, None, value)?;
+                    }
+                }
+                Ok(())
+            }
+            Ask::Changes(it) => match &mut it.from {
+                Some(Start::Cursor(cursor)) => {
+                    self.project_cursor(projection, &it.keyspace, cursor)
+                }
+                _ => Ok(()),
+            },
+            // These calls name no field. An overlap works only in keyspaces of type set, which have no fields.
+            Ask::Scan(_) | Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
+                Ok(())
+            }
+        }
+    }
+
+    /// Removes the hidden fields from the reply to `body`.
+    pub(super) fn project(
+        &self,
+        projection: &Projection<'_>,
+        body: &Ask,
+        reply: &mut Reply,
+    ) -> Result<(), Failure> {
+        match (body, reply) {
+            (Ask::Get(get), Reply::Get(row)) => {
+                let fields = projection.returned(Verb::Get, &get.key);
+                let is_projected = project_content!(projection, get_reply, row, fields);
+                if !is_projected {
+                    return Err(Failure::not_json_object());
+                }
+                Reported::of(&fields).write_to(&mut row.header);
+            }
+            (Ask::BatchGet(get), Reply::BatchGet(batch)) => {
+                let mut reported = Reported::default();
+                for (key, row) in get.keys.iter().zip(&mut batch.rows) {
+                    let fields = projection.returned(Verb::Get, &key.key);
+                    let is_projected = project_content!(projection, batch_row, row, fields);
+                    if !is_projected {
+                        return Err(Failure::not_json_object());
+                    }
+                    reported.add(&fields);
+                }
+                reported.write_to(&mut batch.header);
+            }
+            // The scan has already omitted the hidden fields of maps, because they must not affect its count, limit and page token.
+            (Ask::Scan(scan), Reply::Scan(page)) => {
+                let prefix = common_prefix(&scan.key, &scan.key_prefix);
+                let mut reported = Reported::of(&projection.returned(Verb::Scan, prefix));
+                page.rows.retain_mut(|row| {
+                    let fields = projection.returned(Verb::Scan, &row.key);
+                    reported.add(&fields);
+                    row.withheld = !project_content!(projection, scan_row, row, fields);
+                    includes(&fields, row.field.as_ref())
+                });
+                reported.write_to(&mut page.header);
+            }
+            (Ask::Members(members), Reply::Members(page)) => {
+                let fields = projection.returned(Verb::Scan, &members.key);
+                Reported::of(&fields).write_to(&mut page.header);
+            }
+            (Ask::Changes(stream), Reply::Changes(page)) => {
+                let prefix = common_prefix(&stream.key, &stream.key_prefix);
+                let mut reported = Reported::of(&projection.returned(Verb::Scan, prefix));
+                page.changes
+                    .retain_mut(|it| projection.project_change(it, &mut reported));
+                self.project_cursor(projection, &stream.keyspace, &mut page.cursor)?;
+                reported.write_to(&mut page.header);
+            }
+            (Ask::Pull(pull), Reply::Pull(page)) => self.project_pull(projection, pull, page)?,
+            // The etag of a counter or a set element is a digest of its state, from which the caller could guess the total.
+            (Ask::Update(update), Reply::Update(written)) => {
+                if !projection.may_get(&update.key, update.field.as_ref()) {
+                    (written.total, written.etag) = (None, Bytes::new());
+                }
+            }
+            (Ask::Delete(delete), Reply::Delete(written)) => {
+                if !projection.may_get(&delete.key, delete.field.as_ref()) {
+                    written.etag = Bytes::new();
+                }
+            }
+            (Ask::Put(_), Reply::Put(_))
+            | (Ask::Clear(_), Reply::Clear(_))
+            | (Ask::CompareAndSet(_), Reply::CompareAndSet(_))
+            | (Ask::Atomic(_), Reply::Atomic(_))
+            | (Ask::Ack(_), Reply::Ack(_))
+            | (Ask::Overlap(_), Reply::Overlap(_)) => {}
+            _ => {
+                return Err(Failure::internal(
+                    "internal error: this kind of reply cannot be limited to some fields",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the cursor of a stream that is listing the existing rows out of the hidden fields of a map.
+    fn project_cursor(
+        &self,
+        projection: &Projection<'_>,
+        keyspace: &str,
+        cursor: &mut String,
+    ) -> Result<(), Failure> {
+        if !projection.is_map {
+            return Ok(());
+        }
+        self.move_place(keyspace, cursor, |place| {
+            projection.skip_hidden(place, Order::Ascending)
+        })
+    }
+
+    /// Projects the deliveries of a pull. Changes of hidden map fields are acknowledged here, or they would block their keys forever.
+    fn project_pull(
+        &self,
+        projection: &Projection<'_>,
+        pull: &v1::PullRequest,
+        page: &mut v1::PullReply,
+    ) -> Result<(), Failure> {
+        let unsent = self.unsent(pull, page);
+        self.check_dead_letter_access(projection, pull, page)?;
+        unsent.keep();
+        let mut reported = Reported::of(&projection.returned(Verb::Scan, b""));
+        let mut hidden = Vec::new();
+        page.deliveries.retain_mut(|delivery| {
+            let change = delivery.change.as_mut();
+            let is_shown = change.is_none_or(|it| projection.project_change(it, &mut reported));
+            if !is_shown {
+                hidden.push(std::mem::take(&mut delivery.handle));
+            }
+            is_shown
+        });
+        reported.write_to(&mut page.header);
+        if !hidden.is_empty() {
+            self.ack(v1::AckRequest {
+                keyspace: pull.keyspace.clone(),
+                consumer: pull.consumer.clone(),
+                done: hidden,
+                ..v1::AckRequest::default()
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a worker that has only some fields but can read its consumer's dead letters. A dead letter holds the whole change, so the
+    /// worker could get the hidden fields by failing the change.
+    fn check_dead_letter_access(
+        &self,
+        projection: &Projection<'_>,
+        pull: &v1::PullRequest,
+        page: &v1::PullReply,
+    ) -> Result<(), Failure> {
+        if !projection.granted(Verb::Scan, b"").is_limited() {
+            return Ok(());
+        }
+        let keyspace = match self.dead_letter_keyspace(pull) {
+            Some(keyspace) => keyspace,
+            None if page.deliveries.is_empty() => return Ok(()),
+            None => return Err(changes::late()),
+        };
+        let Some((id, ..)) = projection.names.keyspace(&keyspace) else {
+            return Ok(());
+        };
+        let can_read = [Verb::Get, Verb::Scan].into_iter().any(|verb| {
+            let need = Need::to(verb).of(id, pull.consumer.as_bytes());
+            let fields = projection.asker.fields(projection.names, need);
+            fields.includes(DEAD_LETTER_CHANGE)
+        });
+        if !can_read {
+            return Ok(());
+        }
+        let consequence = format!(
+            "but can read the consumer's dead letters in `{keyspace}`, which contain all fields; \
+             remove the user's access to those dead letters, or use a consumer without dead letters"
+        );
+        Err(projection.denied(Verb::Scan, &consequence))
+    }
+}
