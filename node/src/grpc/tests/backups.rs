@@ -1,6 +1,7 @@
 //! Reading shards and merging them back in through the admin service.
 
 use hansa_backup::log::RowState;
+use hansa_consistency::configuration::FORMAT_3;
 use hansa_proto::v1::admin_client::AdminClient;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -131,4 +132,38 @@ async fn read_log_returns_each_increment_of_a_counter() {
         totals.push(row.state().total().unwrap());
     }
     assert_eq!(totals, [1, 11, 111]);
+}
+
+#[tokio::test]
+async fn shard_pages_omit_expired_values_elements_and_counters() {
+    let expiring = |kind: &str| {
+        format!(
+            "[[keyspaces]]\nname = \"brief-{kind}\"\ntype = \"{kind}\"\nshards = 1\nttl = \"1s\"\n"
+        )
+    };
+    let keyspaces = ["register", "set", "counter"].map(expiring).concat();
+    let node = run(&format!("{ALONE}{keyspaces}")).await;
+    let mut kv = node.kv().await;
+    let mut admin = AdminClient::new(channel(node.clients).await);
+    let mut brief = put(b"ada", b"secret");
+    brief.keyspace = "brief-register".to_owned();
+    kv.put(brief).await.unwrap();
+    let add = update("brief-set", b"ada", Change::Add("secret".into()));
+    node.edge.driver.format(FORMAT_3);
+    let accepted = async { while kv.update(add.clone()).await.is_err() {} };
+    let waited = tokio::time::timeout(Duration::from_secs(60), accepted).await;
+    waited.expect("the node accepts the write in format 3");
+    let increment = update("brief-counter", b"ada", Change::Increment(1));
+    kv.update(increment).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    for (keyspace, rows) in [
+        ("brief-register", 1),
+        ("brief-set", 0),
+        ("brief-counter", 0),
+    ] {
+        let pages = admin.read_shard(read(keyspace, 0)).await.unwrap();
+        let page = pages.into_inner().message().await.unwrap().unwrap();
+        assert_eq!(page.rows, rows, "{keyspace}");
+        assert!(!String::from_utf8_lossy(&page.page).contains("secret"));
+    }
 }

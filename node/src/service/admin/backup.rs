@@ -15,6 +15,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use hansa_backup::page::PageBuilder;
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::{DecodeError, Encode as _};
 use hansa_consistency::configuration::{Moves, Placement};
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
@@ -48,8 +49,53 @@ use crate::wire::{self, Target};
 /// The stream of a shard's pages to a client.
 pub(crate) type Pages = ReceiverStream<Result<v1::ShardPage, Status>>;
 
+/// The times by which rows must have expired to be left out of a backup.
+#[derive(Clone, Copy)]
+struct Expiry {
+    /// The time at which the read began.
+    now: Hlc,
+    /// The time up to which this replica has the writes of all regions.
+    complete: Hlc,
+}
+
+impl Expiry {
+    fn new(now: Hlc, staleness: Option<Duration>) -> Expiry {
+        let before = |age: Duration| Hlc::from_ms(now.ms().saturating_sub(age.as_millis() as u64));
+        Expiry {
+            now,
+            complete: staleness.map_or(Hlc::ZERO, before),
+        }
+    }
+
+    /// Returns the state that a backup stores for a row, or `None` if the backup omits the row.
+    ///
+    /// A restore never brings back a value that has expired, so it does not need the omitted data.
+    fn apply(self, mut state: State) -> Option<State> {
+        let expired_by = match state {
+            // An increment that has not arrived yet can extend a counter's life. The earlier increments then still count, and the change
+            // log after this backup does not repeat them.
+            State::Counter(_) => self.complete,
+            _ => self.now,
+        };
+        if !state.is_expired(expired_by) {
+            return Some(state);
+        }
+        // Keep the version of a register as a delete, so that an older value does not reappear when both are merged.
+        let State::Register(register) = &mut state else {
+            return None;
+        };
+        register.val.value = None;
+        Some(state)
+    }
+}
+
 /// Adds a stored row to a page, unless it is an internal row, in which Hansa keeps its own state.
-fn add_stored(page: &mut PageBuilder, key: &[u8], record: &Bytes) -> Result<(), StoreError> {
+fn add_stored(
+    page: &mut PageBuilder,
+    key: &[u8],
+    record: &Bytes,
+    expiry: Expiry,
+) -> Result<(), StoreError> {
     let damaged = |what: String| {
         let (family, key) = (Family::Data, Bytes::copy_from_slice(key));
         StoreError::Damaged(Damaged { family, key, what })
@@ -62,7 +108,9 @@ fn add_stored(page: &mut PageBuilder, key: &[u8], record: &Bytes) -> Result<(), 
     let parts = row.as_ref().and_then(Row::parts);
     let parts =
         parts.ok_or_else(|| damaged("the storage key is not a valid row key".to_owned()))?;
-    page.put(&parts, &record.state);
+    if let Some(state) = expiry.apply(record.state) {
+        page.put(&parts, &state);
+    }
     Ok(())
 }
 
@@ -192,7 +240,9 @@ impl Edge {
         let room = Arc::clone(&self.admin.backup_capacity)
             .acquire_owned()
             .await;
+        let began = crate::service::now(&self.driver);
         let staleness = self.staleness_of(shard).await?;
+        let expiry = Expiry::new(began, staleness);
         let view = self.driver.durable_view().await.map_err(refused)?;
         let (pages, taken) = mpsc::channel(1);
         let edge = Arc::clone(self);
@@ -209,11 +259,11 @@ impl Edge {
             let cluster = edge.names().cluster();
             let mut each = |page| send(Ok(page));
             let mut read = match request.undecided {
-                true => read_undecided(&*view, cluster, shard, &mut each),
+                true => read_undecided(&*view, cluster, shard, expiry, &mut each),
                 false => Ok(ControlFlow::Continue(())),
             };
             if let Ok(ControlFlow::Continue(())) = read {
-                let rows = read_pages(&*view, cluster, shard, staleness, &mut each);
+                let rows = read_pages(&*view, cluster, shard, staleness, expiry, &mut each);
                 read = rows.map(ControlFlow::Continue);
             }
             if let Err(error) = read {
@@ -362,6 +412,7 @@ fn read_pages(
     cluster: ClusterId,
     shard: ShardId,
     staleness: Option<Duration>,
+    expiry: Expiry,
     each: &mut dyn FnMut(v1::ShardPage) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let (mut page, mut staleness) = (PageBuilder::new(cluster), staleness);
@@ -374,7 +425,7 @@ fn read_pages(
             taken = each(finish_page(full, staleness.take(), false));
             taken?;
         }
-        added = add_stored(&mut page, key, &record);
+        added = add_stored(&mut page, key, &record, expiry);
         match added {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
@@ -393,13 +444,14 @@ fn read_undecided(
     view: &dyn View,
     cluster: ClusterId,
     shard: ShardId,
+    expiry: Expiry,
     each: &mut dyn FnMut(v1::ShardPage) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, StoreError> {
     let (mut taken, mut read) = (ControlFlow::Continue(()), Ok(()));
     let end = shard.end();
     let to = end.as_ref().map(|end| &end[..]);
     view.scan(Family::Slot, &shard.prefix(), to, &mut |key, record| {
-        match undecided(view, cluster, key, &record) {
+        match undecided(view, cluster, key, &record, expiry) {
             Ok(Some(page)) => taken = each(page),
             Ok(None) => {}
             Err(error) => read = Err(error),
@@ -418,6 +470,7 @@ fn undecided(
     cluster: ClusterId,
     key: &[u8],
     record: &Bytes,
+    expiry: Expiry,
 ) -> Result<Option<v1::ShardPage>, StoreError> {
     let damaged = |family, what: String| {
         let key = Bytes::copy_from_slice(key);
@@ -442,7 +495,10 @@ fn undecided(
         return Ok(None);
     };
     let mut page = PageBuilder::new(cluster);
-    page.put(&parts, state);
+    // The page is sent even without a row, because its ballot must still supersede the older writes that other replicas report.
+    if let Some(state) = expiry.apply(state.clone()) {
+        page.put(&parts, &state);
+    }
     let Ballot { n, origin } = ballot;
     let (node, incarnation) = (
         origin.node.0.to_be_bytes(),

@@ -1,7 +1,6 @@
 //! Tests of reading a shard as backup pages, and of decoding those pages.
 
 use hansa_backup::page::joined;
-use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::port::Write;
@@ -16,6 +15,10 @@ use crate::store::{Engine, Options, Store, open};
 
 const HOME: ClusterId = ClusterId(u64::MAX);
 const SHARDS: u16 = 1;
+const NOTHING_EXPIRED: Expiry = Expiry {
+    now: Hlc::ZERO,
+    complete: Hlc::ZERO,
+};
 
 fn shard(index: u16) -> ShardId {
     ShardId {
@@ -77,7 +80,7 @@ fn pages(store: &dyn Store) -> Result<Vec<v1::ShardPage>, StoreError> {
         ControlFlow::Continue(())
     };
     let staleness = Some(Duration::from_micros(1500));
-    read_pages(store, HOME, shard(0), staleness, &mut each)?;
+    read_pages(store, HOME, shard(0), staleness, NOTHING_EXPIRED, &mut each)?;
     Ok(pages)
 }
 
@@ -150,7 +153,7 @@ fn shard_read_stops_at_a_damaged_row_or_when_the_receiver_stops() {
         taken += 1;
         ControlFlow::Break(())
     };
-    read_pages(&*store, HOME, shard(0), None, &mut each).unwrap();
+    read_pages(&*store, HOME, shard(0), None, NOTHING_EXPIRED, &mut each).unwrap();
     assert_eq!(taken, 1);
 }
 
@@ -199,7 +202,7 @@ fn accepted_write_is_returned_with_its_ballot_until_the_row_includes_it() {
         ControlFlow::Continue(())
     };
     assert!(
-        read_undecided(&*store, HOME, shard(0), &mut each)
+        read_undecided(&*store, HOME, shard(0), NOTHING_EXPIRED, &mut each)
             .unwrap()
             .is_continue()
     );
@@ -238,4 +241,40 @@ fn joining_the_pages_of_two_replicas_keeps_a_deletion_that_only_one_of_them_has(
         let page = joined(&both).unwrap().remove(0);
         assert_eq!(rows_in("profiles", &page.page).unwrap().1, rows);
     }
+}
+
+#[test]
+fn expired_register_becomes_a_delete_that_still_hides_older_values() {
+    let expiring = State::written(stamp(), Some("secret".into()), Some(Duration::from_secs(1)));
+    let at = |ms| Expiry::new(Hlc::from_ms(ms), None).apply(expiring.clone());
+    assert_eq!(at(999), Some(expiring.clone()));
+    let stored = at(1001).unwrap();
+    assert_eq!((stored.bytes(), stored.stamp()), (None, Some(&stamp())));
+    let older = Stamp {
+        hlc: Hlc(1),
+        ..stamp()
+    };
+    let mut merged = State::register(older, Some("older".into()));
+    merged.merge(&stored);
+    assert!(!merged.is_found(Hlc::ZERO));
+}
+
+#[test]
+fn expired_value_of_an_undecided_write_is_left_out() {
+    let row = Row::new(KeyspaceId(0), SHARDS, b"key", b"", None).unwrap();
+    let ttl = Some(Duration::from_secs(1));
+    let mut value = StrongValue::default();
+    value.state = Some(State::written(stamp(), Some("secret".into()), ttl));
+    let accepted = Accepted {
+        ballot: Ballot {
+            n: 1,
+            ..Ballot::ZERO
+        },
+        value: Arc::new(value),
+    };
+    let (store, key) = (filled(&[]), layout::slot(&row, layout::ACCEPTED));
+    let expiry = Expiry::new(Hlc::from_ms(2000), None);
+    let page = undecided(&*store, HOME, &key, &accepted.to_record(), expiry);
+    let (_, rows) = rows_in("profiles", &page.unwrap().unwrap().page).unwrap();
+    assert_eq!((rows.len(), rows[0].1.bytes()), (1, None));
 }
