@@ -210,6 +210,37 @@ impl Page {
         !self.changes.is_empty() || self.again || !self.lost.is_empty()
     }
 
+    /// Removes the values that have expired by `now`. A page can still have them if it comes from a cache, or if its stream reports
+    /// expiries, because such a stream evaluates expiry at the time of its cursor.
+    ///
+    /// An expired put becomes a [`Kind::End`], as in a new read of its entry. It is dropped instead if the page also reports its expiry, or
+    /// has a later state of the same counter or element. The changes that report an expiry at its time are never altered.
+    #[doc(hidden)]
+    pub fn expire(&mut self, now: Hlc) {
+        let is_expired = |it: &RowChange| {
+            let has_value = matches!(it.kind, Kind::Put | Kind::Row);
+            has_value && it.expires_at != Hlc::ZERO && it.expires_at <= now
+        };
+        if !self.changes.iter().any(is_expired) {
+            return;
+        }
+        let mut next_etags: BTreeMap<Row, Bytes> = BTreeMap::new();
+        for mut change in std::mem::take(&mut self.changes).into_iter().rev() {
+            let next_etag = next_etags.insert(change.row.clone(), change.etag.clone());
+            if is_expired(&change) {
+                let etag = State::expired_etag(&change.etag);
+                let is_register = matches!(change.found, Found::Value(_));
+                let is_covered = next_etag.is_some_and(|it| !is_register || it == etag);
+                if is_covered || change.kind == Kind::Row {
+                    continue;
+                }
+                (change.kind, change.found, change.etag) = (Kind::End, Found::Nothing, etag);
+            }
+            self.changes.push(change);
+        }
+        self.changes.reverse();
+    }
+
     /// Appends the changes of the page `next` that pass the filter. `next` must start where this page ends.
     pub fn append(&mut self, next: &Page, filter: &Filter) {
         let followed = next.changes.iter().filter(|it| filter.passes(&it.row));
@@ -503,4 +534,59 @@ fn decode<T: Encode>(family: Family, key: &[u8], stored: &Bytes) -> Result<T, Da
         key: Bytes::copy_from_slice(key),
         ..damaged(family, &error)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+
+    fn change(kind: Kind, key: &str, etag: &'static str, expires_at: u64) -> RowChange {
+        RowChange {
+            kind,
+            row: Row::new(KeyspaceId(0), 1, key.as_bytes(), b"", None).unwrap(),
+            found: match kind {
+                Kind::Put | Kind::Row => Found::Value(Bytes::from_static(b"value")),
+                Kind::Delete | Kind::End => Found::Nothing,
+            },
+            etag: match kind {
+                Kind::End => State::expired_etag(etag.as_bytes()),
+                _ => Bytes::from(etag),
+            },
+            current: true,
+            expires_at: Hlc(expires_at),
+            hlc: Hlc(1),
+            region: None,
+            logged: Hlc(1),
+        }
+    }
+
+    #[test]
+    fn page_reports_each_expired_version_once_and_without_its_value() {
+        let counter = |etag, expires_at| RowChange {
+            found: Found::Total(1),
+            ..change(Kind::Put, "extended", etag, expires_at)
+        };
+        let mut page = Page::empty(Cursor {
+            times: Context::new(),
+            place: None,
+        });
+        page.changes = vec![
+            change(Kind::Put, "replaced", "1", 10),
+            change(Kind::Put, "replaced", "2", 0),
+            change(Kind::Put, "reported", "3", 5),
+            counter("4", 5),
+            counter("5", 11),
+            change(Kind::End, "reported", "3", 5),
+            change(Kind::Row, "listed", "6", 5),
+        ];
+        page.expire(Hlc(10));
+        let expected = [
+            change(Kind::End, "replaced", "1", 10),
+            change(Kind::Put, "replaced", "2", 0),
+            counter("5", 11),
+            change(Kind::End, "reported", "3", 5),
+        ];
+        assert_eq!(page.changes, expected);
+    }
 }

@@ -273,6 +273,11 @@ impl State {
         }
     }
 
+    /// The etag that the version with this etag has after it has expired.
+    pub(crate) fn expired_etag(etag: &[u8]) -> Bytes {
+        [etag, &[EXPIRED]].concat().into()
+    }
+
     /// The version of a register's write; `None` for other types.
     pub fn stamp(&self) -> Option<&Stamp> {
         match self {

@@ -56,3 +56,37 @@ async fn existing_rows_include_a_write_that_was_just_acknowledged() {
         assert_eq!(kinds, [v1::ChangeKind::Row], "{number}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_change_loses_its_value_when_the_value_expires() {
+    let node = run(ALONE).await;
+    let mut requests = Vec::new();
+    for ends in [false, true] {
+        let mut request = v1::ChangesRequest {
+            keyspace: "profiles".into(),
+            ends,
+            ..v1::ChangesRequest::default()
+        };
+        let now = node.edge.changes(request.clone(), None).await.unwrap();
+        request.from = Some(v1::changes_request::From::Cursor(now.cursor));
+        request.wait_ms = 4000;
+        requests.push(request);
+    }
+    let mut brief = put(b"ada", b"secret");
+    brief.ttl_ms = 1000;
+    node.edge.put(brief, None).await.unwrap();
+    for request in &requests {
+        let page = node.edge.changes(request.clone(), None).await.unwrap();
+        assert_eq!(page.changes.len(), 1);
+    }
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let expired = node.edge.get(get("profiles", b"ada"), None).await.unwrap();
+    for request in requests {
+        let page = node.edge.changes(request, None).await.unwrap();
+        let [change] = &page.changes[..] else {
+            panic!("{page:?}")
+        };
+        assert_eq!(change.kind(), v1::ChangeKind::End);
+        assert_eq!((&change.content, &change.etag), (&None, &expired.etag));
+    }
+}

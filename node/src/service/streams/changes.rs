@@ -251,6 +251,7 @@ impl Edge {
     }
 
     fn served(&self, asked: &ReplyOptions, mut page: Page, tip: &Tip) -> ServedPage {
+        page.expire(crate::service::now(&self.driver));
         for change in page.changes.iter_mut().filter(|_| asked.keys_only) {
             change.found = Found::Nothing;
         }
