@@ -73,14 +73,17 @@ impl Client {
             pauses: false,
             page: None,
             has_ended: false,
+            has_empty_fields: false,
+            last_page: None,
         }
     }
 
     /// Returns a stream for maintaining a copy of a keyspace. It delivers the existing rows, then
     /// every current change and every [expiration](Changes::ends).
     ///
-    /// If the cursor falls outside the retained history or writes were lost, the stream restarts
-    /// with the existing rows. The first page after a restart has [`reset`](ChangePage::reset) set.
+    /// The stream restarts with the existing rows if the cursor falls outside the retained history,
+    /// if writes were lost, or if new grants change its [projection](ChangePage::projection). The
+    /// first page after a restart has [`reset`](ChangePage::reset) set.
     pub fn watch(&self, keyspace: impl Into<String>) -> Changes {
         let changes = self
             .changes(keyspace)
@@ -119,6 +122,16 @@ pub struct Changes {
     pauses: bool,
     page: Option<PageFuture>,
     has_ended: bool,
+    /// Whether [`Changes::fields`] was given an empty list.
+    has_empty_fields: bool,
+    /// `None` until the first page after a start or a restart.
+    last_page: Option<PageLimits>,
+}
+
+/// The limits under which a node produced a page.
+#[derive(PartialEq)]
+struct PageLimits {
+    projection: Option<Vec<String>>,
 }
 
 impl fmt::Debug for Changes {
@@ -195,6 +208,19 @@ impl Changes {
         self
     }
 
+    /// Limits the changes to these fields of a map, or to these top-level members of a register
+    /// that holds a JSON object. Any other value of a register is
+    /// [withheld](crate::Change::withheld).
+    ///
+    /// The stream fails with `INVALID` if the list is empty, and with `NOT_SERVED` if the node is
+    /// too old to support fields.
+    pub fn fields(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Changes {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.has_empty_fields = names.is_empty();
+        self.request.options.get_or_insert_default().fields = names;
+        self
+    }
+
     /// Uses level stable, which delivers a change only after every region has stored it. This adds
     /// one or two seconds of delay.
     ///
@@ -246,6 +272,10 @@ impl Changes {
             wire::changes::page,
         );
         let call = call.deadline((wait + self.client.deadline()).min(DEADLINE_MAX));
+        let call = match self.has_empty_fields {
+            true => call.rejected(wire::fields::empty_list()),
+            false => call,
+        };
         let pauses = self.pauses;
         Box::pin(async move {
             if pauses {
@@ -259,11 +289,20 @@ impl Changes {
     fn take(&mut self, outcome: Result<ChangePage, Error>) -> Option<Result<ChangePage, Error>> {
         self.pauses = outcome.is_err();
         let has_gap = match &outcome {
-            Ok(page) => !page.lost.is_empty(),
+            Ok(page) => {
+                let limits = PageLimits {
+                    projection: page.projection.clone(),
+                };
+                // A copy must not mix values that were limited to different fields.
+                let has_changed = self.last_page.as_ref().is_some_and(|it| *it != limits);
+                self.last_page = Some(limits);
+                has_changed || !page.lost.is_empty()
+            }
             Err(error) => error.reason() == wire::changes::TOO_OLD,
         };
         if has_gap && self.resets {
             (self.request.from, self.is_reset) = (Some(From::Rows(true)), true);
+            self.last_page = None;
             return None;
         }
         Some(match outcome {

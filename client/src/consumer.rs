@@ -147,6 +147,8 @@ pub struct Consumer {
     /// The pull in flight. It remains here if its caller's future is dropped.
     pending: Option<PendingPull>,
     generation: Option<u64>,
+    /// Whether [`Consumer::fields`] was given an empty list.
+    has_empty_fields: bool,
 }
 
 impl fmt::Debug for Consumer {
@@ -185,6 +187,16 @@ impl Consumer {
         self
     }
 
+    /// Limits this worker's changes to some fields, as [`Changes::fields`](crate::Changes::fields)
+    /// does. The consumer does not store the list, so give every worker the same one.
+    #[must_use]
+    pub fn fields(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Consumer {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.has_empty_fields = names.is_empty();
+        self.request.options.get_or_insert_default().fields = names;
+        self
+    }
+
     /// Returns a number that changes whenever the consumer is rewound or created again, as reported
     /// by the last pull. A worker that maintains a copy can use it to notice that it may have
     /// missed deletes.
@@ -213,6 +225,9 @@ impl Consumer {
     /// `Consumer` is dropped, they go back to the node. The node then delivers them again without
     /// counting an attempt.
     pub async fn pull(&mut self, max: u32, wait: Duration) -> Result<Vec<Delivery>, Error> {
+        if self.has_empty_fields {
+            return Err(wire::fields::empty_list().in_call("pull", &self.request.keyspace));
+        }
         let mut left = wait;
         if let Some(pending) = &mut self.pending {
             let started = Instant::now();
@@ -365,6 +380,7 @@ impl Client {
             node: None,
             pending: None,
             generation: None,
+            has_empty_fields: false,
         }
     }
 

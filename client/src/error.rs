@@ -333,6 +333,8 @@ impl Error {
     ///
     /// Returns `None` if the node could not read the row in time, or is too old to report it. Read
     /// the row at level strong in that case.
+    ///
+    /// If the caller's grants are limited to some fields, the value has only those fields.
     pub fn current(&self) -> Option<&Found> {
         self.0.current.as_ref().map(|row| &row.found)
     }

@@ -11,6 +11,7 @@
 //!   (set).
 //! * A node remembers request IDs at every level, even after a restart.
 //! * Only `Kv.Pipe` and `Admin` are served.
+//! * A read with [`fields`](crate::Call::fields) fails with `NOT_SERVED`.
 //! * Nothing is replicated or stored on disk.
 //!
 //! Like a real node, a fake node rejects a retry that changes the level, or that goes to a

@@ -4,7 +4,7 @@ use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 
 use crate::call::Call;
 use crate::reply::{Batch, Got, Written};
-use crate::wire;
+use crate::wire::{self, CallSummary};
 
 /// A reply with its fencing number.
 ///
@@ -45,12 +45,14 @@ impl Call<Written> {
 impl Call<Got> {
     /// Also returns the value's [fencing number](Fenced).
     pub fn fenced(self) -> Call<Fenced<Got>> {
-        self.decoded_by(|body, about| {
-            let fence = number(wire::header(&body)?.fence);
-            let reply = wire::got(body, about)?;
-            Some(Fenced { reply, fence })
-        })
+        self.decoded_by(got)
     }
+}
+
+pub(crate) fn got(body: ReplyBody, about: CallSummary) -> Option<Fenced<Got>> {
+    let fence = number(wire::header(&body)?.fence);
+    let reply = wire::got(body, about)?;
+    Some(Fenced { reply, fence })
 }
 
 impl Call<Batch> {

@@ -126,8 +126,8 @@
 //! Four small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
 //! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
 //! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
-//! and `cache.rs` build on single calls, as do `fence.rs` and `lock.rs`. `admin.rs` calls one node
-//! directly.
+//! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs` and `lock.rs`.
+//! `admin.rs` calls one node directly.
 
 #![forbid(unsafe_code)]
 
@@ -165,6 +165,7 @@ mod operations;
 mod pages;
 mod pipe;
 mod portable;
+mod projection;
 mod range;
 mod reply;
 mod request_ids;
@@ -199,6 +200,7 @@ pub use key::{Field, Key};
 pub use lock::{Lock, LockBuilder};
 pub use operations::Expect;
 pub use pages::{Paged, Pages};
+pub use projection::{Projected, ProjectedPage, ProjectedRow};
 pub use range::{Count, Keys, RowKey};
 pub use reply::{
     Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Contained, Cursor, Delivery, Found,

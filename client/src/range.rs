@@ -193,7 +193,7 @@ fn counted(body: ReplyBody, about: CallSummary) -> Option<CountedPage> {
 }
 
 fn keys(body: ReplyBody, about: CallSummary) -> Option<Keys> {
-    let page = wire::page(body, about)?;
+    let page = wire::unchecked_page(body, about)?;
     let key = |row: Row| RowKey {
         key: row.key,
         element: row.element,

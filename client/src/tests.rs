@@ -7,6 +7,7 @@ mod credentials;
 mod deadlines;
 mod discovery;
 mod failover;
+mod fields;
 mod health;
 mod locks;
 mod naming;

@@ -5,11 +5,13 @@
 //!
 //! * `changes.rs`: pages of a change stream.
 //! * `consumers.rs`: replies about named consumers.
+//! * `fields.rs`: requests that are limited to some fields.
 //! * `range.rs`: the check that a node applied the range of a request.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
 pub(crate) mod changes;
 pub(crate) mod consumers;
+pub(crate) mod fields;
 pub(crate) mod range;
 pub(crate) mod unanswered;
 
@@ -90,7 +92,7 @@ pub(crate) fn level_options(one: Consistency, wishes: &[Wish]) -> v1::RequestOpt
     }
 }
 
-/// Sets the options of a request.
+/// Sets the options of a request. The request keeps the fields to which it is limited.
 pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOptions) {
     let place = match body {
         // A change stream has its own levels.
@@ -99,7 +101,9 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
             &mut request.options
         }
         RequestBody::Get(request) => {
-            options.unless_etag = request.options.take().unwrap_or_default().unless_etag;
+            if let Some(own) = &request.options {
+                options.unless_etag = own.unless_etag.clone();
+            }
             &mut request.options
         }
         RequestBody::Put(request) => &mut request.options,
@@ -121,6 +125,7 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         }
         RequestBody::Overlap(request) => &mut request.options,
     };
+    options.fields = place.take().unwrap_or_default().fields;
     *place = Some(options);
 }
 
@@ -473,7 +478,16 @@ pub(crate) fn batch(body: ReplyBody, about: CallSummary) -> Option<Batch> {
     })
 }
 
+/// Also returns `None` if a value is withheld, because a [`Row`] cannot represent that.
 pub(crate) fn page(body: ReplyBody, about: CallSummary) -> Option<Page> {
+    match fields::has_withheld_row(&body) {
+        true => None,
+        false => unchecked_page(body, about),
+    }
+}
+
+/// Decodes a withheld value as [`Value::Member`], which the caller must discard.
+pub(crate) fn unchecked_page(body: ReplyBody, about: CallSummary) -> Option<Page> {
     let ReplyBody::Scan(reply) = body else {
         return None;
     };

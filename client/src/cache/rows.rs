@@ -38,7 +38,7 @@ pub(super) struct ServerClock {
 /// All byte strings are copies. The ones in a reply are slices of a receive buffer, and would keep the whole buffer alive.
 #[derive(Default)]
 pub(super) struct CachedRows {
-    /// Every row that exists. A counter whose total has overflowed has no value.
+    /// Every row that exists. A counter whose total has overflowed has no value, and neither has a register whose value is withheld.
     present: BTreeMap<Key, Found>,
     /// Some deleted, expired or unwritten rows, as a node returns them: with an etag, and with the value 0 for a deleted counter.
     /// The initial scan omits such rows, so all others must be read from a node.

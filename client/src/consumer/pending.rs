@@ -85,11 +85,13 @@ impl PullParameters {
                 () = cancel => {}
             }
         };
-        let may_be_lost = outcome.as_ref().is_err_and(Changes::goes_on_after);
+        let may_be_lost = outcome.as_ref().is_err_and(|error| {
+            Changes::goes_on_after(error) || error.reason() == wire::fields::NOT_SERVED
+        });
         slot.replace(Some(outcome));
         caller.send_replace(());
         if may_be_lost {
-            // The node may have sent changes in a reply that never arrived.
+            // The node may have sent changes in a reply that never arrived, or that was discarded because it ignored the fields.
             self.cancel().await;
         }
         let _ = timeout(self.kept_for(), caller.closed()).await;

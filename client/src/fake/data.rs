@@ -452,6 +452,7 @@ impl FakeStore {
             },
             etag: etag(stored.version),
             expires_at_ms: stored.expires_at_ms,
+            withheld: false,
         };
         let (rows, count) = range::rows(r, rows.map(row))?;
         let (rows, next_page_token) = page(rows.into_iter(), r.page_size, &r.page_token)?;

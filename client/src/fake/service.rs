@@ -178,6 +178,16 @@ impl Service {
 
     fn answer(&self, body: &Request) -> Reply {
         let options = options(body);
+        if !options.fields.is_empty() {
+            return Reply::Error(v1::Error {
+                code: 12,
+                reason: "NOT_SERVED".to_owned(),
+                applied: v1::Applied::No.into(),
+                message: "the fake cluster does not support `fields`: test with a real node"
+                    .to_owned(),
+                ..v1::Error::default()
+            });
+        }
         // The fake can answer at any level immediately, so it always meets the first preference.
         let granted = options.wishes.first();
         let level = or_default(granted.map_or(options.level(), v1::Wish::level));
@@ -203,6 +213,7 @@ impl Service {
                 path: path.into(),
                 wish: granted.map(|_| 0),
                 missed_wishes: Vec::new(),
+                projection: None,
             }),
             server_hlc: HLC + version,
             epoch: 1,

@@ -74,6 +74,9 @@ pub struct Change {
     pub field: Option<Field>,
     /// The contents of a register, counter or multi row.
     pub value: Option<Value>,
+    /// Whether the node has withheld the value, because the stream is limited to some fields and
+    /// the value is not a JSON object. The row exists, although `value` is `None`.
+    pub withheld: bool,
     /// For a bundle, the sort key and value of each register.
     pub registers: Vec<(Bytes, Bytes)>,
     /// The row's version after this change.
@@ -125,6 +128,9 @@ pub struct ChangePage {
     /// Periods in which writes were lost. The stream may already have delivered some of those
     /// writes.
     pub lost: Vec<Lost>,
+    /// The fields to which [`fields`](crate::Changes::fields) or the caller's grants limited the
+    /// changes. `None` if the values are whole.
+    pub projection: Option<Vec<String>>,
     /// How the request was served. Its staleness is the staleness of the cursor.
     pub receipt: Receipt,
 }
@@ -149,4 +155,7 @@ pub struct Delivery {
     pub attempt: u32,
     /// The delivered change.
     pub change: Change,
+    /// The fields to which [`fields`](crate::Consumer::fields) or the caller's grants limited the
+    /// change. `None` if the value is whole.
+    pub projection: Option<Vec<String>>,
 }

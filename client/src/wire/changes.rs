@@ -6,7 +6,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::change::Content;
 use hansa_proto::v1::pipe_reply::Body;
 
-use super::{CallSummary, expiry, field, receipt};
+use super::{CallSummary, expiry, field, fields, receipt};
 use crate::etag::Etag;
 use crate::key::Key;
 use crate::reply::{Change, ChangeKind, ChangePage, Cursor, Lost, Value};
@@ -47,6 +47,7 @@ pub(crate) fn page(body: Body, about: CallSummary) -> Option<ChangePage> {
         stable: reply.header.as_ref()?.level() == v1::Level::Stable,
         waits_for: reply.waits_for,
         lost: reply.lost.into_iter().map(lost).collect::<Option<_>>()?,
+        projection: fields::projection(reply.header.as_ref()),
         receipt: receipt(reply.header, about)?,
     })
 }
@@ -78,6 +79,7 @@ pub(super) fn change(change: v1::Change) -> Option<Change> {
         element: change.element,
         field: change.field.and_then(field),
         value,
+        withheld: change.withheld,
         registers,
         etag: Etag(change.etag),
         current: change.current,

@@ -3,7 +3,7 @@
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;
 
-use super::{CallSummary, changes, receipt};
+use super::{CallSummary, changes, fields, receipt};
 use crate::reply::{Delivery, Handle};
 
 /// The reply to a pull.
@@ -19,6 +19,7 @@ pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<Pulled> {
     let Body::Pull(reply) = body else {
         return None;
     };
+    let projection = fields::projection(reply.header.as_ref());
     let node = receipt(reply.header, about)?.served_by;
     let delivery = |it: v1::Delivery| {
         Some(Delivery {
@@ -28,6 +29,7 @@ pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<Pulled> {
             },
             attempt: it.attempt,
             change: changes::change(it.change?)?,
+            projection: projection.clone(),
         })
     };
     let deliveries = reply.deliveries.into_iter().map(delivery);

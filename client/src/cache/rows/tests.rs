@@ -13,6 +13,7 @@ fn put(value: &'static str) -> Change {
         element: None,
         field: None,
         value: Some(Value::Bytes(value.into())),
+        withheld: false,
         registers: Vec::new(),
         etag: Etag(value.into()),
         current: true,
@@ -44,6 +45,21 @@ fn scanned(start: Instant) -> CachedRows {
 fn get(rows: &CachedRows, now: Instant) -> Option<Found> {
     let cached = rows.get(&"k".into(), now, 2 * SECOND).unwrap();
     cached.map(|it| it.found)
+}
+
+#[test]
+fn a_withheld_value_is_neither_served_nor_reported_as_absent() {
+    let start = Instant::now();
+    let mut rows = scanned(start);
+    rows.apply(&put("first"), start).unwrap();
+    let withheld = Change {
+        value: None,
+        withheld: true,
+        ..put("second")
+    };
+    rows.apply(&withheld, start).unwrap();
+    assert!(get(&rows, start).is_none());
+    assert!(!rows.is_absent(&"k".into(), start, SECOND).unwrap());
 }
 
 #[test]
