@@ -24,8 +24,8 @@ class Received:
     def body(self):
         return getattr(self.message, self.message.WhichOneof("body"))
 
-    def reply(self, session_token=b"", fence=0, **fields):
-        receipt = pb.Receipt(served_by=self.node.hello.node)
+    def reply(self, session_token=b"", fence=0, projection=None, **fields):
+        receipt = pb.Receipt(served_by=self.node.hello.node, projection=projection and {"fields": projection})
         header = pb.ReplyHeader(session_token=session_token, fence=fence, receipt=receipt)
         self.outbox.put(
             pb.PipeReply(id=self.message.id, **{self.message.WhichOneof("body"): {"header": header, **fields}})

@@ -15,7 +15,7 @@ from ._credentials import Certs, Credentials
 from ._endpoint import SharedState
 from ._errors import invalid, naming
 from ._lock import AsyncLock
-from ._operations import AsyncOperations, partition_key
+from ._operations import WITHOUT_FIELDS, AsyncOperations, partition_key
 from ._router import Router
 from ._session_state import TOKEN_BYTES_MAX, SessionState
 from ._signatures import checked
@@ -170,7 +170,7 @@ class AsyncClient(AsyncOperations):
         with naming("lock", keyspace, encoded):
             return AsyncLock(self._core, keyspace, encoded, lease, owner, wait)
 
-    @operation(if_none=_WITHOUT_KEY)
+    @operation(if_none=_WITHOUT_KEY | WITHOUT_FIELDS)
     def changes(
         self,
         keyspace: str,
@@ -182,6 +182,7 @@ class AsyncClient(AsyncOperations):
         cursor: str | None = None,
         level: StreamLevel = "eventual",
         current_only: bool = False,
+        fields: Iterable[str] | None = None,
         keys_only: bool = False,
         ends: bool = False,
         without_parts: bool = False,
@@ -194,6 +195,7 @@ class AsyncClient(AsyncOperations):
             start: Starts `"now"`, with the existing `"rows"`, or at a time.
             cursor: Resumes after the page that had this cursor. It takes precedence over `start`.
             current_only: Omits changes that lost to a concurrent write or have been overwritten.
+            fields: Limits the changes to these fields. A value that is not a JSON object is `withheld`.
             keys_only: Omits the values.
             ends: Also reports a change when a value's time to live expires.
             without_parts: Excludes the key prefixes that are stored in other regions.
@@ -211,13 +213,14 @@ class AsyncClient(AsyncOperations):
             without_parts=without_parts,
             slice=slice[0],
             slices=slice[1],
+            options=_wire.field_options(fields),
         )
         _wire.set_start(request, start)
         if cursor is not None:
             request.cursor = cursor
         return AsyncChanges(self._core, request, level, resets=False, retry=retry)
 
-    @operation(if_none=_WITHOUT_KEY)
+    @operation(if_none=_WITHOUT_KEY | WITHOUT_FIELDS)
     def watch(
         self,
         keyspace: str,
@@ -227,6 +230,7 @@ class AsyncClient(AsyncOperations):
         key_prefix: Data = b"",
         cursor: str | None = None,
         level: StreamLevel = "eventual",
+        fields: Iterable[str] | None = None,
         keys_only: bool = False,
         without_parts: bool = False,
         slice: tuple[int, int] = (0, 1),
@@ -234,9 +238,9 @@ class AsyncClient(AsyncOperations):
     ) -> AsyncChanges:
         """Returns a stream for maintaining a copy: the existing rows, then every current change and expiration.
 
-        If the cursor leaves the retained history or writes are lost, the stream restarts with the existing rows, and
-        the next page has `reset` set. A strong stream needs `key` and reports no expirations. See `changes` for the
-        arguments.
+        If the cursor leaves the retained history, writes are lost or new grants change the projection, the stream
+        restarts with the existing rows, and the next page has `reset` set. A strong stream needs `key` and reports no
+        expirations. See `changes` for the arguments.
         """
         stream = self.changes(
             keyspace,
@@ -252,12 +256,18 @@ class AsyncClient(AsyncOperations):
             without_parts=without_parts,
             slice=slice,
         )
+        stream._request.options.MergeFrom(_wire.field_options(fields))
         return AsyncChanges(self._core, stream._request, level, resets=True, retry=retry)
 
-    @operation()
-    def consumer(self, keyspace: str, name: str, *, ack_timeout: Duration = 30.0) -> AsyncConsumer:
-        """Returns a worker for an existing consumer. A change that it does not acknowledge in time has failed."""
-        return AsyncConsumer(self._core, keyspace, name, ack_timeout)
+    @operation(if_none=WITHOUT_FIELDS)
+    def consumer(
+        self, keyspace: str, name: str, *, ack_timeout: Duration = 30.0, fields: Iterable[str] | None = None
+    ) -> AsyncConsumer:
+        """Returns a worker for an existing consumer. A change that it does not acknowledge in time has failed.
+
+        `fields` has the same effect as in `changes`. The consumer does not store it, so give every worker the same list.
+        """
+        return AsyncConsumer(self._core, keyspace, name, ack_timeout, fields)
 
     @operation()
     async def create_consumer(

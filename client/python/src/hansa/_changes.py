@@ -9,7 +9,7 @@ from . import _wire
 from ._core import TIMEOUT_MAX, Core
 from ._errors import HansaError, naming
 from ._tasks import Place, Turns, log, wait_for_event
-from ._types import ChangePage, Lost, StreamLevel
+from ._types import ChangePage, Lost, Receipt, StreamLevel
 from .generated import kv_pb2 as pb
 
 # The time for which one call waits for a change, in milliseconds.
@@ -39,6 +39,7 @@ class AsyncChanges:
         self._pending: asyncio.Task[ChangePage] | None = None
         self._place: Place | None = None
         self._turns = Turns()
+        self._last_receipt: Receipt | None = None
         self._call = "watch" if resets else "changes"
 
     async def __aenter__(self) -> Self:
@@ -119,7 +120,10 @@ class AsyncChanges:
                 continue
             self._has_failed = False
             body = reply.changes
-            if self._resets and body.lost:
+            # A copy must not mix values that were limited to different fields.
+            has_other_fields = (self._last_receipt or receipt).projection != receipt.projection
+            self._last_receipt = receipt
+            if self._resets and (body.lost or has_other_fields):
                 self._reset()
                 continue
             page = ChangePage(
@@ -140,3 +144,4 @@ class AsyncChanges:
 
     def _reset(self) -> None:
         self._request.rows, self._request.wait_ms, self._was_reset = True, 0, True
+        self._last_receipt = None

@@ -31,7 +31,10 @@ class AsyncConsumer:
     Iterating over it yields batches of deliveries indefinitely. Acknowledge each delivery with `ack`.
     """
 
-    def __init__(self, core: Core, keyspace: str, name: str, ack_timeout: Duration) -> None:
+    def __init__(
+        self, core: Core, keyspace: str, name: str, ack_timeout: Duration, fields: Iterable[str] | None = None
+    ) -> None:
+        self._options = _wire.field_options(fields)
         self._core = core
         self._keyspace = keyspace
         self._name = name
@@ -62,7 +65,12 @@ class AsyncConsumer:
         runtime = self._core.runtime()
         pull_id = secrets.randbits(64) or 1
         request = pb.PullRequest(
-            keyspace=self._keyspace, consumer=self._name, max=limit, answer_ms=self._answer_ms, pull_id=pull_id
+            keyspace=self._keyspace,
+            consumer=self._name,
+            max=limit,
+            answer_ms=self._answer_ms,
+            pull_id=pull_id,
+            options=self._options,
         )
         node, abandoned = self._node, asyncio.Event()
         pulling = runtime.shared.tasks.spawn(self._pull(request, wait, node, abandoned))
@@ -74,8 +82,8 @@ class AsyncConsumer:
             raise
         except HansaError as error:
             self._node = None
-            if error.temporary:
-                # The node may have sent changes in a reply that never arrived.
+            if error.temporary or error.reason == "NOT_SERVED":
+                # The node may have sent changes in a reply that never arrived, or that ignored the fields.
                 runtime.cleanup.spawn(self._give_back(node, pb.AckRequest(cancel_pull=pull_id)))
             raise
 
@@ -95,7 +103,13 @@ class AsyncConsumer:
                 continue
             self._node = receipt.served_by
             return [
-                Delivery(change=_wire.change(it.change), attempt=it.attempt, handle=it.handle, node=receipt.served_by)
+                Delivery(
+                    change=_wire.change(it.change),
+                    attempt=it.attempt,
+                    handle=it.handle,
+                    node=receipt.served_by,
+                    projection=receipt.projection,
+                )
                 for it in reply.pull.deliveries
             ]
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from . import _wire
 from ._call import Call
-from ._errors import HansaError, closed, invalid
+from ._errors import HansaError, InvalidError, closed, invalid
 from ._retry import Effect
 from ._router import Router
 from ._runtime import Runtime
@@ -98,7 +98,12 @@ class Core:
         options.max_staleness_ms = _wire.milliseconds(max_staleness, "max_staleness")
         runtime = self.runtime()
         call = Call(runtime.router, request, Effect.READ, self._timeout(timeout), level, node=node)
-        return await self._run(runtime, call, session, traceparent)
+        reply, receipt = await self._run(runtime, call, session, traceparent)
+        # An older node ignores the fields and returns whole values.
+        if options.fields and receipt.projection is None:
+            message = "this node does not support `fields`: upgrade it, or connect to an upgraded node"
+            raise InvalidError("NOT_SERVED", message)
+        return reply, receipt
 
     async def write(
         self,

@@ -39,6 +39,8 @@ from .generated import kv_pb2 as pb
 
 T = TypeVar("T")
 
+WITHOUT_FIELDS = {"fields": "reads all fields"}
+
 
 def _row(keyspace: str, key: Data, sort: Data, field: Field | None) -> dict[str, Any]:
     """Returns the request fields that identify a row."""
@@ -62,13 +64,17 @@ def _required_key(key: Data | None) -> bytes:
 
 
 class AsyncOperations:
-    """Reads and writes. A row is identified by `key`, an optional `sort` key and, in a map, a `field`."""
+    """Reads and writes. A row is identified by `key`, an optional `sort` key and, in a map, a `field`.
+
+    `fields` limits a read to these fields of a map, or to these top-level members of a register that holds a JSON
+    object. For any other value of a register, a get fails with `NOT_JSON_OBJECT`, and a scan marks the row `withheld`.
+    """
 
     def __init__(self, core: Core, session: SessionState | None) -> None:
         self._core = core
         self._session = session
 
-    @operation(ReadOptions)
+    @operation(ReadOptions, if_none=WITHOUT_FIELDS)
     async def get(
         self,
         keyspace: str,
@@ -77,13 +83,15 @@ class AsyncOperations:
         sort: Data = b"",
         field: Field | None = None,
         unless_etag: bytes = b"",
+        fields: Iterable[str] | None = None,
         **options: Unpack[ReadOptions],
     ) -> GetResult:
         """Reads one row. An absent row is not an error.
 
         If the row still has the version `unless_etag`, the result omits its contents and is marked `unchanged`.
         """
-        known = pb.RequestOptions(unless_etag=_optional(unless_etag))
+        known = _wire.field_options(fields)
+        known.unless_etag = _optional(unless_etag) or b""
         body = pb.GetRequest(**_row(keyspace, key, sort, field), options=known)
         reply, receipt = await self._core.read(pb.PipeRequest(get=body), self._session, **options)
         row = reply.get
@@ -91,14 +99,19 @@ class AsyncOperations:
         fence = row.header.fence or None
         return GetResult(found=row.found, fence=fence, unchanged=unchanged, receipt=receipt, **_wire.content(row))
 
-    @operation(ReadOptions)
+    @operation(ReadOptions, if_none=WITHOUT_FIELDS)
     async def batch_get(
-        self, keyspace: str, keys: Iterable[Data | tuple[Data, Data]], **options: Unpack[ReadOptions]
+        self,
+        keyspace: str,
+        keys: Iterable[Data | tuple[Data, Data]],
+        *,
+        fields: Iterable[str] | None = None,
+        **options: Unpack[ReadOptions],
     ) -> BatchResult:
         """Reads 1 to 100 rows, each given as `key` or `(key, sort)`. The result is not a snapshot."""
         if isinstance(keys, str | bytes):
             raise TypeError("batch_get(): `keys` must be a list of keys, not a single key")
-        body = pb.BatchGetRequest(keyspace=keyspace)
+        body = pb.BatchGetRequest(keyspace=keyspace, options=_wire.field_options(fields))
         items = list(keys)
         check_types("batch_get", inspect.unwrap(AsyncOperations.batch_get), {"keys": items})
         for item in items:
@@ -134,13 +147,14 @@ class AsyncOperations:
         reply, receipt = await self._core.read(pb.PipeRequest(overlap=body), self._session, **options)
         return OverlapResult(common=reply.overlap.common, receipt=receipt)
 
-    @operation(RangeOptions)
+    @operation(RangeOptions, if_none=WITHOUT_FIELDS)
     def query(
         self,
         keyspace: str,
         key: Data,
         *,
         sort_prefix: Data = b"",
+        fields: Iterable[str] | None = None,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -151,11 +165,17 @@ class AsyncOperations:
         With `keys_only`, the rows have no contents. The timeout applies to each page.
         """
         body = pb.ScanRequest(
-            keyspace=keyspace, key=_required_key(key), sort_prefix=to_bytes(sort_prefix), page_size=page_size
+            keyspace=keyspace,
+            key=_required_key(key),
+            sort_prefix=to_bytes(sort_prefix),
+            page_size=page_size,
+            options=_wire.field_options(fields),
         )
         return self._rows("query", body, keys_only, page_token, options)
 
-    @operation(RangeOptions, if_none={"key": "reads every partition key, whereas `query` requires a key"})
+    @operation(
+        RangeOptions, if_none={"key": "reads every partition key, whereas `query` requires a key", **WITHOUT_FIELDS}
+    )
     def scan(
         self,
         keyspace: str,
@@ -163,6 +183,7 @@ class AsyncOperations:
         *,
         sort_prefix: Data = b"",
         key_prefix: Data = b"",
+        fields: Iterable[str] | None = None,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -179,16 +200,18 @@ class AsyncOperations:
             sort_prefix=to_bytes(sort_prefix),
             key_prefix=to_bytes(key_prefix),
             page_size=page_size,
+            options=_wire.field_options(fields),
         )
         return self._rows("scan", body, keys_only, page_token, options)
 
-    @operation(RangeOptions)
+    @operation(RangeOptions, if_none=WITHOUT_FIELDS)
     def fields(
         self,
         keyspace: str,
         key: Data,
         *,
         sort: Data = b"",
+        fields: Iterable[str] | None = None,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -200,6 +223,7 @@ class AsyncOperations:
             key=_required_key(to_bytes(key)),
             sort_prefix=to_bytes(sort),
             whole_sort=True,
+            options=_wire.field_options(fields),
             page_size=page_size,
         )
         return self._rows("fields", body, keys_only, page_token, options)

@@ -166,6 +166,11 @@ class Receipt:
     attempts: int
     elapsed: float
     request_id: RequestId | None
+    projection: tuple[str, ...] | None = None
+    """The fields to which `fields` or the caller's grants limited the reply. None if the values are whole.
+
+    Do not write a limited value back to its register. The write would delete the other fields.
+    """
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -252,6 +257,8 @@ class Row(Content):
     sort: bytes
     element: bytes | None
     field: Field | None
+    withheld: bool = False
+    """Whether the value is left out, because the read is limited to some fields and the value is not a JSON object."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -320,6 +327,8 @@ class Delivery:
     handle: str
     node: str
     """The node that delivered the change. Only this node accepts the acknowledgment."""
+    projection: tuple[str, ...] | None = None
+    """The fields to which the change was limited, as in `Receipt`."""
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast, get_args
 
@@ -104,6 +104,20 @@ def encode_field(field: Field | None) -> pb.Field | None:
     return pb.Field(**{field.type: field.name})
 
 
+def field_options(fields: Iterable[str] | None) -> pb.RequestOptions:
+    """Returns the options that limit a read to `fields`."""
+    if fields is None:
+        return pb.RequestOptions()
+    # A string is an iterable of letters.
+    names = None if isinstance(fields, str) else list(fields)
+    if names is None or not all(isinstance(it, str) for it in names):
+        raise invalid('`fields` must be a list of strings, such as ["town"]', "fields")
+    # The protocol would read an empty list as all fields.
+    if not names:
+        raise invalid("`fields` is empty: name at least one field, or omit `fields`", "fields")
+    return pb.RequestOptions(fields=names)
+
+
 def split_range(options: RangeOptions, select: pb.RangeSelect) -> tuple[pb.Range | None, ReadOptions]:
     """Separates the range from the other options. An empty range is None, which older nodes can also serve."""
     rest: dict[str, Any] = dict(options)
@@ -187,6 +201,7 @@ def receipt(message: pb.ReplyHeader, attempts: int, elapsed: float, request_id: 
         attempts=attempts,
         elapsed=elapsed,
         request_id=request_id,
+        projection=tuple(served.projection.fields) if served.HasField("projection") else None,
     )
 
 
@@ -217,7 +232,7 @@ def lookup(message: pb.BatchRow) -> Lookup:
 
 
 def row(message: pb.ScanRow) -> Row:
-    return Row(**_position(message), **content(message))
+    return Row(withheld=message.withheld, **_position(message), **content(message))
 
 
 def change(message: pb.Change) -> Change:
@@ -227,6 +242,7 @@ def change(message: pb.Change) -> Change:
         kind=_CHANGE_KINDS[message.kind],
         bundle={it.sort: it.value for it in message.bundle.registers} if message.HasField("bundle") else None,
         current=message.current,
+        withheld=message.withheld,
         hlc=message.hlc,
         region=message.region,
         **_position(message),

@@ -48,6 +48,7 @@ class UndoOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     UNDO_OUTCOME_WRITTEN_LATER: _ClassVar[UndoOutcome]
     UNDO_OUTCOME_ERASED: _ClassVar[UndoOutcome]
     UNDO_OUTCOME_IRREVERSIBLE: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_DEFERRED: _ClassVar[UndoOutcome]
 STANDING_UNSPECIFIED: Standing
 STANDING_ASKING: Standing
 STANDING_VOTING: Standing
@@ -72,6 +73,7 @@ UNDO_OUTCOME_UNCHANGED: UndoOutcome
 UNDO_OUTCOME_WRITTEN_LATER: UndoOutcome
 UNDO_OUTCOME_ERASED: UndoOutcome
 UNDO_OUTCOME_IRREVERSIBLE: UndoOutcome
+UNDO_OUTCOME_DEFERRED: UndoOutcome
 
 class CompactRequest(_message.Message):
     __slots__ = ("start",)

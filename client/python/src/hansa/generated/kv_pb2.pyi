@@ -75,7 +75,7 @@ CHANGE_KIND_END: ChangeKind
 CHANGE_KIND_ROW: ChangeKind
 
 class RequestOptions(_message.Message):
-    __slots__ = ("level", "session_token", "request_id", "ack_regions", "deadline_ms", "epoch", "max_staleness_ms", "wishes", "traceparent", "unless_etag")
+    __slots__ = ("level", "session_token", "request_id", "ack_regions", "deadline_ms", "epoch", "max_staleness_ms", "wishes", "traceparent", "unless_etag", "fields")
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     SESSION_TOKEN_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -86,6 +86,7 @@ class RequestOptions(_message.Message):
     WISHES_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     UNLESS_ETAG_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
     level: Level
     session_token: bytes
     request_id: RequestId
@@ -96,7 +97,8 @@ class RequestOptions(_message.Message):
     wishes: _containers.RepeatedCompositeFieldContainer[Wish]
     traceparent: str
     unless_etag: bytes
-    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., ack_regions: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ..., wishes: _Optional[_Iterable[_Union[Wish, _Mapping]]] = ..., traceparent: _Optional[str] = ..., unless_etag: _Optional[bytes] = ...) -> None: ...
+    fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., ack_regions: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ..., wishes: _Optional[_Iterable[_Union[Wish, _Mapping]]] = ..., traceparent: _Optional[str] = ..., unless_etag: _Optional[bytes] = ..., fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Wish(_message.Message):
     __slots__ = ("level", "max_staleness_ms", "within_ms")
@@ -141,7 +143,7 @@ class ReplyHeader(_message.Message):
     def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., server_hlc: _Optional[int] = ..., epoch: _Optional[int] = ..., fence: _Optional[int] = ...) -> None: ...
 
 class Receipt(_message.Message):
-    __slots__ = ("staleness_ms", "served_by", "served_in", "replicas", "regions", "durable_regions", "wan_round_trips", "absorbed", "merged", "forwarded_to", "path", "wish", "missed_wishes")
+    __slots__ = ("staleness_ms", "served_by", "served_in", "replicas", "regions", "durable_regions", "wan_round_trips", "absorbed", "merged", "forwarded_to", "path", "wish", "missed_wishes", "projection")
     STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
     SERVED_BY_FIELD_NUMBER: _ClassVar[int]
     SERVED_IN_FIELD_NUMBER: _ClassVar[int]
@@ -155,6 +157,7 @@ class Receipt(_message.Message):
     PATH_FIELD_NUMBER: _ClassVar[int]
     WISH_FIELD_NUMBER: _ClassVar[int]
     MISSED_WISHES_FIELD_NUMBER: _ClassVar[int]
+    PROJECTION_FIELD_NUMBER: _ClassVar[int]
     staleness_ms: int
     served_by: str
     served_in: str
@@ -168,7 +171,14 @@ class Receipt(_message.Message):
     path: Path
     wish: int
     missed_wishes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, staleness_ms: _Optional[int] = ..., served_by: _Optional[str] = ..., served_in: _Optional[str] = ..., replicas: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., durable_regions: _Optional[_Iterable[str]] = ..., wan_round_trips: _Optional[int] = ..., absorbed: bool = ..., merged: bool = ..., forwarded_to: _Optional[str] = ..., path: _Optional[_Union[Path, str]] = ..., wish: _Optional[int] = ..., missed_wishes: _Optional[_Iterable[str]] = ...) -> None: ...
+    projection: Projection
+    def __init__(self, staleness_ms: _Optional[int] = ..., served_by: _Optional[str] = ..., served_in: _Optional[str] = ..., replicas: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., durable_regions: _Optional[_Iterable[str]] = ..., wan_round_trips: _Optional[int] = ..., absorbed: bool = ..., merged: bool = ..., forwarded_to: _Optional[str] = ..., path: _Optional[_Union[Path, str]] = ..., wish: _Optional[int] = ..., missed_wishes: _Optional[_Iterable[str]] = ..., projection: _Optional[_Union[Projection, _Mapping]] = ...) -> None: ...
+
+class Projection(_message.Message):
+    __slots__ = ("fields",)
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Field(_message.Message):
     __slots__ = ("register", "counter", "set", "flag")
@@ -473,7 +483,7 @@ class ScanReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ..., range_applied: bool = ..., count: _Optional[int] = ...) -> None: ...
 
 class ScanRow(_message.Message):
-    __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field")
+    __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field", "withheld")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     ELEMENT_FIELD_NUMBER: _ClassVar[int]
@@ -483,6 +493,7 @@ class ScanRow(_message.Message):
     ETAG_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     FIELD_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     sort: bytes
     element: bytes
@@ -492,7 +503,8 @@ class ScanRow(_message.Message):
     etag: bytes
     expires_at_ms: int
     field: Field
-    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+    withheld: bool
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., withheld: bool = ...) -> None: ...
 
 class BatchGetRequest(_message.Message):
     __slots__ = ("keyspace", "keys", "options")
@@ -629,7 +641,7 @@ class ChangesReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., cursor: _Optional[str] = ..., more: bool = ..., again: bool = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[Lost, _Mapping]]] = ...) -> None: ...
 
 class Change(_message.Message):
-    __slots__ = ("kind", "key", "sort", "element", "field", "value", "total", "siblings", "bundle", "etag", "current", "expires_at_ms", "hlc", "region")
+    __slots__ = ("kind", "key", "sort", "element", "field", "value", "total", "siblings", "bundle", "etag", "current", "expires_at_ms", "hlc", "region", "withheld")
     KIND_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -644,6 +656,7 @@ class Change(_message.Message):
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     HLC_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_FIELD_NUMBER: _ClassVar[int]
     kind: ChangeKind
     key: bytes
     sort: bytes
@@ -658,7 +671,8 @@ class Change(_message.Message):
     expires_at_ms: int
     hlc: int
     region: str
-    def __init__(self, kind: _Optional[_Union[ChangeKind, str]] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., bundle: _Optional[_Union[Bundle, _Mapping]] = ..., etag: _Optional[bytes] = ..., current: bool = ..., expires_at_ms: _Optional[int] = ..., hlc: _Optional[int] = ..., region: _Optional[str] = ...) -> None: ...
+    withheld: bool
+    def __init__(self, kind: _Optional[_Union[ChangeKind, str]] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., bundle: _Optional[_Union[Bundle, _Mapping]] = ..., etag: _Optional[bytes] = ..., current: bool = ..., expires_at_ms: _Optional[int] = ..., hlc: _Optional[int] = ..., region: _Optional[str] = ..., withheld: bool = ...) -> None: ...
 
 class Bundle(_message.Message):
     __slots__ = ("registers",)
