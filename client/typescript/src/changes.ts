@@ -7,7 +7,7 @@ import type * as pb from "./generated/hansa/v1/kv_pb.js";
 import { checkOptions } from "./options.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { Semaphore, withScope, type Scope } from "./scope.js";
-import type { Bytes, Change, Receipt } from "./types.js";
+import type { Bytes, Change, ProjectionOptions, Receipt } from "./types.js";
 import * as wire from "./wire.js";
 
 /** The time that one call waits for a change. */
@@ -25,7 +25,7 @@ export type Start = "now" | "rows" | Date;
  */
 export type StreamLevel = "eventual" | "stable" | "strong";
 
-export interface WatchOptions {
+export interface WatchOptions extends ProjectionOptions {
   /** Limits the stream to one partition key. */
   key?: Bytes;
   /** Limits the stream to sort keys with this prefix. Requires `key`. */
@@ -83,6 +83,7 @@ export class Changes implements AsyncIterable<ChangePage> {
   readonly #origin: Origin;
   readonly #filter;
   readonly #level: pb.Level;
+  readonly #fields: string[] | undefined;
   readonly #restarts: boolean;
   readonly #signal: AbortSignal | undefined;
   readonly #onError: WatchOptions["onError"];
@@ -91,6 +92,8 @@ export class Changes implements AsyncIterable<ChangePage> {
   #waitMs = 0;
   #hasRestarted = false;
   #hasFailed = false;
+  /** The projection of the last page as JSON. Undefined until the first page after a start or a restart. */
+  #projection: string | undefined;
 
   /** @internal */
   constructor(router: Router, call: "changes" | "watch", keyspace: string, options: ChangesOptions) {
@@ -116,6 +119,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       withoutParts: options.withoutParts,
     };
     this.#level = wire.level(options.level ?? "eventual");
+    this.#fields = wire.fields(options.fields);
     this.#restarts = call === "watch";
     this.#signal = options.signal;
     this.#onError = options.onError;
@@ -158,7 +162,10 @@ export class Changes implements AsyncIterable<ChangePage> {
       this.#hasFailed = false;
       try {
         const page = await this.#fetch(scope);
-        if (!this.#restarts || page.lost.length === 0) {
+        // A copy must not mix values that were limited to different fields.
+        const projection = JSON.stringify(page.receipt.projection ?? null);
+        this.#projection ??= projection;
+        if (!this.#restarts || (page.lost.length === 0 && projection === this.#projection)) {
           this.#from = { case: "cursor", value: page.cursor };
           this.#waitMs = page.more ? 0 : WAIT_MS;
           this.#hasRestarted = false;
@@ -169,6 +176,7 @@ export class Changes implements AsyncIterable<ChangePage> {
         if (!(this.#restarts && error instanceof HansaError && error.reason === "CURSOR_TOO_OLD")) throw error;
       }
       this.#from = FROM_ROWS;
+      this.#projection = undefined;
       this.#waitMs = 0;
       this.#hasRestarted = true;
     }
@@ -180,7 +188,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       { case: "changes", value: { ...this.#filter, from: this.#from, waitMs: this.#waitMs } },
       {
         effect: "read",
-        options: { level: this.#level },
+        options: { level: this.#level, fields: this.#fields },
         deadlineMs: Math.min(this.#waitMs + this.#router.deadlineMs, DEADLINE_MAX_MS),
         parent,
       },

@@ -3,14 +3,14 @@
 import { asPartOf } from "./calls.js";
 import type { Start, StreamLevel } from "./changes.js";
 import { performance } from "./clock.js";
-import { isTemporary } from "./errors.js";
+import { HansaError, isTemporary } from "./errors.js";
 import { execute } from "./execute.js";
 import { callOptions } from "./operations.js";
 import { checkOptions } from "./options.js";
 import { randomId } from "./request-ids.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { ignore, withScope, type Scope } from "./scope.js";
-import type { Bytes, CallOptions, Change } from "./types.js";
+import type { Bytes, CallOptions, Change, ProjectionOptions } from "./types.js";
 import * as wire from "./wire.js";
 
 const WAIT_DEFAULT_MS = 10_000;
@@ -57,7 +57,8 @@ export interface ConsumerStatus {
   }[];
 }
 
-export interface ConsumerOptions {
+/** The consumer does not store `fields`, so give every worker the same list. */
+export interface ConsumerOptions extends ProjectionOptions {
   /** A change that is not acknowledged in this time counts as failed. From 1000 to 600000. The default is 30000. */
   answerWithinMs?: number;
 }
@@ -80,6 +81,8 @@ export interface Delivery {
   handle: string;
   /** The node that delivered the change and accepts its acknowledgment. */
   node: string;
+  /** The fields to which the change was limited, as in `Receipt`. */
+  projection?: string[];
 }
 
 /** A negative acknowledgment: processing failed, and the change should be delivered again. */
@@ -96,6 +99,7 @@ export class Consumer {
   readonly #router: Router;
   readonly #names: { keyspace: string; consumer: string };
   readonly #answerMs: number | undefined;
+  readonly #fields: string[] | undefined;
   /** The node that answered last. It holds the worker's slices. */
   #node: string | undefined;
 
@@ -104,6 +108,7 @@ export class Consumer {
     this.#router = router;
     this.#names = { keyspace, consumer: name };
     this.#answerMs = wire.optionalDuration(options.answerWithinMs, "answerWithinMs", 1000);
+    this.#fields = wire.fields(options.fields);
   }
 
   /**
@@ -172,6 +177,7 @@ export class Consumer {
           { case: "pull", value: { ...this.#names, max, waitMs, answerMs: this.#answerMs, pullId } },
           {
             effect: "read",
+            options: { fields: this.#fields },
             node: this.#node,
             deadlineMs: Math.min(waitMs + router.deadlineMs, DEADLINE_MAX_MS),
             parent: router.shared.lifetime,
@@ -183,6 +189,7 @@ export class Consumer {
           attempt,
           handle,
           node,
+          projection: receipt.projection,
         }));
       } catch (error) {
         waitMs = Math.floor(until - performance.now() - RETRY_PAUSE_MS);
@@ -212,8 +219,9 @@ export class Consumer {
         deliveries = await lifetime.waitAtMost(CANCEL_EVERY_MS, request);
       }
     } catch (error) {
-      // The node may have sent changes in a reply that never arrived.
-      if (isTemporary(error)) await send(node, { cancelPull: pullId });
+      // The node may have sent changes in a reply that never arrived, or that ignored the fields.
+      const isDiscarded = error instanceof HansaError && error.reason === "NOT_SERVED";
+      if (isDiscarded || isTemporary(error)) await send(node, { cancelPull: pullId });
       return;
     }
     if (deliveries[0]) await send(deliveries[0].node, { released: deliveries.map((it) => it.handle) });

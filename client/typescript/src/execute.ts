@@ -39,7 +39,10 @@ export interface Plan extends CallOptions {
   /** The level that decides routing and retries. */
   level?: Level | "default";
   /** The request options that the operation sets. */
-  options?: Pick<Partial<pb.RequestOptions>, "level" | "maxStalenessMs" | "wishes" | "ackRegions" | "unlessEtag">;
+  options?: Pick<
+    Partial<pb.RequestOptions>,
+    "level" | "maxStalenessMs" | "wishes" | "ackRegions" | "unlessEtag" | "fields"
+  >;
   session?: SessionState;
   repeats?: ids.Unfinished;
   /** The node to try first, in place of the nearest one. */
@@ -119,6 +122,11 @@ class Call {
         elapsedMs: performance.now() - this.#startedAt,
         requestId: this.#named && ids.formatRequestId(this.#named),
       });
+      // An older node ignores the fields and returns whole values.
+      if (this.plan.options?.fields && !receipt.projection) {
+        const message = "this node does not support `fields`: upgrade it, or connect to an upgraded node";
+        throw invalid(message, undefined, "NOT_SERVED");
+      }
       return { reply, receipt };
     } catch (thrown) {
       const error = thrown instanceof Interrupted ? this.#interruption(thrown) : thrown;

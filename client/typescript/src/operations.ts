@@ -35,7 +35,11 @@ export abstract class Operations {
 
   /** Reads one row. An absent row is not an error. */
   @asyncCall
-  async get(keyspace: string, key: t.Bytes, options: t.ReadOptions & t.RowOptions = {}): Promise<t.Got> {
+  async get(
+    keyspace: string,
+    key: t.Bytes,
+    options: t.ReadOptions & t.RowOptions & t.ProjectionOptions = {},
+  ): Promise<t.Got> {
     const body = { case: "get", value: rowAt(keyspace, key, options) } as const;
     const { reply, receipt } = await execute(this.#router, body, this.#readPlan(options));
     return serializable({ ...wire.found(reply), receipt });
@@ -47,7 +51,7 @@ export abstract class Operations {
     keyspace: string,
     key: t.Bytes,
     etag: Uint8Array,
-    options: t.ReadOptions & t.RowOptions = {},
+    options: t.ReadOptions & t.RowOptions & t.ProjectionOptions = {},
   ): Promise<t.Checked> {
     const known = wire.bytes(etag, "etag");
     const body = { case: "get", value: rowAt(keyspace, key, options) } as const;
@@ -77,7 +81,7 @@ export abstract class Operations {
   async batchGet(
     keyspace: string,
     keys: readonly (t.Bytes | t.BatchKey)[],
-    options: t.ReadOptions = {},
+    options: t.ReadOptions & t.ProjectionOptions = {},
   ): Promise<t.Batch> {
     const value = { keyspace, keys: wire.list(keys, "keys").map(batchKey) };
     const { reply, receipt } = await execute(this.#router, { case: "batchGet", value }, this.#readPlan(options));
@@ -349,7 +353,7 @@ export abstract class Operations {
     };
   }
 
-  #readPlan(options: t.ReadOptions, unlessEtag?: Uint8Array): Plan {
+  #readPlan(options: t.ReadOptions & t.ProjectionOptions, unlessEtag?: Uint8Array): Plan {
     const wishes = wire.list(options.wishes ?? [], "wishes").map(wish);
     if (wishes.length > 0 && options.level !== undefined) {
       throw invalid("both `level` and `wishes` are set: use one of them", "wishes");
@@ -360,7 +364,7 @@ export abstract class Operations {
       ...callOptions(options),
       effect: "read",
       session: this.#session,
-      options: { level, maxStalenessMs, wishes, unlessEtag },
+      options: { level, maxStalenessMs, wishes, unlessEtag, fields: wire.fields(options.fields) },
     };
   }
 

@@ -28,13 +28,14 @@ const WRITE = [...CALL, "level", "ackRegions", "repeat"];
 const ROW = ["sort", "field"];
 const PAGE = [...READ, "pageSize", "pageToken", "limit"];
 const RANGE = [...PAGE, "gte", "gt", "lte", "lt", "descending"];
-const FILTER = ["key", "sortPrefix", "keyPrefix", "keysOnly"];
+const FILTER = ["key", "sortPrefix", "keyPrefix", "keysOnly", "fields"];
 const WATCH = [...FILTER, "level", "ends", "slice", "withoutParts", "signal", "onError"];
 /** The other properties of a row or a change, which can be passed as a batch key. */
 const RESULT = [
   "value",
   "total",
   "siblings",
+  "withheld",
   "etag",
   "expiresAt",
   "kind",
@@ -68,7 +69,13 @@ const ROW_WRITE = { harmless: [...OF_READS, ...OF_LISTS, ...POSITIONAL] };
 const NO_ROWS = { harmless: [...OF_READS, ...OF_LISTS, "level", "ttlMs", "leaseMs", "context"] };
 
 const ALL_KEYS = "covers all partition keys";
-const STREAM = { key: { effect: ALL_KEYS, unless: "keyPrefix" }, keyPrefix: { effect: ALL_KEYS, unless: "key" } };
+const ALL_FIELDS = { fields: { effect: "reads all fields" } };
+const STREAM = {
+  ...ALL_FIELDS,
+  key: { effect: ALL_KEYS, unless: "keyPrefix" },
+  keyPrefix: { effect: ALL_KEYS, unless: "key" },
+};
+const BY_FIELD = "use the option `fields` for some fields, or the call `fields` for one map";
 const BY_SORT = "use `sortPrefix`, or `get` for one row";
 const UPDATE = {
   at: 3,
@@ -89,6 +96,7 @@ const LOCK = {
   },
 };
 const IN_SPEC = every(["key", "keyPrefix", "prefix", "level", "from"], "set it in the spec of `createConsumer`");
+const IN_WORKER = "set `fields` in the options of `consumer`";
 const PER_CALL = ["level", "maxStalenessMs", "wishes", "ackRegions", "ttlMs", "leaseMs", "keyPrefix", "prefix"];
 const MANAGE = { has: CALL, advice: IN_SPEC, harmless: [...OF_READS, "ttlMs", "leaseMs", "context"] };
 
@@ -107,15 +115,17 @@ export const SHAPES = {
   get: {
     ...ROW_READ,
     at: 2,
-    has: [...READ, ...ROW],
+    has: [...READ, ...ROW, "fields"],
+    narrowing: ALL_FIELDS,
     advice: every(CONDITIONS, "use `getUnless` for a conditional read"),
   },
-  getUnless: { ...ROW_READ, at: 3, has: [...READ, ...ROW] },
+  getUnless: { ...ROW_READ, at: 3, has: [...READ, ...ROW, "fields"], narrowing: ALL_FIELDS },
   contains: { ...ROW_READ, at: 3, has: [...READ, ...ROW] },
   batchGet: {
     ...ROW_READ,
     at: 2,
-    has: READ,
+    has: [...READ, "fields"],
+    narrowing: ALL_FIELDS,
     advice: every([...ROW, "element"], "set it in each key, as in `{ key, sort }`"),
   },
   overlap: { ...ROW_READ, at: 3, has: [...READ, "atLeast"] },
@@ -123,8 +133,9 @@ export const SHAPES = {
     ...LIST,
     at: 1,
     has: [...RANGE, ...FILTER],
-    advice: { sort: BY_SORT, field: "use `fields`" },
+    advice: { sort: BY_SORT, field: BY_FIELD },
     narrowing: {
+      ...ALL_FIELDS,
       key: { effect: `${ALL_KEYS} (\`query\` requires a key)`, unless: "keyPrefix" },
       keyPrefix: STREAM.keyPrefix,
     },
@@ -132,13 +143,15 @@ export const SHAPES = {
   query: {
     ...KEYED_LIST,
     at: 2,
-    has: [...RANGE, "sortPrefix", "keysOnly"],
-    advice: { sort: BY_SORT, field: "use `fields`", prefix: "use `sortPrefix`" },
+    has: [...RANGE, "sortPrefix", "keysOnly", "fields"],
+    narrowing: ALL_FIELDS,
+    advice: { sort: BY_SORT, field: BY_FIELD, prefix: "use `sortPrefix`" },
   },
   fields: {
     ...KEYED_LIST,
     at: 2,
-    has: [...RANGE, "sort", "keysOnly"],
+    has: [...RANGE, "sort", "keysOnly", "fields"],
+    narrowing: ALL_FIELDS,
     advice: { field: "use `get` or `members` for one field" },
   },
   members: { ...KEYED_LIST, at: 2, has: [...RANGE, ...ROW], advice: { prefix: "use `gte` and `lt`" } },
@@ -211,11 +224,12 @@ export const SHAPES = {
   next: { ...LIST, has: ["signal"] },
   consumer: {
     at: 2,
-    has: ["answerWithinMs"],
+    has: ["answerWithinMs", "fields"],
+    narrowing: ALL_FIELDS,
     harmless: LIST.harmless.filter((it) => it !== "leaseMs"),
     advice: { ...IN_SPEC, leaseMs: "use `answerWithinMs`" },
   },
-  pull: { ...LIST, has: ["max", "waitMs", "signal"], advice: { ...IN_SPEC, limit: "use `max`" } },
+  pull: { ...LIST, has: ["max", "waitMs", "signal"], advice: { ...IN_SPEC, limit: "use `max`", field: IN_WORKER } },
   ack: { ...NO_ROWS, has: CALL },
   createConsumer: { at: 2, ...MANAGE },
   rewindConsumer: { at: 2, ...MANAGE },
@@ -226,7 +240,7 @@ export const SHAPES = {
 
   "the consumer's spec": {
     has: ["keyspace", "keyPrefix", "withoutParts", "currentOnly", "level", "slices", "tries", "deadLetters", "from"],
-    advice: every(["key", "prefix", "sortPrefix", "sort"], "use `keyPrefix`"),
+    advice: { ...every(["key", "prefix", "sortPrefix", "sort"], "use `keyPrefix`"), field: IN_WORKER },
     narrowing: { keyPrefix: { effect: ALL_KEYS } },
   },
   "an atomic change": {

@@ -41,6 +41,14 @@ export interface ReadOptions extends CallOptions {
   wishes?: readonly Wish[];
 }
 
+export interface ProjectionOptions {
+  /**
+   * Limits the read to these fields of a map, or to these top-level members of a register that holds a JSON object. For any
+   * other value of a register, a get fails with `NOT_JSON_OBJECT`, and a scan or a stream marks the row `withheld`.
+   */
+  fields?: readonly string[];
+}
+
 export interface WriteOptions extends CallOptions {
   /** The default is the keyspace's level for a client, and `session` for a session. */
   level?: Exclude<Level, "bounded">;
@@ -129,7 +137,7 @@ export interface RangeOptions extends PageOptions {
   limit?: number;
 }
 
-export interface FieldsOptions extends RangeOptions {
+export interface FieldsOptions extends RangeOptions, ProjectionOptions {
   /** The sort key of the map. The default is empty. */
   sort?: Bytes;
   /** Omits the contents, etags and expiration times of the rows. */
@@ -143,7 +151,7 @@ export interface PartitionKeysOptions extends PageOptions {
   limit?: number;
 }
 
-export interface QueryOptions extends RangeOptions {
+export interface QueryOptions extends RangeOptions, ProjectionOptions {
   /** Omits the contents, etags and expiration times of the rows. */
   keysOnly?: boolean;
   /** Limits the query to sort keys with this prefix. */
@@ -151,7 +159,7 @@ export interface QueryOptions extends RangeOptions {
 }
 
 /** Bounds and `descending` require `key`. */
-export interface ScanOptions extends RangeOptions {
+export interface ScanOptions extends RangeOptions, ProjectionOptions {
   /** Omits the contents, etags and expiration times of the rows. */
   keysOnly?: boolean;
   /** Limits the scan to one partition key. Prefer `query`, which fails if the key is undefined. */
@@ -198,6 +206,11 @@ export interface Receipt {
   elapsedMs: number;
   /** The request ID of a write. */
   requestId: string | undefined;
+  /**
+   * The fields to which `fields` or the caller's grants limited the reply. Undefined if the values are whole. Do not write a
+   * limited value back to its register, because the write would delete the other fields.
+   */
+  projection?: string[];
 }
 
 /** The contents of a row. The keyspace's type decides which of `value`, `total` and `siblings` is used. */
@@ -269,6 +282,8 @@ export interface Row extends Content {
   element: Buffer | undefined;
   /** The field, if the row belongs to a map. */
   field: Field<Buffer> | undefined;
+  /** Whether the value is left out, because the read is limited to some fields and the value is not a JSON object. */
+  withheld?: boolean;
 }
 
 export interface Page<Item> {

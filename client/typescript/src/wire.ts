@@ -134,6 +134,15 @@ export function field(it: Field | undefined) {
   return { of: { case: it.type, value: bytes(it.name, "field") } };
 }
 
+/** Returns a copy of the names. The wire format would read an empty list as all fields. */
+export function fields(names: readonly string[] | undefined): string[] | undefined {
+  if (names === undefined) return undefined;
+  const copy = Array.from(list(names, "fields"));
+  if (copy.length === 0) throw invalid("`fields` is empty: name at least one field, or omit `fields`", "fields");
+  if (copy.some((it) => typeof it !== "string")) throw invalid("`fields` must contain only strings", "fields");
+  return copy;
+}
+
 /** Returns undefined for an empty range, so that older nodes can also serve the request. */
 export function range(options: RangeOptions, select: pb.RangeSelect): pb.Range | undefined {
   const bound = <Name extends "gte" | "gt" | "lte" | "lt">(inclusive: Name, exclusive: Name) => {
@@ -216,6 +225,7 @@ export function receipt(from: pb.ReplyHeader, call: Pick<Receipt, "attempts" | "
     wish: it?.wish,
     missedWishes: it?.missedWishes ?? [],
     epoch: from.epoch,
+    projection: it?.projection?.fields,
     ...call,
   });
 }
@@ -250,6 +260,7 @@ export function row(it: pb.ScanRow | pb.Change): Row {
     sort: buffer(it.sort),
     element: it.element && buffer(it.element),
     field: of?.case && { type: of.case, name: buffer(of.value) },
+    withheld: it.withheld,
     ...content(it),
   });
 }

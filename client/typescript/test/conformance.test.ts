@@ -155,7 +155,7 @@ class Arguments {
       wish.checkAllUsed();
       return options;
     });
-    return { ...this.options<T>("level", "max_staleness_ms", ...more), wishes };
+    return { ...this.options<T>("level", "max_staleness_ms", "fields", ...more), wishes };
   }
 
   write<T>(...more: string[]): T {
@@ -259,11 +259,11 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return { token: await session.token(), text: await session.tokenText() };
     case "changes": {
       const cursor = args.get<string | undefined>("cursor");
-      const options = args.options<hansa.ChangesOptions>("key", "key_prefix", "level", "keys_only");
+      const options = args.options<hansa.ChangesOptions>("key", "key_prefix", "level", "keys_only", "fields");
       return open(client.changes(keyspace(), { ...options, from: cursor === undefined ? "now" : { cursor } }));
     }
     case "watch":
-      return open(client.watch(keyspace(), args.options("key", "key_prefix")));
+      return open(client.watch(keyspace(), args.options("key", "key_prefix", "fields")));
     case "take": {
       const held = target as Stream;
       const [changes, signal] = [held.page.changes.splice(0), AbortSignal.timeout(LIMIT_MS)];
@@ -280,7 +280,10 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
     case "consumers":
       return { names: (await client.consumers()).map((it) => it.name) };
     case "consumer":
-      return { consumer: client.consumer(keyspace(), args.get("name")), deliveries: [] } satisfies Worker;
+      return {
+        consumer: client.consumer(keyspace(), args.get("name"), args.options("fields")),
+        deliveries: [],
+      } satisfies Worker;
     case "pull": {
       const [worker, signal] = [target as Worker, AbortSignal.timeout(LIMIT_MS)];
       do worker.deliveries = await worker.consumer.pull({ signal });
