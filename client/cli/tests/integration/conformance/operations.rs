@@ -6,7 +6,7 @@ use std::time::Duration;
 use hansa_client::{
     Atomic, Bytes, Call, Change, ChangePage, Changes, Checked, Client, Consistency, Consumer,
     ConsumerSpec, Cursor, Delivery, Error, Etag, Expect, Failed, Field, Found, Key, Keys, Lock,
-    Page, Paged, Row, Session, Value, Wish, Written,
+    Paged, ProjectedPage, ProjectedRow, Session, Value, Wish, Written,
 };
 use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
@@ -90,7 +90,10 @@ pub(super) async fn perform(
         ("page", _) => {
             let call = call!(target, query(arguments.text("keyspace"), key(arguments)));
             let token = arguments.optional_text("page_token").unwrap_or_default();
-            let page = range(call, arguments).page_token_text(&token).await?;
+            let page = range(call, arguments)
+                .page_token_text(&token)
+                .projected()
+                .await?;
             let rows: Vec<Json> = page.rows.iter().map(scanned).collect();
             json!({"rows": rows, "next": page.next_text()})
         }
@@ -138,7 +141,7 @@ pub(super) async fn perform(
             while pulled.is_empty() {
                 *pulled = consumer.pull(100, Duration::from_secs(10)).await?;
             }
-            let one = |it: &Delivery| json!({"attempt": it.attempt, "change": change(&it.change)});
+            let one = |it: &Delivery| json!({"attempt": it.attempt, "change": change(&it.change), "projection": it.projection});
             let deliveries: Vec<Json> = pulled.iter().map(one).collect();
             json!({"deliveries": deliveries})
         }
@@ -204,6 +207,7 @@ async fn create(
         "resume" => return client.resume(&arguments.text("text")).map(Target::Session),
         "consumer" => {
             let consumer = client.consumer(arguments.text("keyspace"), arguments.text("name"));
+            let consumer = set(consumer, fields(arguments), |it, names| it.fields(names));
             return Ok(Target::Worker(Rc::new(Mutex::new((consumer, Vec::new())))));
         }
         "watch" => client.watch(arguments.text("keyspace")),
@@ -211,6 +215,7 @@ async fn create(
     };
     stream = set(stream, arguments.optional_bytes("key"), Changes::key);
     stream = stream.key_prefix(arguments.optional_bytes("key_prefix").unwrap_or_default());
+    stream = set(stream, fields(arguments), |it, names| it.fields(names));
     if let Some(cursor) = arguments.optional_text("cursor") {
         stream = stream.from(Cursor::new(cursor));
     }
@@ -232,8 +237,9 @@ async fn read(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
     Ok(match operation {
         "get" => {
             let call = call!(target, get(keyspace, key(arguments)));
-            let got = options(call, arguments).fenced().await?;
-            let receipt = json!({"receipt": got.reply.receipt});
+            let projected = options(call, arguments).fenced().projected().await?;
+            let (got, projection) = (projected.reply, json!({"projection": projected.projection}));
+            let receipt = json!({"receipt": join(json!(got.reply.receipt), projection)});
             join(found(&got.reply.found, got.fence), receipt)
         }
         "get_unless" => {
@@ -318,7 +324,8 @@ async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
         };
         collect(call.keys_only(), rows).await?
     } else {
-        collect(call, |page: Page| page.rows.iter().map(scanned).collect()).await?
+        let rows = |page: ProjectedPage| page.rows.iter().map(scanned).collect();
+        collect(call.projected(), rows).await?
     };
     Ok(json!({"rows": rows}))
 }
@@ -424,6 +431,10 @@ fn field(arguments: &mut Arguments) -> Option<Field> {
     })
 }
 
+fn fields(arguments: &mut Arguments) -> Option<Vec<String>> {
+    Some(serde_json::from_value(arguments.take("fields")?).unwrap())
+}
+
 /// Sets the options that all calls have.
 fn options<R>(call: Call<R>, arguments: &mut Arguments) -> Call<R> {
     let wish = |mut it: Arguments| {
@@ -433,6 +444,7 @@ fn options<R>(call: Call<R>, arguments: &mut Arguments) -> Call<R> {
     let call = call.wishes(arguments.list("wishes").into_iter().map(wish));
     let call = call.ack_regions(arguments.number("ack_regions").unwrap_or(0) as u8);
     let call = set(call, level(arguments), Call::level);
+    let call = set(call, fields(arguments), |it, names| it.fields(names));
     set(call, field(arguments), Call::field)
 }
 
@@ -490,15 +502,15 @@ fn row(key: &Key, element: Option<&Bytes>, field: Option<&Field>, value: Option<
     join(position, content(value))
 }
 
-fn scanned(it: &Row) -> Json {
+fn scanned(it: &ProjectedRow) -> Json {
     let (element, field) = (it.element.as_ref(), it.field.as_ref());
-    let about = json!({"expires": it.expires_at.is_some()});
-    join(row(&it.key, element, field, Some(&it.value)), about)
+    let about = json!({"expires": it.expires_at.is_some(), "withheld": it.value.is_none()});
+    join(row(&it.key, element, field, it.value.as_ref()), about)
 }
 
 fn change(it: &Change) -> Json {
     let (element, field) = (it.element.as_ref(), it.field.as_ref());
-    let about = json!({"kind": it.kind.name(), "current": it.current, "region": it.region});
+    let about = json!({"kind": it.kind.name(), "current": it.current, "region": it.region, "withheld": it.withheld});
     join(row(&it.key, element, field, it.value.as_ref()), about)
 }
 
