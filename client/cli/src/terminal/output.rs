@@ -160,12 +160,25 @@ impl Output {
 
     /// Like [`Output::explain`], for a list of rows. The `jsonl` format has no enclosing object that could hold the receipt, so the
     /// receipt is printed as a JSON line on standard error.
-    pub(crate) fn explain_list(self, wanted: bool, of_all: &Receipt) {
+    pub(crate) fn explain_list(
+        self,
+        wanted: bool,
+        of_all: &Receipt,
+        projection: Option<&[String]>,
+    ) {
         if wanted && self.style == Style::Jsonl {
-            let line = json!({"receipt": receipt(of_all)});
+            let line = json!({"receipt": projected_receipt(of_all, projection)});
             let _ = writeln!(io::stderr().lock(), "{line}");
         }
         self.explain(wanted, of_all);
+        self.explain_projection(wanted, projection);
+    }
+
+    /// If `wanted` is set, prints the fields to which a reply was limited to standard error.
+    pub(crate) fn explain_projection(self, wanted: bool, projection: Option<&[String]>) {
+        if let Some(fields) = projection.filter(|_| wanted && !self.is_json()) {
+            let _ = writeln!(io::stderr(), "fields     {}", show_names(fields));
+        }
     }
 
     /// If `wanted` is set, prints the time until a value expires to standard error.
@@ -448,6 +461,23 @@ fn wish(receipt: &Receipt) -> String {
 /// Converts a receipt to JSON. Later versions may add fields, but must not change existing fields.
 pub(crate) fn receipt(receipt: &Receipt) -> Json {
     json!(receipt)
+}
+
+/// Like [`receipt`], with the fields to which the reply was limited, if it was.
+pub(crate) fn projected_receipt(served: &Receipt, projection: Option<&[String]>) -> Json {
+    let mut object = receipt(served);
+    if let Some(fields) = projection {
+        object["projection"] = json!(fields);
+    }
+    object
+}
+
+/// A withheld value in a table. No value looks the same, because tables escape backslashes.
+pub(crate) const WITHHELD: &str = "\\withheld";
+
+/// Formats a list of names that users have chosen, with unprintable characters escaped.
+pub(crate) fn show_names(names: &[String]) -> String {
+    Encoding::Raw.show(names.join(", ").as_bytes())
 }
 
 /// The largest integer that JavaScript and jq 1.6 represent exactly: 2^53 - 1.

@@ -11,11 +11,12 @@ use hansa_client::{Change, ChangePage, Changes, Client, Cursor, Field, Key, Star
 use hansa_node::settings::Span;
 use serde_json::{Map, Value as Json, json};
 
+use super::fields::FieldsOption;
 use crate::connect::client_in;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{
-    Output, OutputOptions, bytes, put_bytes, put_expiry, put_value, show_value,
+    Output, OutputOptions, WITHHELD, bytes, put_bytes, put_expiry, put_value, show_value,
 };
 use crate::terminal::parse::word;
 use crate::terminal::text::Encoding;
@@ -58,6 +59,8 @@ pub(crate) struct StreamOptions {
     /// Print keys without their values
     #[arg(long)]
     pub(crate) keys_only: bool,
+    #[command(flatten)]
+    fields: FieldsOption,
     /// Consistency level of the stream, which determines when a change is delivered
     #[arg(long, value_enum, default_value_t)]
     pub(crate) level: ChangeLevel,
@@ -213,6 +216,7 @@ fn narrowed(args: &StreamOptions, mut stream: Changes) -> Result<Changes, Failur
     }
     stream = stream.key(Key::from((decode(&args.key)?, decode(&args.sort_prefix)?)));
     stream = stream.key_prefix(decode(&args.key_prefix)?);
+    stream = args.fields.apply_to_stream(stream);
     if let Some((slice, of)) = args.slice {
         stream = stream.slice(slice, of);
     }
@@ -307,6 +311,7 @@ fn line(encoding: Encoding, change: &Change) -> String {
     let registers =
         registers.map(|(sort, value)| format!("{}={}", encoding.show(sort), encoding.show(value)));
     let value = change.value.as_ref().map(|it| show_value(encoding, it));
+    let value = value.or_else(|| change.withheld.then(|| WITHHELD.to_owned()));
     let cells = [
         change.kind.name().to_owned(),
         encoding.show(&change.key.partition),
@@ -348,6 +353,9 @@ fn object(change: &Change) -> Json {
     if let Some(value) = &change.value {
         put_value(&mut object, value);
     }
+    if change.withheld {
+        object.insert("withheld".to_owned(), true.into());
+    }
     let register = |(sort, value): &(hansa_client::Bytes, hansa_client::Bytes)| {
         let mut register = Map::new();
         put_bytes(&mut register, "sort", sort);
@@ -374,7 +382,7 @@ fn end_of(page: &ChangePage) -> Json {
     let lost = page.lost.iter().map(
         |it| json!({"region": it.region, "from_ms": it.from.map(unix_ms), "to_ms": unix_ms(it.to)}),
     );
-    json!({
+    let mut end = json!({
         "cursor": page.cursor.to_string(),
         "level": if page.stable { "stable" } else { page.receipt.level.name() },
         "served_by": page.receipt.served_by,
@@ -382,5 +390,9 @@ fn end_of(page: &ChangePage) -> Json {
         "again": page.again,
         "waits_for": page.waits_for,
         "lost": lost.collect::<Vec<_>>(),
-    })
+    });
+    if let Some(fields) = &page.projection {
+        end["projection"] = json!(fields);
+    }
+    end
 }

@@ -262,6 +262,7 @@ async fn restore(
     }
     let client = builder(reach).build().await?;
     let key = Key::from((&conflict.key, &conflict.sort));
+    check_whole_values(&client, &conflict.keyspace, &key).await?;
     let (keyspace, value) = (conflict.keyspace.clone(), conflict.value.clone());
     let call = match (force, value) {
         (false, value) => {
@@ -281,6 +282,34 @@ async fn restore(
         restored(output, &conflict, &written).map_err(Failure::afterwards),
         Code::Ok,
     )
+}
+
+/// Fails if the user may read only some fields of the register. The conflict then lacks the other fields, and restoring its value
+/// would delete them.
+async fn check_whole_values(
+    client: &hansa_client::Client,
+    keyspace: &str,
+    key: &Key,
+) -> Result<(), Failure> {
+    let read = client.get(keyspace, key.clone()).projected();
+    let mut outcome = read.clone().level(Consistency::Eventual).await;
+    // A grant can be limited to some levels.
+    if outcome
+        .as_ref()
+        .is_err_and(|it| it.reason() == "ACCESS_DENIED")
+    {
+        outcome = read.level(Consistency::Strong).await;
+    }
+    match outcome {
+        Ok(got) if got.projection.is_none() => Ok(()),
+        Err(error) if error.reason() != "NOT_JSON_OBJECT" => {
+            Err(Failure::Call(error, CONFLICT.to_owned()))
+        }
+        _ => Err(Failure::local(
+            "this user may read only some fields of the row, so a restore would delete the other \
+             fields: run the command as a user who may read all fields",
+        )),
+    }
 }
 
 fn restored(output: Output, conflict: &Conflict, written: &Written) -> Result<(), Failure> {

@@ -164,7 +164,8 @@ impl KvContext<'_> {
                 key,
                 kind,
                 sort_too,
-            } => read::get(self, key.or_sort(sort_too), kind).await,
+                fields,
+            } => read::get(self, key.or_sort(sort_too), kind, &fields).await,
             KvCommand::Contains(args) => read::contains(self, args).await,
             KvCommand::Put {
                 key,
@@ -205,7 +206,8 @@ impl KvContext<'_> {
                 sort_too,
                 range,
                 keys_only,
-            } => list::fields(self, key.or_sort(sort_too), &range, keys_only).await,
+                fields,
+            } => list::fields(self, key.or_sort(sort_too), &range, keys_only, &fields).await,
             KvCommand::Add { element, .. } => write::add(self, element).await,
             KvCommand::Remove { element, .. } => write::remove(self, element).await,
             KvCommand::Atomic(args) => atomic::run(self, args).await,
@@ -217,7 +219,7 @@ impl KvContext<'_> {
             KvCommand::Scan(args) => list::scan(self, args).await,
             KvCommand::Query(args) => list::scan(self, args.into_scan()?).await,
             KvCommand::Import(args) => import::run(self, &args).await,
-            KvCommand::Export { keyspaces } => export::run(self, keyspaces).await,
+            KvCommand::Export { keyspaces, fields } => export::run(self, keyspaces, &fields).await,
         }
     }
 

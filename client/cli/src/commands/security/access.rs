@@ -13,9 +13,11 @@
 //! 2. This file: reads and writes the rules, and reports the nodes that have not confirmed a change.
 //! 3. `plan.rs`: formats rules as a file, and lists the differences between two sets of rules.
 //! 4. `test.rs`: the `hansa access test` command.
+//! 5. `report.rs`: the `hansa access report` command.
 
 pub(crate) mod args;
 mod plan;
+mod report;
 mod test;
 
 use std::collections::BTreeMap;
@@ -73,6 +75,9 @@ pub(crate) async fn run(args: &ClusterCommandArgs<AccessCommand>) -> Result<Code
             revoke: Some(id),
             ..
         } => found.revoke(output, name, id).await,
+        AccessCommand::Report => {
+            report::run(output, &found.rules, &found.cluster, &found.nodes).await
+        }
         AccessCommand::Test(asked) => {
             let mut rules = found.rules.clone();
             if let Some(file) = &asked.file {
@@ -190,7 +195,8 @@ impl ClusterRules {
         let (mut next, yes) = (self.replaced_by(file)?, replaced.is_some());
         next.version = replaced.unwrap_or(next.version);
         let (changes, mut version) = (plan::changes(&self.rules, &next), self.rules.version);
-        let warnings = next.warnings();
+        let mut warnings = next.warnings();
+        warnings.extend(next.field_warnings(&self.cluster.names()?));
         for warning in &warnings {
             output.remark(&format!("warning: {warning}"));
         }

@@ -8,6 +8,7 @@ mod certificates;
 mod changes;
 mod consumers;
 mod erasure;
+mod fields;
 mod moves;
 mod residency;
 mod stored;

@@ -9,6 +9,7 @@ use hansa_client::{Etag, Unfinished};
 use super::import::args::ImportArgs;
 use super::level::{RequestedLevel, wanted};
 use super::range::{QueryArgs, RangeArgs, ScanArgs};
+use crate::commands::data::fields::FieldsOption;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{ttl, word};
@@ -128,6 +129,8 @@ Examples:
         /// Sort key; same as --sort
         #[arg(value_name = "SORT", conflicts_with = "sort")]
         sort_too: Option<String>,
+        #[command(flatten)]
+        fields: FieldsOption,
     },
     /// Write a register, or add a value to a key in a multi keyspace
     #[command(after_help = "\
@@ -299,6 +302,8 @@ Examples:
         /// Print the fields without their values
         #[arg(long, conflicts_with = "count")]
         keys_only: bool,
+        #[command(flatten)]
+        fields: FieldsOption,
     },
     /// Check whether a set contains an element; exits with code 1 if it does not
     #[command(after_help = "Example:\n  hansa kv contains carts alice 'TEA-01 x2' --level strong")]
@@ -368,6 +373,8 @@ Example:
         /// Names of the keyspaces to export
         #[arg(required = true)]
         keyspaces: Vec<String>,
+        #[command(flatten)]
+        fields: FieldsOption,
     },
 }
 

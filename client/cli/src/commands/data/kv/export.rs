@@ -2,8 +2,9 @@
 
 use std::io::{self, IsTerminal as _};
 
-use super::line::writes;
+use super::line::exported;
 use super::{KvContext, call, types};
+use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::bytes;
 use crate::terminal::progress::ProgressBar;
@@ -13,7 +14,11 @@ const PAGE_SIZE: u32 = 1000;
 
 /// Scans the keyspaces page by page and prints their rows. The export is not a snapshot: each row appears as it was when its page was
 /// read.
-pub(super) async fn run(work: &KvContext<'_>, keyspaces: Vec<String>) -> Result<Code, Failure> {
+pub(super) async fn run(
+    work: &KvContext<'_>,
+    keyspaces: Vec<String>,
+    fields: &FieldsOption,
+) -> Result<Code, Failure> {
     let known = types::keyspaces(&work.options.reach).await;
     let mut estimates = known.iter().filter(|it| it.r#type == "distinct");
     if let Some(estimate) = estimates.find(|it| keyspaces.contains(&it.name)) {
@@ -27,11 +32,18 @@ pub(super) async fn run(work: &KvContext<'_>, keyspaces: Vec<String>) -> Result<
     // Show a progress bar only if the output is redirected. On a terminal, the printed rows already show the progress.
     let bar = (!io::stdout().is_terminal()).then(ProgressBar::new);
     let (mut rows, all) = (0, keyspaces.len() as u64 * 1000);
+    let mut withheld = 0;
     for (before, keyspace) in keyspaces.into_iter().enumerate() {
-        let mut pages = call!(work, scan(&keyspace)).page_size(PAGE_SIZE).pages();
+        let scan = fields.apply(call!(work, scan(&keyspace)));
+        let mut pages = scan.page_size(PAGE_SIZE).projected().pages();
         while let Some(page) = pages.next().await {
             let page = page.map_err(|error| Failure::Call(error, keyspace.clone()))?;
-            let writes = page.rows.iter().flat_map(|row| writes(&keyspace, row));
+            let projection = page.projection.as_deref();
+            let writes = page
+                .rows
+                .iter()
+                .flat_map(|row| exported(&keyspace, row, projection));
+            withheld += page.rows.iter().filter(|row| row.value.is_none()).count();
             let lines = writes.map(|write| format!("{write}\n"));
             bytes(lines.collect::<String>().as_bytes())?;
             rows += page.rows.len();
@@ -42,6 +54,13 @@ pub(super) async fn run(work: &KvContext<'_>, keyspaces: Vec<String>) -> Result<
                 });
             }
         }
+    }
+    drop(bar);
+    if withheld > 0 {
+        work.output.remark(&format!(
+            "warning: {withheld} value(s) are withheld, because the export is limited to some \
+             fields and they are not JSON objects"
+        ));
     }
     Ok(Code::Ok)
 }

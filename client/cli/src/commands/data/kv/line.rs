@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use hansa_client::{Bytes, Field, Key, Row, Value};
+use hansa_client::{Bytes, Field, Key, ProjectedRow, Row, Value};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -29,6 +29,7 @@ struct Line {
     element_base64: Option<String>,
     amount: Option<Json>,
     expires_at_ms: Option<Json>,
+    projection: Option<Vec<String>>,
     #[serde(default, rename = "home")]
     _home: Option<String>,
 }
@@ -66,6 +67,17 @@ pub(crate) fn read(text: &str, begins: Option<u64>) -> Result<Write, String> {
         return Err(advice.to_owned());
     }
     let line: Line = serde_json::from_str(text).map_err(|error| json_error(&error, begins))?;
+    if line.op == "withheld" {
+        let advice = "the export does not contain this row's value, which was withheld: remove the \
+             line, or export all fields";
+        return Err(advice.to_owned());
+    }
+    if line.projection.is_some() {
+        let advice = "the value has only the fields in `projection`, so importing it would delete the \
+             register's other fields: export all fields, or remove `projection` from the lines to \
+             accept that";
+        return Err(advice.to_owned());
+    }
     let key = bytes("key", line.key, line.key_base64)?.ok_or("`key` is missing")?;
     let sort = bytes("sort", line.sort, line.sort_base64)?.unwrap_or_default();
     let value = bytes("value", line.value, line.value_base64)?;
@@ -157,8 +169,33 @@ fn bytes(
     }
 }
 
+/// The lines of an export for one row. A register's line is marked if its value is withheld or limited to the fields in `projection`,
+/// so that [`read`] does not take it for the whole value. Each field of a map is a whole row.
+pub(crate) fn exported(
+    keyspace: &str,
+    row: &ProjectedRow,
+    projection: Option<&[String]>,
+) -> Vec<Json> {
+    let Some(row) = row.to_row() else {
+        return vec![line_object(
+            keyspace,
+            &row.key,
+            row.field.as_ref(),
+            "withheld",
+            |_| {},
+        )];
+    };
+    let mut lines = writes(keyspace, &row);
+    if let Some(fields) = projection.filter(|_| row.field.is_none()) {
+        for object in &mut lines {
+            object["projection"] = serde_json::json!(fields);
+        }
+    }
+    lines
+}
+
 /// The writes that recreate a row. A row with several concurrent values (*siblings*) needs one write for each value.
-pub(crate) fn writes(keyspace: &str, row: &Row) -> Vec<Json> {
+fn writes(keyspace: &str, row: &Row) -> Vec<Json> {
     let put = |value: &Bytes| {
         write(keyspace, row, "put", |object| {
             put_bytes(object, "value", value);
@@ -183,13 +220,23 @@ pub(crate) fn writes(keyspace: &str, row: &Row) -> Vec<Json> {
 }
 
 fn write(keyspace: &str, row: &Row, op: &str, what: impl FnOnce(&mut Map<String, Json>)) -> Json {
+    line_object(keyspace, &row.key, row.field.as_ref(), op, what)
+}
+
+fn line_object(
+    keyspace: &str,
+    key: &Key,
+    field: Option<&Field>,
+    op: &str,
+    what: impl FnOnce(&mut Map<String, Json>),
+) -> Json {
     let mut object = Map::new();
     object.insert("keyspace".to_owned(), keyspace.into());
-    put_bytes(&mut object, "key", &row.key.partition);
-    if !row.key.sort.is_empty() {
-        put_bytes(&mut object, "sort", &row.key.sort);
+    put_bytes(&mut object, "key", &key.partition);
+    if !key.sort.is_empty() {
+        put_bytes(&mut object, "sort", &key.sort);
     }
-    if let Some((_, name)) = row.field.as_ref().map(Field::parts) {
+    if let Some((_, name)) = field.map(Field::parts) {
         put_bytes(&mut object, "field", name);
     }
     what(&mut object);
@@ -316,6 +363,14 @@ mod tests {
     fn invalid_lines_get_specific_errors() {
         for (line, part) in [
             ("{", "EOF"),
+            (
+                r#"{"keyspace":"p","key":"k","op":"withheld"}"#,
+                "was withheld",
+            ),
+            (
+                r#"{"keyspace":"p","key":"k","op":"put","value":"{}","projection":["a"]}"#,
+                "other fields",
+            ),
             ("# profiles", "expected a JSON object"),
             ("[", "expected a JSON object"),
             (

@@ -1,15 +1,19 @@
 //! `members`, `fields` and `scan`: print results page by page, until the end or the limit is reached.
 
 use hansa_client::{
-    Bytes, Count, Field, Key, Keys, Page, Paged, Pages, Receipt, Row, RowKey, Value,
+    Bytes, Count, Field, Key, Keys, Members, Paged, Pages, ProjectedPage, ProjectedRow, Receipt,
+    RowKey, Value,
 };
 use serde_json::{Map, Value as Json};
 
 use super::args::KeyArgs;
 use super::range::{RangeArgs, ScanArgs, page_size};
 use super::{KvContext, call};
+use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::{Code, Failure};
-use crate::terminal::output::{Style, put_bytes, put_expiry, put_value, receipt, show_value};
+use crate::terminal::output::{
+    Style, WITHHELD, projected_receipt, put_bytes, put_expiry, put_value, receipt, show_value,
+};
 use crate::terminal::text::Encoding;
 
 pub(super) async fn members(
@@ -60,7 +64,7 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
         None if key.partition.is_empty() && key.sort.is_empty() => call!(work, scan(args.keyspace)),
         None => call!(work, scan_key(args.keyspace, key)),
     };
-    let call = args.range.apply(encoding, call)?;
+    let call = args.range.apply(encoding, args.fields.apply(call))?;
     if args.range.count {
         return print_count(work, &args.range, &call.count().await?);
     }
@@ -77,15 +81,16 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
     // With `--conflicts`, this command filters the rows after it has fetched them, and may discard most of them. Request full pages in
     // that case, even if `--limit` is small.
     let size = page_size(limit.filter(|_| !conflicts));
-    let pages: Pages<Page> = call.page_size(size).pages();
-    let show = |row: &Row| show_row(encoding, row);
+    let pages = call.page_size(size).projected().pages();
+    let show = |row: &ProjectedRow| show_row(encoding, row);
     let shape = ItemFormat {
         head: &["key", "sort", "element", "value", "etag"],
         show: &show,
         object: &row_object,
     };
-    let take = |mut page: Page| {
-        let several = |row: &Row| matches!(&row.value, Value::Siblings(it) if it.len() > 1);
+    let take = |mut page: ProjectedPage| {
+        let several =
+            |row: &ProjectedRow| matches!(&row.value, Some(Value::Siblings(it)) if it.len() > 1);
         page.rows.retain(|row| !conflicts || several(row));
         (page.rows, page.receipt)
     };
@@ -98,6 +103,7 @@ pub(super) async fn fields(
     args: KeyArgs,
     range: &RangeArgs,
     keys_only: bool,
+    selected: &FieldsOption,
 ) -> Result<Code, Failure> {
     if args.field.is_some() {
         let advice =
@@ -106,7 +112,7 @@ pub(super) async fn fields(
     }
     let call = call!(work, fields(&args.keyspace, work.key(&args)?));
     let (encoding, limit) = (work.encoding, range.limit);
-    let call = range.apply(encoding, call)?;
+    let call = range.apply(encoding, selected.apply(call))?;
     if range.count {
         return print_count(work, range, &call.count().await?);
     }
@@ -115,10 +121,10 @@ pub(super) async fn fields(
         let head = ["field", "type", "element"];
         return list_keys(work, call.keys_only().pages(), limit, &head, &show).await;
     }
-    let pages = call.pages();
-    let show = |row: &Row| {
+    let pages = call.projected().pages();
+    let show = |row: &ProjectedRow| {
         let mut cells = field_cells(encoding, row.field.as_ref(), row.element.as_ref());
-        cells.extend([show_value(encoding, &row.value), row.etag.to_string()]);
+        cells.extend([value_cell(encoding, row), row.etag.to_string()]);
         cells
     };
     let shape = ItemFormat {
@@ -195,9 +201,16 @@ fn key_cells(
     ]
 }
 
-fn show_row(encoding: Encoding, row: &Row) -> Vec<String> {
+fn value_cell(encoding: Encoding, row: &ProjectedRow) -> String {
+    match &row.value {
+        Some(value) => show_value(encoding, value),
+        None => WITHHELD.to_owned(),
+    }
+}
+
+fn show_row(encoding: Encoding, row: &ProjectedRow) -> Vec<String> {
     let mut cells = key_cells(encoding, &row.key, row.field.as_ref(), row.element.as_ref());
-    cells.extend([show_value(encoding, &row.value), row.etag.to_string()]);
+    cells.extend([value_cell(encoding, row), row.etag.to_string()]);
     cells
 }
 
@@ -217,9 +230,14 @@ fn key_object(key: &Key, field: Option<&Field>, element: Option<&Bytes>) -> Map<
     object
 }
 
-fn row_object(row: &Row) -> Json {
+fn row_object(row: &ProjectedRow) -> Json {
     let mut object = key_object(&row.key, row.field.as_ref(), row.element.as_ref());
-    put_value(&mut object, &row.value);
+    match &row.value {
+        Some(value) => put_value(&mut object, value),
+        None => {
+            object.insert("withheld".to_owned(), true.into());
+        }
+    }
     put_expiry(&mut object, row.expires_at);
     object.insert("etag".to_owned(), row.etag.to_string().into());
     object.into()
@@ -232,8 +250,26 @@ struct ItemFormat<'a, T> {
     object: &'a dyn Fn(&T) -> Json,
 }
 
+/// A page that [`list`] can print.
+trait Listing: Paged {
+    /// The fields to which the page's values were limited.
+    fn projection(&self) -> Option<Vec<String>> {
+        None
+    }
+}
+
+impl Listing for Members {}
+
+impl Listing for Keys {}
+
+impl Listing for ProjectedPage {
+    fn projection(&self) -> Option<Vec<String>> {
+        self.projection.clone()
+    }
+}
+
 /// Prints items as they arrive. A table and the single object of `-o json` are printed only after the last item.
-async fn list<R: Paged, T>(
+async fn list<R: Listing, T>(
     work: &KvContext<'_>,
     mut pages: Pages<R>,
     limit: Option<usize>,
@@ -243,10 +279,13 @@ async fn list<R: Paged, T>(
     let limit = limit.unwrap_or(usize::MAX);
     let (mut count, mut kept, mut rows) = (0, Vec::new(), Vec::new());
     let mut joined: Option<Receipt> = None;
+    let mut projection = None;
     while count < limit
         && let Some(page) = pages.next().await
     {
-        let (mut items, page_receipt) = take(page?);
+        let page = page?;
+        projection = page.projection().or(projection);
+        let (mut items, page_receipt) = take(page);
         items.truncate(limit - count);
         count += items.len();
         match work.output.style {
@@ -270,7 +309,9 @@ async fn list<R: Paged, T>(
     }
     match work.output.style {
         Style::Json => {
-            let receipt = joined.as_ref().map(receipt);
+            let receipt = joined
+                .as_ref()
+                .map(|it| projected_receipt(it, projection.as_deref()));
             let whole = serde_json::json!({"rows": kept, "receipt": receipt});
             work.output.json(&whole)?;
         }
@@ -278,7 +319,8 @@ async fn list<R: Paged, T>(
         _ => {}
     }
     if let Some(receipt) = &joined {
-        work.output.explain_list(work.options.explain, receipt);
+        work.output
+            .explain_list(work.options.explain, receipt, projection.as_deref());
     }
     Ok(Code::Ok)
 }

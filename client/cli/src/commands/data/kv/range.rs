@@ -3,6 +3,7 @@
 use clap::Args;
 use hansa_client::{Call, Paged};
 
+use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::Failure;
 use crate::terminal::text::Encoding;
 
@@ -94,6 +95,8 @@ pub(crate) struct ScanArgs {
     /// Print each partition key once
     #[arg(long, conflicts_with_all = ["key", "count", "keys_only"])]
     pub(super) partition_keys: bool,
+    #[command(flatten)]
+    pub(super) fields: FieldsOption,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -110,6 +113,8 @@ pub(crate) struct QueryArgs {
     /// Print the keys of the rows without their values
     #[arg(long, conflicts_with = "count")]
     keys_only: bool,
+    #[command(flatten)]
+    fields: FieldsOption,
 }
 
 impl QueryArgs {
@@ -129,6 +134,7 @@ impl QueryArgs {
             range: self.range,
             keys_only: self.keys_only,
             partition_keys: false,
+            fields: self.fields,
         })
     }
 }

@@ -7,25 +7,28 @@ use serde_json::{Map, json};
 
 use super::args::{ElementArgs, FieldKind, KeyArgs};
 use super::{KvContext, call};
+use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
-use crate::terminal::output::{put_bytes, put_found, receipt};
+use crate::terminal::output::{projected_receipt, put_bytes, put_found, receipt};
 
 /// Prints a register's bytes, a counter's total, or a row's concurrent values (*siblings*).
 pub(super) async fn get(
     work: &KvContext<'_>,
     args: KeyArgs,
     kind: Option<FieldKind>,
+    fields: &FieldsOption,
 ) -> Result<Code, Failure> {
     let key = work.key(&args)?;
     let call = call!(work, get(&args.keyspace, key.clone()));
+    let call = work.on_field(call, &args, kind.unwrap_or_default().of())?;
+    let projected = fields.apply(call).fenced().projected().await?;
+    let projection = projected.projection.as_deref();
     let Fenced {
         reply: got, fence, ..
-    } = work
-        .on_field(call, &args, kind.unwrap_or_default().of())?
-        .fenced()
-        .await?;
+    } = projected.reply;
     let explain = work.options.explain;
     work.output.explain(explain, &got.receipt);
+    work.output.explain_projection(explain, projection);
     work.output.explain_expiry(explain, got.found.expires_at);
     work.output.explain_fence(explain, fence);
     let found = got.found.value.is_some();
@@ -40,7 +43,10 @@ pub(super) async fn get(
             put_bytes(&mut object, "field", &work.encoding.decode(field)?);
         }
         put_found(&mut object, &got.found, fence);
-        object.insert("receipt".to_owned(), receipt(&got.receipt));
+        object.insert(
+            "receipt".to_owned(),
+            projected_receipt(&got.receipt, projection),
+        );
         work.output.json(&object.into())
     } else {
         match got.found.value {

@@ -68,6 +68,9 @@ Examples:
     /// Check whether a user has a permission and which role grants it; exits with code 1 if denied
     #[command(after_help = "Example:\n  hansa access test checkout put carts eu/17 --from us-east")]
     Test(TestArgs),
+    /// List the users of each purpose, with the keyspaces, prefixes and fields that they may use
+    #[command(after_help = "Example:\n  hansa access report -o json > report.json")]
+    Report,
 }
 
 #[derive(Args, Debug)]

@@ -1,14 +1,16 @@
 //! `hansa access test`: checks whether a user has a permission, using the same functions as a node.
 
+use std::collections::BTreeSet;
+
 use hansa_node::access::ROOT;
 use hansa_node::settings::Names;
-use hansa_node::unstable::{Need, Rules, User, Verb};
+use hansa_node::unstable::{Grant, Need, Rules, User, Verb};
 use serde_json::json;
 
 use super::args::TestArgs;
 use crate::connect::nodes::ClusterInfo;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, show_names};
 
 pub(super) fn run(
     output: Output,
@@ -78,13 +80,33 @@ pub(super) fn run(
     } else {
         ("no", Code::No)
     };
-    code_after_printing(
-        output.either(
-            &json!({"allowed": allowed, "why": why}),
-            &format!("{word}: {why}\n"),
-        ),
-        code,
-    )
+    let (mut json, mut text) = (
+        json!({"allowed": allowed, "why": why}),
+        format!("{word}: {why}\n"),
+    );
+    let limited = user.filter(|_| allowed && asked.name != ROOT);
+    let fields = limited.and_then(|user| {
+        let grants = user
+            .roles
+            .iter()
+            .filter_map(|it| rules.roles.get(it))
+            .flatten();
+        allowed_fields(grants.filter(|it| it.covers(&asked.name, &names, from, need)))
+    });
+    if let Some(fields) = fields {
+        text += &format!("only these fields: {}\n", show_names(&fields));
+        json["fields"] = json!(fields);
+    }
+    code_after_printing(output.either(&json, &text), code)
+}
+
+/// The union of the grants' fields. `None` if a grant covers all fields.
+fn allowed_fields<'a>(grants: impl Iterator<Item = &'a Grant>) -> Option<Vec<String>> {
+    let mut union = BTreeSet::new();
+    for grant in grants {
+        union.extend(grant.fields.clone()?);
+    }
+    Some(union.into_iter().collect())
 }
 
 /// Fails if the access rules assign the user to a region that the cluster does not have. Grants can depend on the user's region, so
