@@ -17,6 +17,7 @@ use serde::Deserialize;
 
 use crate::capture::Backup;
 use crate::connect::ConnectionOptions;
+use crate::fields::Fields;
 use crate::file::read_text;
 use crate::follow::Source;
 use crate::health::{BackupGauges, Health};
@@ -108,6 +109,7 @@ impl Config {
                 key_prefix: String::new(),
                 health: Health::new(name),
                 pseudonyms: None,
+                fields: Fields::default(),
             };
             if let Some(text) = warning(&settings) {
                 source.health.log(&text);

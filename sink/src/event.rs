@@ -23,7 +23,7 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    /// Returns `None` for a delete, an expiration, and a row without a value, such as a set element or a flag.
+    /// Returns `None` for a delete, an expiration, a withheld value, and a row without a value, such as a set element or a flag.
     pub(crate) fn of(change: &Change) -> Option<Payload> {
         let json = |it: Json| Some(Payload::Json(it.to_string().into()));
         match &change.value {
@@ -123,6 +123,7 @@ pub(crate) fn attributes(keyspace: &str, change: &Change) -> Vec<(&'static str, 
     all.extend(field(change).map(|it| ("field", json!(text(&it)))));
     all.extend(change.element.iter().map(|it| ("element", json!(text(it)))));
     all.extend(change.expires_at.map(|it| ("expires", json!(time(it)))));
+    all.extend(change.withheld.then_some(("withheld", Json::Bool(true))));
     all
 }
 

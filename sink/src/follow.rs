@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use hansa_client::{Applied, Change, ChangePage, Changes, Client, Error, Start};
 
+use crate::fields::Fields;
 use crate::health::{Dependency, Health};
 use crate::pseudonym::Pseudonyms;
 pub(crate) use history::{HistoryProbe, STABLE_LAG, cursor_time_ms, is_caught_up, is_too_old};
@@ -24,6 +25,7 @@ pub(crate) struct Source {
     pub(crate) health: Arc<Health>,
     /// `None` if the sink delivers the real keys.
     pub(crate) pseudonyms: Option<Arc<Pseudonyms>>,
+    pub(crate) fields: Fields,
 }
 
 /// Reads pages of changes, and retries after temporary errors.
@@ -62,9 +64,13 @@ impl Source {
     }
 
     fn changes(&self, client: &Client) -> Changes {
-        client
+        let changes = client
             .changes(&self.keyspace)
-            .key_prefix(self.key_prefix.clone())
+            .key_prefix(self.key_prefix.clone());
+        match &self.fields.requested {
+            Some(names) => changes.fields(names),
+            None => changes,
+        }
     }
 }
 
@@ -80,6 +86,7 @@ impl Follower<'_> {
                 .context("the change stream ended unexpectedly")?
             {
                 Ok(mut page) => {
+                    self.source.fields.check(page.projection.as_deref())?;
                     for change in &mut page.changes {
                         self.source.hide_keys(change);
                     }

@@ -154,6 +154,7 @@ async fn feed(
     let (mut committed_at, mut saved_at) = (None::<Instant>, Instant::now());
     let (mut buffered, mut bytes) = (Vec::<Change>::new(), 0);
     loop {
+        saved.match_fields(page.projection.as_deref())?;
         bytes += page.changes.iter().map(columns::bytes).sum::<usize>();
         buffered.append(&mut page.changes);
         let is_due = Instant::now() >= due;

@@ -37,6 +37,7 @@ mod config;
 mod connect;
 mod detect;
 mod event;
+mod fields;
 mod file;
 mod follow;
 mod health;

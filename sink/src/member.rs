@@ -173,6 +173,9 @@ impl<D: Destination> Member<D> {
             .consumer(&self.source.keyspace, &self.source.name)
             .answer_within(self.membership.timeout + ANSWER_MARGIN)
             .max_per_key(self.membership.batch_per_key);
+        if let Some(names) = &self.source.fields.requested {
+            consumer = consumer.fields(names);
+        }
         // The first pull returns at once, so that the destination is prepared even if there are no changes.
         let mut wait = Duration::ZERO;
         loop {
@@ -193,6 +196,11 @@ impl<D: Destination> Member<D> {
                     continue;
                 }
             };
+            let projection = deliveries.first().and_then(|it| it.projection.as_deref());
+            if let Err(error) = self.source.fields.check(projection) {
+                self.release(&consumer, deliveries).await?;
+                return Err(error);
+            }
             for delivery in &mut deliveries {
                 self.source.hide_keys(&mut delivery.change);
             }

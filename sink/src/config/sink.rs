@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use crate::capture::Backup;
 use crate::detect::AlertRule;
+use crate::fields::Fields;
 use crate::follow::Source;
 use crate::health::Health;
 use crate::kafka::Topic;
@@ -142,10 +143,13 @@ struct Followed {
     keyspace: String,
     /// Reads only the partition keys that start with this prefix. Default: all keys.
     key_prefix: Option<String>,
+    /// Reads only [these fields](../build/sinks.md#deliver-only-some-fields) of maps and JSON values. Default: all that
+    /// the user may read.
+    fields: Option<Vec<String>>,
     /// Webhook: a table of top-level fields of JSON values, each with one accepted value or a list of them. A change
     /// must match every field. A delete has no value, so it never matches. Default: all changes.
     #[serde(rename = "match")]
-    fields: Option<BTreeMap<String, serde_json::Value>>,
+    filter: Option<BTreeMap<String, serde_json::Value>>,
     /// Webhook and Kafka: where a new consumer starts. `"rows"` delivers the existing rows first, and `"now"` skips
     /// them. Default: `"now"` for webhooks, `"rows"` for Kafka.
     start: Option<Beginning>,
@@ -175,12 +179,19 @@ impl Sink {
     pub(super) fn source(&self) -> anyhow::Result<Source> {
         let file = self.pseudonym_secret_file.as_deref();
         let pseudonyms = file.map(Pseudonyms::read).transpose()?;
+        let matched = self.from.filter.iter().flat_map(|it| it.keys().cloned());
+        let counted = self
+            .count
+            .as_ref()
+            .and_then(|it| it.by.strip_prefix("value."));
+        let required = matched.chain(counted.map(str::to_owned)).collect();
         Ok(Source {
             name: self.name.clone(),
             keyspace: self.from.keyspace.clone(),
             key_prefix: self.from.key_prefix.clone().unwrap_or_default(),
             health: Health::new(&self.name),
             pseudonyms: pseudonyms.map(Arc::new),
+            fields: Fields::new(self.from.fields.clone(), required)?,
         })
     }
 
@@ -194,13 +205,19 @@ impl Sink {
                 from.keyspace
             ));
         }
-        if from.fields.as_ref().is_some_and(BTreeMap::is_empty) {
+        if from.filter.as_ref().is_some_and(BTreeMap::is_empty) {
             warnings.push("warning: `match` is empty, so it accepts every change".to_owned());
         }
         if let (Some(_), Some(keyspace)) = (&self.pseudonym_secret_file, &self.dead_letters) {
             warnings.push(format!(
                 "warning: the nodes store dead letters with their real keys, so do not let the \
                  readers of the pseudonyms read the keyspace `{keyspace}`"
+            ));
+        }
+        if let (Some(_), Some(keyspace)) = (&from.fields, &self.dead_letters) {
+            warnings.push(format!(
+                "warning: `fields` does not apply to dead letters, so the keyspace `{keyspace}` can \
+                 contain other fields"
             ));
         }
         warnings
@@ -238,7 +255,7 @@ impl Sink {
             ("tries", self.tries.is_some()),
             ("kafka", self.kafka.is_some()),
             ("prune", self.prune.is_some()),
-            ("match", self.from.fields.is_some()),
+            ("match", self.from.filter.is_some()),
             ("start", self.from.start.is_some()),
             ("slices", self.from.slices.is_some()),
         ] {
@@ -315,7 +332,7 @@ impl Sink {
             );
             (membership.batch, membership.workers) = (1, STRUCTURED_WORKERS);
         }
-        let filter = Filter::new(self.from.fields.as_ref().unwrap_or(&BTreeMap::new()))?;
+        let filter = Filter::new(self.from.filter.as_ref().unwrap_or(&BTreeMap::new()))?;
         let file = self.secret_file.as_ref();
         let secrets =
             Secrets::read(file.context("webhook requests must be signed: set `secret_file`")?)?;

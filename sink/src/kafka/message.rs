@@ -94,7 +94,7 @@ impl Message {
         if self.is_tombstone {
             return record;
         }
-        // An element of a set has no data, and gets an empty value so that it is not a tombstone.
+        // An element of a set and a withheld value have no data, and get an empty value so that they are not tombstones.
         record.payload(self.data.as_ref().map_or(&[][..], Payload::bytes))
     }
 }

@@ -55,6 +55,8 @@ pub(super) struct Mark {
     pub(super) key_prefix: String,
     /// Identifies the secret of the table's pseudonyms. `None` if the table has real keys.
     pub(super) pseudonym_scope: Option<String>,
+    /// The fields to which the table's values are limited, as a JSON array. `None` if the values are whole.
+    fields: Option<String>,
     /// Empty if the sink has not read anything yet. It is encrypted if the table has pseudonyms.
     pub(super) cursor: String,
     /// The number of changes in the table.
@@ -87,6 +89,7 @@ impl Mark {
             keyspace: keyspace.to_owned(),
             key_prefix: key_prefix.to_owned(),
             pseudonym_scope: None,
+            fields: None,
             cursor: String::new(),
             position: 0,
             id: short_id(Uuid::new_v4()),
@@ -117,6 +120,31 @@ impl Mark {
             "the table contains {problem}, so the sink did not commit: {fix}, or set `to` to a new \
              location"
         )
+    }
+
+    /// Checks that a page has the same fields as the table. The first page, which is committed at once, sets the table's fields.
+    pub(super) fn match_fields(&mut self, projection: Option<&[String]>) -> anyhow::Result<()> {
+        let fields = projection.map(|it| {
+            let mut names = it.to_vec();
+            names.sort();
+            Json::from(names).to_string()
+        });
+        if self.is_initial() {
+            self.fields = fields;
+            return Ok(());
+        }
+        let describe = |fields: Option<&str>| match fields {
+            Some(list) => format!("the fields {list}"),
+            None => "all fields".to_owned(),
+        };
+        ensure!(
+            self.fields == fields,
+            "the table contains {}, but the sink now receives {}, so the sink did not commit: \
+             restore `fields` and the grants of the sink's user, or set `to` to a new location",
+            describe(self.fields.as_deref()),
+            describe(fields.as_deref())
+        );
+        Ok(())
     }
 
     pub(super) fn is_initial(&self) -> bool {
@@ -153,6 +181,7 @@ impl Mark {
         ];
         let scope = self.pseudonym_scope.as_deref();
         fields.extend(scope.map(|it| ("pseudonym_scope", text(it))));
+        fields.extend(self.fields.as_deref().map(|it| ("fields", text(it))));
         let fields = StructArray::try_from(fields)?;
         let row = RecordBatch::try_from_iter([("hansa", Arc::new(fields) as ArrayRef)])?;
         let schema = StructType::try_from_arrow(row.schema())?;

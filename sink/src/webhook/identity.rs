@@ -79,6 +79,7 @@ impl RequestIds {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fields::Fields;
     use crate::health::Health;
 
     fn ids(name: &str, mode: Mode) -> RequestIds {
@@ -88,6 +89,7 @@ mod tests {
             key_prefix: String::new(),
             health: Health::new(name),
             pseudonyms: None,
+            fields: Fields::default(),
         };
         RequestIds::new(&source, mode)
     }

@@ -92,7 +92,7 @@ impl Topic {
     }
 }
 
-fn header(message: &OwnedMessage, name: &str) -> Option<String> {
+pub(crate) fn header(message: &OwnedMessage, name: &str) -> Option<String> {
     let header = message.headers()?.iter().find(|it| it.key == name)?;
     String::from_utf8(header.value?.to_vec()).ok()
 }

@@ -8,6 +8,7 @@
 
 mod backup;
 mod detect;
+mod fields;
 mod history;
 mod import;
 mod kafka;

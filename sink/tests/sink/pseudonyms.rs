@@ -17,7 +17,7 @@ const SETTING: &str = "pseudonym_secret_file = \"pseudonym.secret\"\n";
 const MARKER: &str = "lovelace";
 
 /// The contents of all files in and below a directory, as text.
-fn contents(folder: &Path) -> String {
+pub(crate) fn contents(folder: &Path) -> String {
     let mut text = String::new();
     for entry in fs::read_dir(folder).into_iter().flatten() {
         let path = entry.unwrap().path();
