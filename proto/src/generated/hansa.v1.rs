@@ -38,6 +38,11 @@ pub struct RequestOptions {
     /// Makes a Get conditional. If the row is found and has this etag, the reply omits its contents.
     #[prost(bytes = "bytes", tag = "16")]
     pub unless_etag: ::prost::bytes::Bytes,
+    /// Limits a read to these fields of a map, or to these top-level members of a register that holds a JSON object.
+    /// Empty for all fields that the caller's grants allow. A node older than 0.3.0 ignores this option, so check
+    /// `Receipt.projection`.
+    #[prost(string, repeated, tag = "17")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One entry in a read's ranked list of consistency preferences.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -162,6 +167,17 @@ pub struct Receipt {
     /// the node skipped the wish because a majority of regions cannot respond within its time limit.
     #[prost(string, repeated, tag = "13")]
     pub missed_wishes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Present if the reply was limited to some fields, by `RequestOptions.fields` or by the caller's grants.
+    #[prost(message, optional, tag = "16")]
+    pub projection: ::core::option::Option<Projection>,
+}
+/// The fields to which a reply was limited.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Projection {
+    /// In order. If the caller's grants differ by key prefix, a row may have only some of these fields, and a row
+    /// under a grant without `fields` is complete.
+    #[prost(string, repeated, tag = "1")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A field of a map, identified by its type and name. Fields with the same name but different types are
 /// different fields. A field name and a set element can total at most 4096 bytes.
@@ -693,6 +709,9 @@ pub struct ScanRow {
     /// The field, if the row belongs to a map keyspace.
     #[prost(message, optional, tag = "9")]
     pub field: ::core::option::Option<Field>,
+    /// Whether the value is left out, because the reply is limited to some fields and the value is not a JSON object.
+    #[prost(bool, tag = "10")]
+    pub withheld: bool,
     #[prost(oneof = "scan_row::Content", tags = "4, 5, 8")]
     pub content: ::core::option::Option<scan_row::Content>,
 }
@@ -970,6 +989,9 @@ pub struct Change {
     /// The region in which the write was made.
     #[prost(string, tag = "13")]
     pub region: ::prost::alloc::string::String,
+    /// Whether the value is left out, because the reply is limited to some fields and the value is not a JSON object.
+    #[prost(bool, tag = "16")]
+    pub withheld: bool,
     #[prost(oneof = "change::Content", tags = "6, 7, 8, 15")]
     pub content: ::core::option::Option<change::Content>,
 }
@@ -3767,6 +3789,13 @@ pub struct Conflict {
     /// value.
     #[prost(bytes = "bytes", tag = "11")]
     pub winner_etag: ::prost::bytes::Bytes,
+    /// Whether the caller's grants limit the losing value to some fields. Do not restore such a value, because that would
+    /// delete the other fields. `value_bytes` is then the length of `value`, or 0 if the reply has no value.
+    #[prost(bool, tag = "12")]
+    pub projected: bool,
+    /// Whether the requested value is left out, because it is limited to some fields and is not a JSON object.
+    #[prost(bool, tag = "13")]
+    pub withheld: bool,
 }
 /// One of the two writes in a conflict.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
