@@ -35,7 +35,7 @@ pub(super) enum StreamPosition {
 }
 
 pub(super) enum Reader {
-    Hansa(Changes),
+    Hansa(Box<Changes>),
     Etcd(Streaming<pb::WatchResponse>),
     Redis(StreamFollower),
 }
@@ -123,7 +123,7 @@ impl Writer {
                 Writer::Hansa(_, address) => {
                     let client = hansa(*address).await?;
                     for _ in sharing {
-                        readers.push(Reader::Hansa(begun(&client).await?.0));
+                        readers.push(Reader::Hansa(Box::new(begun(&client).await?.0)));
                     }
                 }
                 Writer::Etcd(_, address) => {
@@ -160,7 +160,7 @@ impl Writer {
     pub(super) async fn reader_from(&self, mark: &StreamPosition) -> Result<Reader> {
         match (self, mark) {
             (Writer::Hansa(client, _), StreamPosition::Cursor(cursor)) => Ok(Reader::Hansa(
-                client.changes(REGISTERS).from(cursor.clone()),
+                Box::new(client.changes(REGISTERS).from(cursor.clone())),
             )),
             (Writer::Etcd(channel, _), StreamPosition::Revision(revision)) => {
                 watch(channel.clone(), *revision).await
