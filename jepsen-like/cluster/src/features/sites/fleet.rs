@@ -49,13 +49,15 @@ shards = 4
 replicas = 1
 "#;
 
-/// The role of all sites. They share the rows under [`checks::SHARED`].
+/// The role of all sites, which share the rows under [`checks::SHARED`]. The run reads the metrics without credentials.
 const ROLE: &str = r#"roles.shop = [
   { may = ["download"], keyspace = "catalog", prefix = "all/" },
   { may = ["download"], keyspace = "catalog", prefix = "{user}/" },
   { may = ["upload"], keyspace = "orders", prefix = "{user}/" },
   { may = ["download", "upload"], keyspace = "stock", prefix = "all/" },
 ]
+roles.monitor = [{ may = ["metrics"] }]
+users.anonymous = { roles = ["monitor"] }
 "#;
 
 /// The length of the hub's change history.
