@@ -225,7 +225,8 @@ impl Pass {
         if self.is_cancelled() {
             bail!("the sink is stopping");
         }
-        let count = self.table.vacuum(self.now_ms, self.folder.as_deref())?;
+        let (clock, folder) = (|| now_ms() as i64, self.folder.as_deref());
+        let count = self.table.vacuum(self.now_ms, clock, folder)?;
         if count > 0 {
             self.source
                 .health

@@ -113,17 +113,25 @@ fn retention(snapshot: &SnapshotRef) -> anyhow::Result<Duration> {
 
 impl Table {
     /// Updates the ledger, deletes the files that are due, and returns their number. `folder` is the directory of a local table.
-    pub(super) fn vacuum(&self, now_ms: i64, folder: Option<&Path>) -> anyhow::Result<usize> {
+    ///
+    /// `confirmed_ms` is the time that the cluster has confirmed, and decides which files are due. It can be days old after a
+    /// long compaction or a pause, so the retention of a file starts at the current time, which `clock` returns.
+    pub(super) fn vacuum(
+        &self,
+        confirmed_ms: i64,
+        clock: impl Fn() -> i64,
+        folder: Option<&Path>,
+    ) -> anyhow::Result<usize> {
         let mut stored = self.uploader.list_data_files()?;
         if let Some(folder) = folder {
             stored.extend(partial_files(folder)?);
         }
         let snapshot = self.existing_snapshot()?;
         let retention_ms = i64::try_from(retention(&snapshot)?.as_millis()).unwrap_or(i64::MAX);
-        let ledger = self.update_ledger(&snapshot, stored, now_ms)?;
+        let ledger = self.update_ledger(&snapshot, stored, || clock().max(confirmed_ms))?;
         let (mut due, mut needed_fence) = (Vec::<String>::new(), None::<Version>);
         for (path, file) in ledger {
-            let age_ms = now_ms - file.since_ms;
+            let age_ms = confirmed_ms - file.since_ms;
             if age_ms >= retention_ms && file.removed_ms.is_some() {
                 due.push(path);
             } else if age_ms >= retention_ms.max(UNCOMMITTED_RETENTION_MS) {
@@ -163,13 +171,15 @@ impl Table {
         &self,
         snapshot: &SnapshotRef,
         stored: Vec<String>,
-        now_ms: i64,
+        clock: impl Fn() -> i64,
     ) -> anyhow::Result<Ledger> {
         let url = self.root.join(LEDGER)?;
         let bytes = self.read(url.clone())?.unwrap_or_default();
         // Starting again from a missing or damaged ledger only delays deletions.
         let before: Ledger = serde_json::from_slice(&bytes).unwrap_or_default();
         let (listed, tombstones) = (self.listed_names(snapshot)?, self.tombstones(snapshot)?);
+        // The clock is read last, so that a pause cannot make the time older than the snapshot or the ledger.
+        let now_ms = clock();
         let (version, mut ledger) = (snapshot.version(), Ledger::new());
         for path in stored {
             let (known, tombstone) = (before.get(&path), tombstones.get(&path).copied());
