@@ -81,7 +81,7 @@ pub use gather::{join, meet};
 pub use replay::{LoggedChange, RowState};
 pub use tail::{CachedPages, Tail};
 #[doc(hidden)]
-pub use unsent::{SiteWrite, Unsent, Written, read_unsent};
+pub use unsent::read_unsent;
 
 /// The kind of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

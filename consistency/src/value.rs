@@ -35,7 +35,6 @@
 //! | `causal_history.rs` | The earlier writes that a register write replaced |
 //! | `chains.rs` | Restoring a state into another cluster |
 //! | `restore.rs` | Restoring a value to a time, and undoing changes |
-//! | `site.rs` | The states that edge sites upload and download |
 
 use std::time::Duration;
 
@@ -57,7 +56,6 @@ mod mutants;
 mod quota;
 mod restore;
 mod siblings;
-pub(crate) mod site;
 
 pub use causal_history::CausalHistory;
 #[doc(hidden)]
@@ -90,6 +88,9 @@ pub enum Actor {
     /// The eventual and session writes in the log of one origin.
     Origin(Origin),
 }
+
+/// The node numbers in the origins of edge sites at their hub. No topology has so many nodes, and the numbers of restored clusters are higher.
+pub(crate) const SITE_NODES: std::ops::Range<u16> = 0x4000..0x7fff;
 
 /// The ID of an add by a strong operation: the strong version that it created, its ballot, and its index among the operations that were
 /// proposed under that ballot.

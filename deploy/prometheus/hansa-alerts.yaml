@@ -236,8 +236,6 @@ groups:
           runbook: docs/operate/runbooks.md#hansasiteoffline
       - alert: HansaSiteUploadsRejected
         expr: "sum by (site, reason) (increase(hansa_site_rejections_total[15m]) > 0 or (hansa_site_rejections_total unless hansa_site_rejections_total offset 15m))"
-      - alert: HansaTableMissedValues
-        expr: "max by (sink) (increase(hansa_sink_table_expired_changes_total[1h]) > 0 or (hansa_sink_table_expired_changes_total > 0 unless hansa_sink_table_expired_changes_total offset 1h))"
         for: 0m
         labels:
           severity: warning
@@ -276,6 +274,12 @@ groups:
         annotations:
           summary: "The site at {{ $labels.instance }} cannot download or upload {{ $value }} of its keyspaces"
           runbook: docs/operate/runbooks.md#hansasitelinkerror
+      - alert: HansaTableMissedValues
+        expr: "max by (sink) (increase(hansa_sink_table_expired_changes_total[1h]) > 0 or (hansa_sink_table_expired_changes_total > 0 unless hansa_sink_table_expired_changes_total offset 1h))"
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
           summary: "Values expired before sink {{ $labels.sink }} read them, so its Delta table lacks their data"
           runbook: docs/operate/runbooks.md#hansatablemissedvalues
       - alert: HansaTableMaintenanceFailing

@@ -7,47 +7,14 @@ use bytes::Bytes;
 
 use super::{ChangeReader, ChangesError, Cursor, Filter, Purpose, RowChange, read_page};
 use crate::clock::Hlc;
-use crate::key::{RegionId, Row};
+use crate::key::RegionId;
 use crate::port::{Damaged, Reader};
 use crate::record::Change;
 use crate::replica::Resolved;
 use crate::request::Found;
+use crate::unstable::site::{SiteWrite, Unsent, Written, is_hub};
 use crate::value::State;
-use crate::value::site::is_hub;
 use crate::version::{Ballot, Tag};
-
-/// The content of a site's write.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Written {
-    /// A register's value, or `None` for a delete.
-    Register(Option<Bytes>),
-    /// The site's totals of increments and decrements after the write.
-    Counter((u64, u64)),
-}
-
-/// A site's write to one row.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SiteWrite {
-    /// The row.
-    pub row: Row,
-    /// The content.
-    pub written: Written,
-    /// The timestamp of the log entry, which the rows of an atomic write share.
-    pub logged: Hlc,
-}
-
-/// A page of a site's writes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Unsent {
-    /// The writes, oldest first.
-    pub writes: Vec<SiteWrite>,
-    /// The time up to which the logs were read.
-    pub until: Hlc,
-    /// Whether more entries are available immediately.
-    pub more: bool,
-    /// Whether the logs had any entry in this time, even one without a write to upload.
-    pub has_entries: bool,
-}
 
 /// Reads about `budget` bytes of the log entries after a time, in a cluster with one region.
 ///

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::site::RowCopy;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
 use crate::record::RequestId;
@@ -15,7 +16,6 @@ use crate::register::{Alteration, Expect};
 use crate::request::{Found, Level, Receipt, ScannedRow};
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::value::site::RowCopy;
 use crate::value::{Seen, State};
 
 /// An operation on one row or on a range of rows.

@@ -1,11 +1,49 @@
 //! The core's interface for edge sites: the states that cross the link, and the record that keeps unsent writes in the change history.
 
+mod states;
+
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
+pub(crate) use self::states::is_hub;
+pub use self::states::{Copied, CounterCopy, RowCopy, SiteWriter};
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, Row, ShardId};
-pub use crate::value::site::{Copied, CounterCopy, RowCopy, SiteWriter};
+
+/// The content of a site's write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Written {
+    /// A register's value, or `None` for a delete.
+    Register(Option<Bytes>),
+    /// The site's totals of increments and decrements after the write.
+    Counter((u64, u64)),
+}
+
+/// A site's write to one row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SiteWrite {
+    /// The row.
+    pub row: Row,
+    /// The content.
+    pub written: Written,
+    /// The timestamp of the log entry, which the rows of an atomic write share.
+    pub logged: Hlc,
+}
+
+/// A page of a site's writes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Unsent {
+    /// The writes, oldest first.
+    pub writes: Vec<SiteWrite>,
+    /// The time up to which the logs were read.
+    pub until: Hlc,
+    /// Whether more entries are available immediately.
+    pub more: bool,
+    /// Whether the logs had any entry in this time, even one without a write to upload.
+    pub has_entries: bool,
+}
 
 /// The key of a register in which a site stores the state of its link.
 pub fn link_row(name: &str) -> Row {

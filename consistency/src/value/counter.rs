@@ -78,7 +78,7 @@ impl Counter {
     }
 
     /// The actors that have updates without a time to live.
-    pub(super) fn actors(&self) -> BTreeSet<Actor> {
+    pub(crate) fn actors(&self) -> BTreeSet<Actor> {
         let Totals { up, down } = &self.totals;
         up.dots.keys().chain(down.dots.keys()).copied().collect()
     }

@@ -26,9 +26,9 @@ use bytes::Bytes;
 use crdts::LWWReg;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::site::is_site;
 use super::{
-    Actor, CausalHistory, Counter, Element, Payload, Quota, Seen, Siblings, State, Update, Writer,
+    Actor, CausalHistory, Counter, Element, Payload, Quota, SITE_NODES, Seen, Siblings, State,
+    Update, Writer,
 };
 use crate::clock::Hlc;
 use crate::codec::Encode;
@@ -52,6 +52,10 @@ fn origin_named(name: &[u8]) -> Origin {
         node: RESTORER_NODE,
         incarnation: (xxh3_64(name) as u32).max(1),
     }
+}
+
+fn is_site(actor: Actor) -> bool {
+    matches!(actor, Actor::Origin(origin) if SITE_NODES.contains(&origin.node.0))
 }
 
 impl Restorer {

@@ -19,6 +19,7 @@ use hansa_consistency::port::Reader;
 use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::Refusal;
+use hansa_consistency::unstable::site::Unsent;
 use tokio::sync::watch;
 
 use super::wanted::CancellableReader;
@@ -103,11 +104,7 @@ impl Tip {
     }
 
     /// Reads about `bytes` of the writes that an edge site has made after a time. May wait for the disk.
-    pub(crate) fn read_unsent(
-        &self,
-        after: Hlc,
-        bytes: usize,
-    ) -> Result<changes::Unsent, ChangesError> {
+    pub(crate) fn read_unsent(&self, after: Hlc, bytes: usize) -> Result<Unsent, ChangesError> {
         self.with_store(|store| changes::read_unsent(store, &self.resolved, after, bytes))
     }
 

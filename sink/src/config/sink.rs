@@ -94,14 +94,14 @@ pub(super) struct Sink {
     /// Default: required, except for alerts.
     to: Option<String>,
     /// A file with a secret of at least 32 bytes, with which the sink replaces keys with
-    /// [pseudonyms](../build/sinks.md#replace-keys-with-pseudonyms). Default: the sink delivers the real keys.
+    /// pseudonyms. Default: the sink delivers the real keys.
     pseudonym_secret_file: Option<PathBuf>,
     /// Delta table: the interval between commits, from 1 s to 12 hours. Default: `"5m"`.
     every: Option<String>,
-    /// Delta table: how long to [keep](../build/delta-tables.md#remove-old-days) a day after its end, from 1 day to
+    /// Delta table: how long to keep a day after its end, from 1 day to
     /// 100 years. Default: forever.
     keep: Option<String>,
-    /// Delta table in S3: the [storage class](../build/delta-tables.md#storage-classes) of compacted files. Default:
+    /// Delta table in S3: the storage class of compacted files. Default:
     /// the default class of the store.
     storage_class: Option<String>,
     /// Alerts: a table that defines the threshold. Default: required for alerts.
@@ -143,7 +143,7 @@ struct Followed {
     keyspace: String,
     /// Reads only the partition keys that start with this prefix. Default: all keys.
     key_prefix: Option<String>,
-    /// Reads only [these fields](../build/sinks.md#deliver-only-some-fields) of maps and JSON values. Default: all that
+    /// Reads only these fields of maps and JSON values. Default: all that
     /// the user may read.
     fields: Option<Vec<String>>,
     /// Webhook: a table of top-level fields of JSON values, each with one accepted value or a list of them. A change

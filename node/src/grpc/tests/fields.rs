@@ -137,7 +137,9 @@ impl Client {
             let put = json!({"keyspace": "profiles", "key": key, "sort": sort, "value": value});
             client.prepare("put", put).await;
         }
-        let lost = conflicts::foreign(&client.node, b"bob", WHOLE.as_bytes());
+        // Equal values are not a conflict.
+        let other = WHOLE.replace("email", "phone");
+        let lost = conflicts::foreign(&client.node, b"bob", other.as_bytes());
         client.node.edge.merge_page(lost, None).await.unwrap();
         for (name, value) in [("email", MARKER), ("town", "Lyon"), ("zMARKER", MARKER)] {
             let put = map(json!({"field": {"register": name}, "value": value}));

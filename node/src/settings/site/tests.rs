@@ -63,7 +63,7 @@ fn site_needs_only_a_hub_and_a_token_file() {
     assert_eq!(settings.data_dir, Path::new("hansa-site"));
     assert_eq!(settings.peer_listen.port(), 0);
     assert_eq!(settings.storage.cache_bytes, 8 << 20);
-    assert!(settings.is_fetched && settings.topology.keyspaces.is_empty());
+    assert!(settings.is_fetched && settings.topology.keyspaces.len() == 1);
 }
 
 #[test]

@@ -138,7 +138,7 @@ async fn a_full_backlog_rejects_writes_and_keeps_all_others_beyond_the_history()
     let mut site = shop.start_site(&small).await;
     shop.settled().await;
     shop.hub.stop(0).await;
-    site.put_for("shop/expired", "v", 1).await.unwrap();
+    site.put_for("shop/expired", "v", 1000).await.unwrap();
     site.put_for("shop/read", "v", 0).await.unwrap();
     let mut accepted = 2;
     let full = loop {

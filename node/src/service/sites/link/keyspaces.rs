@@ -200,8 +200,13 @@ impl Follower<'_> {
             .retain(|name, _| self.links.keyspaces.contains_key(name));
         for (name, stored) in &self.links.keyspaces {
             let shown = view.keyspaces.entry(name.clone()).or_default();
-            if shown.id.is_none() {
-                shown.uploads.clone_from(&stored.link.uploads);
+            let granted = &stored.link.uploads;
+            match shown.id {
+                None => shown.uploads.clone_from(granted),
+                // A new prefix takes effect when it is set up, but a withdrawn one at once.
+                Some(_) => shown
+                    .uploads
+                    .retain(|old| granted.iter().any(|it| old.starts_with(it))),
             }
         }
     }

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hansa_consistency::changes::{SiteWrite, Written};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::unstable::site::{SiteWrite, Written};
 use hansa_proto::v1;
 use hansa_proto::v1::site_row::Content;
 use tokio::time::{Instant, timeout_at};

@@ -7,21 +7,17 @@
 //! the hub adds 10 and the site subtracts 3. The hub holds 7, and reports that the *others* amount to 10. If the hub then deletes the
 //! counter, the others amount to 3, which cancels the site's own -3.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Actor, Counter, Element, Overflow, State, Update, Writer};
 use crate::clock::Hlc;
 use crate::key::NodeId;
 use crate::mutants::Rules;
 use crate::topology::ValueType;
+use crate::value::{Actor, Counter, Element, Overflow, SITE_NODES, State, Update, Writer};
 use crate::version::{Dot, Origin, Stamp, Tag};
-
-/// The node numbers of sites at a hub. No topology has so many nodes, and the numbers of restored clusters are higher.
-const SITE_NODES: Range<u16> = 0x4000..0x7fff;
 
 /// The origin of downloaded values at a site.
 const HUB: Origin = Origin {
@@ -32,10 +28,6 @@ const HUB: Origin = Origin {
 /// Whether a write by this node number is a copy of a hub's row.
 pub(crate) fn is_hub(node: NodeId) -> bool {
     node == HUB.node
-}
-
-pub(super) fn is_site(actor: Actor) -> bool {
-    matches!(actor, Actor::Origin(origin) if SITE_NODES.contains(&origin.node.0))
 }
 
 fn net((increments, decrements): (u64, u64)) -> i128 {
