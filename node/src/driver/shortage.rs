@@ -19,9 +19,11 @@ pub(super) type Shortage = (u64, u64);
 pub(super) fn adds_data(command: &Command) -> bool {
     match command {
         _ if command.shard().keyspace == KeyspaceId::SYSTEM => false,
-        Command::Get(_) | Command::Scan(_) | Command::Delete(_) | Command::RemoveElement(_) => {
-            false
-        }
+        Command::Get(_)
+        | Command::GetState(_)
+        | Command::Scan(_)
+        | Command::Delete(_)
+        | Command::RemoveElement(_) => false,
         Command::Replace(.., value) | Command::CompareAndSet(.., value) => value.is_some(),
         Command::Atomic(_, changes) => changes.iter().any(adds_data),
         _ => true,

@@ -21,7 +21,8 @@ impl HubProblems {
             error => format!(": {}", one_line(error)),
         };
         match hub.state.as_str() {
-            "online" => {}
+            "online" if why.is_empty() => {}
+            "online" => warnings.push(format!("the site cannot report to its hub{why}")),
             "connecting" => warnings.push(format!(
                 "the site is still connecting to its hub at {url}{why}"
             )),
@@ -44,6 +45,12 @@ impl HubProblems {
             let (keyspace, error) = (one_line(&link.keyspace), one_line(&link.error));
             warnings.push(format!(
                 "the link of keyspace {keyspace} does not work: {error}"
+            ));
+        }
+        for link in hub.keyspaces.iter().filter(|it| it.loading) {
+            let keyspace = one_line(&link.keyspace);
+            warnings.push(format!(
+                "the site is loading keyspace {keyspace} from its hub"
             ));
         }
         HubProblems { warnings, failures }

@@ -71,10 +71,10 @@ impl Edge {
     fn check_link(&self, asker: &Asker, site: &str, keyspace: &str) -> Result<(), Failure> {
         let (_, links) = self.links_of(asker)?;
         if site != &*asker.name {
-            return Err(Failure::site_diverged(format!(
+            return Err(Denial::NotGranted(format!(
                 "the token belongs to `{}`, but the data directory belongs to another site. Give the site its own token, or an empty directory",
                 asker.name
-            )));
+            )).into());
         }
         match links
             .into_iter()

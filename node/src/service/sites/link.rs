@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `link/keyspaces.rs` | The task that follows the grants, creates the keyspaces, and starts the downloads |
 //! | `link/download.rs` | The task that copies one prefix. `link/sweep.rs` removes the rows that the hub no longer has. |
-//! | `link/upload.rs` | The task that sends pages. `link/outbox.rs` stores them. |
+//! | `link/upload.rs` | The task that sends pages. `link/outbox.rs` stores them, and `link/held.rs` those of withdrawn grants. |
 //! | `link/backlog.rs` | The task that counts the unsent writes |
 //! | `link/gate.rs` | The rules for the requests of applications |
 //! | `link/connection.rs` | The connection to the hub |
@@ -17,6 +17,7 @@ mod backlog;
 mod connection;
 mod download;
 mod gate;
+mod held;
 mod keyspaces;
 mod outbox;
 mod sweep;

@@ -238,6 +238,12 @@ async fn a_reload_and_a_withdrawn_grant_remove_exactly_the_rows_that_the_site_mu
     shop.grant(json!([{"may": ["download"], "keyspace": "things", "prefix": "down/a/"}]))
         .await;
     let mut site = shop.start_site(&[]).await;
+    let has_new_grant = async || {
+        let links = shop.status().await.keyspaces;
+        let mut links = links.iter();
+        links.any(|it| it.downloads == ["down/a/"] && !it.loading)
+    };
+    becomes(true, has_new_grant).await;
     becomes(hub.rows("things", "down/a/").await, async || {
         site.rows("things", "down/").await
     })
@@ -251,6 +257,78 @@ async fn a_reload_and_a_withdrawn_grant_remove_exactly_the_rows_that_the_site_mu
     becomes(0, async || site.rows("things", "down/").await.len()).await;
     assert!(site.rows("counter", "down/b").await.is_empty());
     assert_eq!(site.rows("things", "shop/").await.len(), 1);
+    shop.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_of_a_withdrawn_prefix_wait_for_their_grant_and_block_no_others() {
+    let upload = |prefix| json!({"may": ["upload"], "keyspace": "things", "prefix": prefix});
+    let mut shop = Shop::with_grants(json!([upload("a/"), upload("b/")]), |_| {}).await;
+    let mut site = shop.start_site(&[]).await;
+    shop.settled().await;
+    shop.hub.stop(0).await;
+    for (key, value) in [("a/1", "v"), ("b/1", "old"), ("a/2", "v"), ("b/1", "new")] {
+        site.put_for(key, value, 0).await.unwrap();
+    }
+    shop.stop_site().await;
+    shop.hub.restart(0).await;
+    let mut hub = shop.hub.client(0).await;
+    hub.put_when_there_is_a_quorum("first", "").await;
+    shop.grant(json!([upload("a/")])).await;
+
+    let mut site = shop.start_site(&[]).await;
+    site.put_for("a/3", "v", 0).await.unwrap();
+    becomes(3, async || hub.rows("things", "a/").await.len()).await;
+    let status = shop.status().await;
+    assert!(status.keyspaces[0].error.contains("grant was withdrawn"));
+    assert!(status.unsent_bytes > 0);
+    assert!(hub.rows("things", "b/").await.is_empty());
+
+    shop.grant(json!([upload("a/"), upload("b/")])).await;
+    shop.start_site(&[]).await;
+    let sent = async || hub.get("b/1", Level::Strong, &[]).await.unwrap();
+    becomes(Some("new".to_owned()), sent).await;
+    shop.settled().await;
+    assert_eq!(shop.status().await.keyspaces[0].error, "");
+    assert_eq!(hub.history("a/").await.len(), 3);
+    shop.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_site_serves_its_copy_offline_and_remembers_its_age() {
+    let mut shop = Shop::with_grants(grants(), |_| {}).await;
+    shop.hub.client(0).await.count("stock", 10).await.unwrap();
+    shop.start_site(&[]).await;
+    shop.settled().await;
+    shop.hub.stop(0).await;
+    becomes(true, async || shop.status().await.lag_ms > 2000).await;
+    let mut site = shop.start_site(&[]).await;
+    site.count("stock", -1).await.unwrap();
+    let absent = site.get("down/absent", Level::Eventual, &[]).await;
+    assert_eq!(absent.unwrap(), None);
+    assert!(shop.status().await.lag_ms > 1500);
+    shop.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_site_gives_no_answer_that_its_first_load_would_change() {
+    let mut shop = Shop::with_grants(grants(), |_| {}).await;
+    let mut hub = shop.hub.client(0).await;
+    for row in 0..200 {
+        let (key, value) = (format!("down/{row}"), "x".repeat(10_000));
+        hub.put_for(&key, &value, 0).await.unwrap();
+    }
+    let mut site = shop.start_site(&[]).await;
+    let mut unanswered: Vec<_> = (0..200).step_by(20).collect();
+    let read_next = async || {
+        let key = format!("down/{}", unanswered[0]);
+        if let Ok(value) = site.get(&key, Level::Eventual, &[]).await {
+            assert!(value.is_some(), "{key} is reported as missing");
+            unanswered.remove(0);
+        }
+        unanswered.len()
+    };
+    becomes(0, read_next).await;
     shop.stop().await;
 }
 
@@ -350,7 +428,7 @@ async fn the_hub_applies_a_page_once_and_nothing_of_an_invalid_page() {
                 name: "shop-2".to_owned(),
                 ..upload(hlc, row("shop/2"))
             },
-            "SITE_DIVERGED",
+            "ACCESS_DENIED",
         ),
     ] {
         assert_eq!(reason(sites.upload(request).await), expected);

@@ -82,9 +82,12 @@ impl LinkError {
             return LinkError::Unreachable(why.to_owned());
         }
         let cause = std::iter::successors(status.source(), |it| (*it).source()).last();
-        LinkError::Unreachable(
-            cause.map_or_else(|| status.message().to_owned(), ToString::to_string),
-        )
+        let mut why = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
+        // The TLS library's error arrives only as text.
+        if why.contains("certificate not valid yet") || why.contains("certificate expired") {
+            why += "; check the site's clock, and then the hub's certificate";
+        }
+        LinkError::Unreachable(why)
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::LinkError;
 use super::sweep::Sweep;
-use super::view::show_error;
+use super::view::{Download, show_error};
 use super::{Backoff, LOCAL_WITHIN, Link};
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -76,6 +76,23 @@ struct Position {
     /// Whether any copy since the last reload has an expiry time.
     #[prost(bool, tag = "5")]
     has_expiry: bool,
+    /// Whether a reload has ever finished.
+    #[prost(bool, tag = "6")]
+    has_loaded: bool,
+    /// When the download had last caught up, in milliseconds on the site's clock, or 0.
+    #[prost(uint64, tag = "7")]
+    complete_ms: u64,
+}
+
+impl Position {
+    /// The position from which a reload starts.
+    fn restarted(&self) -> Position {
+        Position {
+            has_loaded: self.has_loaded,
+            complete_ms: self.complete_ms,
+            ..Position::default()
+        }
+    }
 }
 
 struct Downloader<'a> {
@@ -91,6 +108,21 @@ struct Downloader<'a> {
 }
 
 impl Edge {
+    /// The progress of a download that has not run since the link started.
+    pub(super) async fn stored_download(&self, source: &Source) -> Result<Download, Failure> {
+        let position: Position = self.load_message(source.row()).await?;
+        let lag_ms = match position.complete_ms {
+            0 => 0,
+            at => self.driver.now().wall_ms.saturating_sub(at),
+        };
+        Ok(Download {
+            lag_at_start: Duration::from_millis(lag_ms),
+            has_loaded: position.has_loaded,
+            is_loading: position.cursor.is_empty() || position.reload_began > 0,
+            ..Download::default()
+        })
+    }
+
     /// Keeps the copy of a prefix current, until the future is dropped.
     pub(super) async fn follow_prefix(self: Arc<Edge>, link: Arc<Link>, source: Source) {
         let (mut backoff, mut downloader) = (Backoff::default(), None);
@@ -118,6 +150,7 @@ impl Edge {
             if let Some(shown) = link.view().download(&source.keyspace, &source.prefix) {
                 show_error(&mut shown.error, &source.keyspace, step.as_ref().err());
                 let position = downloader.as_ref().map(|it| &it.position);
+                shown.has_loaded |= position.is_some_and(|it| it.has_loaded);
                 shown.is_loading =
                     position.is_none_or(|it| it.cursor.is_empty() || it.reload_began > 0);
             }
@@ -191,6 +224,8 @@ impl Downloader<'_> {
             return self
                 .save(Position {
                     reload_began: 0,
+                    has_loaded: true,
+                    complete_ms: self.edge.driver.now().wall_ms,
                     ..self.position.clone()
                 })
                 .await
@@ -227,12 +262,15 @@ impl Downloader<'_> {
                 || reply.rows.iter().any(|it| it.expires_at_ms > 0),
             ..self.position
         };
+        if !reply.more && !is_first && next.reload_began == 0 {
+            next.complete_ms = self.edge.driver.now().wall_ms;
+        }
         if self.position.has_expiry && next.clock_offset_ms != self.position.clock_offset_ms {
             return self.reload(&"the site's clock has changed").await;
         }
         if is_first {
             // Every row that this reload receives is written after this time.
-            next.reload_began = self.save(Position::default()).await?.0;
+            next.reload_began = self.save(self.position.restarted()).await?.0;
         } else if !reply.rewound_cursor.is_empty() {
             self.save(Position {
                 cursor: reply.rewound_cursor.clone(),
@@ -297,7 +335,7 @@ impl Downloader<'_> {
 
     async fn reload(&mut self, why: &(dyn std::fmt::Display + Sync)) -> Result<(), LinkError> {
         tracing::info!(keyspace = self.source.keyspace, %why, "reading the hub's rows again");
-        self.save(Position::default()).await.map(drop)
+        self.save(self.position.restarted()).await.map(drop)
     }
 
     /// The offset to add to expiry times, so that a copy expires after the right time even if the site's clock is wrong. The hub has read its

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row, key_prefix, prefix_end};
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Command, Reason, Reply, Request};
+use hansa_consistency::unstable::{Answer, Command, Reason, Reply, Request};
 use hansa_proto::v1;
 use tokio::time::{sleep, timeout};
 
@@ -42,6 +42,14 @@ fn lag_of(linked: &Linked, now: Duration, selects: impl Fn(&Bytes) -> bool) -> O
     let lag = |it: &Download| Some(now.saturating_sub(it.complete_at?));
     let mut selected = linked.downloads.iter().filter(|it| selects(it.0));
     selected.try_fold(Duration::ZERO, |most, it| Some(most.max(lag(it.1)?)))
+}
+
+/// Whether a command depends on a prefix that the site has never received completely.
+fn is_first_load(link: &Link, keyspace: &str, command: &Command) -> bool {
+    link.view().keyspaces.get(keyspace).is_some_and(|linked| {
+        let mut downloads = linked.downloads.iter();
+        downloads.any(|(prefix, it)| !it.has_loaded && touches(command, prefix))
+    })
 }
 
 fn denied(why: String) -> Failure {
@@ -81,6 +89,9 @@ impl Edge {
             return self.submit(request).await;
         }
         check_request(link, &names, &request)?;
+        if is_first_load(link, name, &request.command) {
+            return self.ask_during_first_load(&names, request).await;
+        }
         if !request.command.is_read() {
             let _writing = Writing(link);
             return self.submit(request).await;
@@ -119,6 +130,28 @@ impl Edge {
             .zip(lag)
             .map(|(own, lag)| own.max(lag));
         Ok(reply)
+    }
+
+    /// Serves only the rows that have arrived. A missing row, a short scan or a counter without the hub's part would be a wrong answer.
+    async fn ask_during_first_load(
+        &self,
+        names: &Names,
+        request: Request,
+    ) -> Result<Reply, Failure> {
+        let name = names.keyspace_name(request.command.shard().keyspace);
+        if matches!(request.command, Command::Get(_)) && request.max_staleness.is_none() {
+            let mut reply = self.submit(request).await?;
+            if let Answer::Read { found, .. } = &reply.answer
+                && matches!(found, Found::Value(_) | Found::Member)
+            {
+                reply.receipt.staleness = None;
+                return Ok(reply);
+            }
+        }
+        let why = format!(
+            "this site is still loading keyspace `{name}` from its hub; nothing was applied, so retry shortly. `hansa site list` shows the link"
+        );
+        Err(Failure::rejected(Reason::Overloaded, why))
     }
 
     /// Raises the staleness of a change stream to that of the downloads that it follows.
@@ -163,7 +196,9 @@ impl Edge {
         for (name, linked) in &view.keyspaces {
             let Some((id, policy, _)) = next.keyspace(name) else {
                 let backlog = now.keyspace(name).and_then(|it| view.backlogs.get(&it.0));
-                if backlog.is_some_and(|it| it.unsent_bytes() > 0 && it.error.is_empty()) {
+                if backlog
+                    .is_some_and(|it| it.unsent_bytes() > it.held_bytes && it.error.is_empty())
+                {
                     return refused(format!(
                         "keyspace `{name}` has writes that the hub has not received; drop it after they are sent"
                     ));

@@ -263,6 +263,11 @@ impl Follower<'_> {
             {
                 return Ok(());
             }
+            if let Some(shown) = self.link.view().keyspaces.get_mut(name) {
+                // Applications can read the keyspace as soon as it exists, and must not take it for empty.
+                let unloaded = |it: &Bytes| (it.clone(), Download::default());
+                shown.downloads = granted.downloads.iter().map(unloaded).collect();
+            }
             let set = vec![
                 format!("keyspaces.{name}.type={}", granted.r#type),
                 format!("keyspaces.{name}.shards={SHARDS}"),
@@ -281,6 +286,18 @@ impl Follower<'_> {
         if !stored.withdrawn.is_empty() {
             self.remove_withdrawn(name, target, stored).await?;
         }
+        let source = |prefix: &Bytes| Source {
+            keyspace: name.to_owned(),
+            id: target.id,
+            prefix: prefix.clone(),
+        };
+        let mut stopped = BTreeMap::new();
+        for source in granted.downloads.iter().map(source) {
+            if !self.downloads.contains_key(&source) {
+                let progress = edge.stored_download(&source).await?;
+                stopped.insert(source.prefix, progress);
+            }
+        }
         let mut view = self.link.view();
         let shown = view.keyspaces.entry(name.to_owned()).or_default();
         if shown.id.replace(target.id) != Some(target.id) {
@@ -290,19 +307,12 @@ impl Follower<'_> {
         shown
             .downloads
             .retain(|prefix, _| granted.downloads.contains(prefix));
-        for prefix in &granted.downloads {
-            shown
-                .downloads
-                .entry(prefix.clone())
-                .or_insert_with(|| Download {
-                    is_loading: true,
-                    ..Download::default()
-                });
-            let source = Source {
-                keyspace: name.to_owned(),
-                id: target.id,
-                prefix: prefix.clone(),
-            };
+        for (prefix, progress) in stopped {
+            let source = source(&prefix);
+            let known = shown.downloads.get(&prefix);
+            if known.is_none_or(|it| it.has_loaded != progress.has_loaded) {
+                shown.downloads.insert(prefix, progress);
+            }
             if granted.problem.is_empty() {
                 self.downloads.entry(source.clone()).or_insert_with(|| {
                     let mut task = JoinSet::new();

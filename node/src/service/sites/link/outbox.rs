@@ -46,7 +46,7 @@ pub(super) struct Lane {
     /// The keyspace's number at the site.
     #[prost(uint32, tag = "1")]
     pub(super) instance: u32,
-    /// The writes up to this time are acknowledged or in the pending page.
+    /// The writes up to this time are acknowledged or in a stored page.
     #[prost(uint64, tag = "2")]
     pub(super) until: u64,
     /// The IDs of the last acknowledged page, and of every page that was stored since.
@@ -58,6 +58,35 @@ pub(super) struct Lane {
     /// The size with which the pending page counts toward the backlog.
     #[prost(uint64, tag = "5")]
     pub(super) pending_bytes: u64,
+    /// The pages that wait for a withdrawn grant, with ascending numbers.
+    #[prost(message, repeated, tag = "6")]
+    pub(super) held: Vec<HeldPage>,
+    /// Whether the pending page was a held page, so that it must keep its timestamp.
+    #[prost(bool, tag = "7")]
+    pub(super) was_held: bool,
+}
+
+/// Refers to a page that `held.rs` has set aside.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct HeldPage {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    /// The number of registers that hold the page.
+    #[prost(uint32, tag = "2")]
+    pub(super) chunks: u32,
+    /// The size with which the page counts toward the backlog.
+    #[prost(uint64, tag = "3")]
+    pub(super) bytes: u64,
+}
+
+impl Lane {
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.held.iter().map(|it| it.bytes).sum()
+    }
+}
+
+pub(super) fn damaged_page() -> Failure {
+    Failure::internal("a stored page is damaged; export the site's data, and replace its directory")
 }
 
 impl Outbox {
@@ -102,7 +131,8 @@ impl Edge {
             let backlog = Backlog {
                 stored_until: Hlc(lane.until),
                 counted_until: Hlc(lane.until),
-                found_bytes: lane.pending_bytes,
+                found_bytes: lane.pending_bytes + lane.held_bytes(),
+                held_bytes: lane.held_bytes(),
                 ..Backlog::default()
             };
             (KeyspaceId(lane.instance as u16), backlog)
@@ -130,6 +160,17 @@ impl Edge {
         Ok(())
     }
 
+    /// Call this before writing the registers of a page, and clear `is_outbox_in_doubt` once the outbox refers to them.
+    pub(super) async fn begin_storing(&self, link: &Link, outbox: &Outbox) -> Result<(), Failure> {
+        // An earlier attempt may have reached the disk although it failed. Replace it, so that the outbox never refers to mixed registers.
+        if link.view().is_outbox_in_doubt {
+            self.save_register(link_row("outbox"), Some(outbox.encode_to_vec().into()))
+                .await?;
+        }
+        link.view().is_outbox_in_doubt = true;
+        Ok(())
+    }
+
     /// Stores a page as the pending page of `lane`, which must already have the position after the page.
     pub(super) async fn store_page(
         &self,
@@ -138,12 +179,7 @@ impl Edge {
         mut lane: Lane,
         page: &v1::UploadPage,
     ) -> Result<(), Failure> {
-        // An earlier attempt may have reached the disk although it failed. Replace it, so that the outbox never refers to mixed registers.
-        if link.view().is_outbox_in_doubt {
-            self.save_register(link_row("outbox"), Some(outbox.encode_to_vec().into()))
-                .await?;
-        }
-        link.view().is_outbox_in_doubt = true;
+        self.begin_storing(link, outbox).await?;
         for chunk in page.encode_to_vec().chunks(VALUE_BYTES_MAX) {
             self.save_register(
                 chunk_row(&page.keyspace, lane.chunks),
@@ -174,11 +210,7 @@ impl Edge {
         let page = v1::UploadPage::decode(bytes)
             .ok()
             .filter(|it| lane.pages.last() == Some(&it.id));
-        page.ok_or_else(|| {
-            Failure::internal(
-                "a stored page is damaged; export the site's data, and replace its directory",
-            )
-        })
+        page.ok_or_else(damaged_page)
     }
 
     /// Records that the hub has acknowledged the pending page, and deletes the page.
@@ -193,16 +225,21 @@ impl Edge {
             (it.is_accepted, it.diverged) = (true, None);
             let lane = it.lanes.entry(page.keyspace.clone()).or_default();
             chunks = std::mem::take(&mut lane.chunks);
-            (lane.pages, lane.pending_bytes) = (vec![page.id], 0);
+            (lane.pages, lane.pending_bytes, lane.was_held) = (vec![page.id], 0, false);
         };
         self.change_outbox(link, outbox, finish).await?;
-        // The rows must not outlive their time to live in these registers. If a delete fails, the next page overwrites the register.
-        for index in (0..chunks).filter(|_| !page.rows.is_empty()) {
-            let _ = self
-                .save_register(chunk_row(&page.keyspace, index), None)
-                .await;
+        if !page.rows.is_empty() {
+            self.delete_page(&page.keyspace, chunks).await;
         }
         Ok(())
+    }
+
+    /// Deletes the registers of a former pending page, so that its rows do not outlive their time to live there. If a delete fails, the next
+    /// page overwrites the register.
+    pub(super) async fn delete_page(&self, keyspace: &str, chunks: u32) {
+        for index in 0..chunks {
+            let _ = self.save_register(chunk_row(keyspace, index), None).await;
+        }
     }
 }
 
@@ -221,7 +258,7 @@ fn publish(link: &Link, outbox: &Outbox) {
         .map(|it| it.1)
     {
         if let Some(backlog) = view.backlogs.get_mut(&KeyspaceId(lane.instance as u16)) {
-            backlog.stored_until = Hlc(lane.until);
+            (backlog.stored_until, backlog.held_bytes) = (Hlc(lane.until), lane.held_bytes());
         }
     }
 }

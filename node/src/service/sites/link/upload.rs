@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::unstable::site::{SiteWrite, Written};
@@ -15,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::backlog::size_of;
 use super::connection::LinkError;
+use super::held::{is_granted, split};
 use super::outbox::{Lane, Outbox};
 use super::view::show_error;
 use super::{Backoff, Link};
@@ -24,6 +26,9 @@ use crate::service::sites::keyed;
 
 /// How often the site sends a page without rows. A copy of the site's directory is rejected once the site has sent another page.
 const CONTACT_EVERY: Duration = Duration::from_secs(30);
+
+/// How often the site asks whether the grant of its held pages has returned.
+const HELD_EVERY: Duration = Duration::from_secs(10);
 
 /// The bounds for the size of a page, in bytes of log entries. A single write can be larger. Pages shrink while the link interrupts them.
 const PAGE_BYTES_LEAST: usize = 16 << 10;
@@ -40,6 +45,8 @@ struct Schedule {
     due: Instant,
     /// How often the connection has failed during the pending page.
     interrupted: u32,
+    /// The upload prefixes that were last found to cover none of the held pages.
+    insufficient: Option<Vec<Bytes>>,
 }
 
 struct Uploader<'a> {
@@ -112,6 +119,7 @@ impl Edge {
                     is_paused: false,
                     due: Instant::now(),
                     interrupted: 0,
+                    insufficient: None,
                 });
                 let is_diverged = uploader.outbox.diverged.is_some();
                 if id.is_some() && is_diverged {
@@ -166,6 +174,7 @@ impl Uploader<'_> {
         }
         let pause = match &sent {
             Ok(true) if id.is_some() => Duration::ZERO,
+            Ok(_) if schedule.insufficient.is_some() => HELD_EVERY,
             Ok(_) => CONTACT_EVERY,
             Err(error) => schedule.backoff.after(error),
         };
@@ -185,6 +194,9 @@ impl Uploader<'_> {
         let (edge, link) = (self.edge, self.link);
         let mut lane = self.outbox.lane(keyspace, id.map_or(0, |it| it.0.into()));
         let (mut rows, is_pending) = (Vec::new(), lane.chunks > 0);
+        if !is_pending && self.release(keyspace, &lane, schedule).await? {
+            return Ok(true);
+        }
         if let Some(id) = id.filter(|_| !is_pending) {
             let starts = link
                 .view()
@@ -215,18 +227,29 @@ impl Uploader<'_> {
         let bytes = lane.pending_bytes;
         let page = match is_pending {
             true => edge.pending_page(keyspace, &lane).await?,
-            false => {
-                let page = v1::UploadPage {
-                    id: rand::random(),
-                    keyspace: keyspace.to_owned(),
-                    instance: lane.instance,
-                    hlc: self.page_time(&hub, &rows)?,
-                    rows,
-                };
-                edge.store_page(link, &mut self.outbox, lane, &page).await?;
-                page
-            }
+            false => v1::UploadPage {
+                id: rand::random(),
+                keyspace: keyspace.to_owned(),
+                instance: lane.instance,
+                hlc: self.page_time(&hub, &rows)?,
+                rows,
+            },
         };
+        if let Some(uploads) = self.uploads(&hub, keyspace)
+            && !page.rows.iter().all(|it| is_granted(it, uploads))
+        {
+            let pages = match lane.was_held {
+                true => vec![page],
+                false => split(&page, uploads, self.page_time(&hub, &page.rows)?),
+            };
+            schedule.insufficient = None;
+            edge.hold_pages(link, &mut self.outbox, keyspace, lane, &pages)
+                .await?;
+            return Ok(true);
+        }
+        if !is_pending {
+            edge.store_page(link, &mut self.outbox, lane, &page).await?;
+        }
         self.send(&page, bytes, schedule).await?;
         edge.finish_page(link, &mut self.outbox, &page).await?;
         if let Some(backlog) = link
@@ -239,6 +262,35 @@ impl Uploader<'_> {
         Ok(true)
     }
 
+    /// The prefixes of a keyspace that the hub lets this site upload. `None` if there are none, so that there is nothing to separate.
+    fn uploads<'a>(&self, hub: &'a v1::DescribeSiteReply, keyspace: &str) -> Option<&'a [Bytes]> {
+        let link = hub.links.iter().find(|it| it.keyspace == keyspace)?;
+        let is_usable = hub.name == self.outbox.name && link.problem.is_empty();
+        Some(&*link.uploads).filter(|it| is_usable && !it.is_empty())
+    }
+
+    /// Makes a held page the pending page if the hub would accept it. Returns whether it did.
+    async fn release(
+        &mut self,
+        keyspace: &str,
+        lane: &Lane,
+        schedule: &mut Schedule,
+    ) -> Result<bool, LinkError> {
+        if lane.held.is_empty() {
+            schedule.insufficient = None;
+            return Ok(false);
+        }
+        let (edge, link) = (self.edge, self.link);
+        let hub = link.connection.describe().await?;
+        let uploads = self.uploads(&hub, keyspace).unwrap_or_default();
+        let is_released = schedule.insufficient.as_deref() != Some(uploads)
+            && edge
+                .release_page(link, &mut self.outbox, lane.clone(), uploads)
+                .await?;
+        schedule.insufficient = (!is_released).then(|| uploads.to_vec());
+        Ok(is_released)
+    }
+
     /// Advances a lane over log entries without anything to upload, such as downloads, so that the history can discard them.
     async fn skip(
         &mut self,
@@ -248,7 +300,7 @@ impl Uploader<'_> {
         has_entries: bool,
         more: bool,
     ) -> Result<bool, LinkError> {
-        let until = Hlc(lane.until);
+        let (until, held_bytes) = (Hlc(lane.until), lane.held_bytes());
         if has_entries {
             let advance = |it: &mut Outbox| drop(it.lanes.insert(keyspace.to_owned(), lane));
             self.edge
@@ -266,7 +318,7 @@ impl Uploader<'_> {
                 backlog.counted_until,
                 backlog.found_bytes,
                 backlog.sent_bytes,
-            ) = (until, 0, 0);
+            ) = (until, held_bytes, 0);
         }
         Ok(more)
     }

@@ -50,6 +50,10 @@ pub(super) struct Linked {
 pub(super) struct Download {
     /// The copy has every write that the hub had acknowledged at this time, on the monotonic clock.
     pub(super) complete_at: Option<Duration>,
+    /// How old the copy was when the link started, if the site's clock is right. Only the status uses it.
+    pub(super) lag_at_start: Duration,
+    /// Whether the site has ever received all rows. Until then, a missing row says nothing about the hub.
+    pub(super) has_loaded: bool,
     pub(super) is_loading: bool,
     pub(super) error: String,
 }
@@ -65,12 +69,21 @@ pub(super) struct Backlog {
     pub(super) counted_until: Hlc,
     pub(super) found_bytes: u64,
     pub(super) sent_bytes: u64,
+    /// The part of the unsent bytes that waits for a withdrawn grant.
+    pub(super) held_bytes: u64,
     pub(super) error: String,
 }
 
 impl Backlog {
     pub(super) fn unsent_bytes(&self) -> u64 {
         self.found_bytes.saturating_sub(self.sent_bytes)
+    }
+
+    fn held_problem(&self) -> Option<String> {
+        let bytes = Some(self.held_bytes).filter(|it| *it > 0)?;
+        Some(format!(
+            "{bytes} bytes of writes are held, because their `upload` grant was withdrawn; grant the prefix again to send them"
+        ))
     }
 }
 
@@ -110,6 +123,7 @@ impl View {
             error: errors
                 .find(|it| !it.is_empty())
                 .cloned()
+                .or_else(|| backlog?.held_problem())
                 .unwrap_or_default(),
         }
     }
@@ -126,13 +140,17 @@ impl Link {
             (Some(why), _) => ("diverged", why.clone()),
             (_, Some(error)) if is_denied(&error) => ("rejected", error.to_string()),
             (_, Some(error)) if view.name.is_empty() => ("connecting", error.to_string()),
+            (_, Some(error @ LinkError::Local(_))) => ("online", error.to_string()),
             (_, Some(error)) => ("offline", error.to_string()),
             _ if view.name.is_empty() || contact.answered_at.is_none() => {
                 ("connecting", view.local_error.clone())
             }
             _ => ("online", String::new()),
         };
-        let lag = |it: &Download| now.saturating_sub(it.complete_at.unwrap_or(self.started));
+        let lag = |it: &Download| match it.complete_at {
+            Some(at) => now.saturating_sub(at),
+            None => now.saturating_sub(self.started) + it.lag_at_start,
+        };
         let linked = view
             .keyspaces
             .iter()
