@@ -12,7 +12,7 @@ use hansa_consistency::key::RegionId;
 
 use super::credentials::{Credentials, Who};
 use super::fields::Fields;
-use super::grant::{Need, Verb};
+use super::grant::{KeyPrefixes, Need, Verb};
 use super::rules::{ANONYMOUS, ROOT, Rules, User};
 use super::{Access, KnownRules};
 use crate::driver::Caller;
@@ -288,6 +288,28 @@ impl Asker {
             }
             Rights::None | Rights::Refused(_) => Fields::Only(BTreeSet::new()),
         }
+    }
+
+    /// The key prefixes under which the caller has the permission `need`. The key in `need` is ignored.
+    pub(crate) fn key_prefixes(&self, names: &Names, need: Need<'_>) -> KeyPrefixes {
+        if matches!(self.rights, Rights::All) {
+            return KeyPrefixes::all();
+        }
+        let mut prefixes = Vec::new();
+        if let Some((rules, user)) = self.user() {
+            for grant in rules.grants_of(user) {
+                let prefix = grant.prefix_for(&self.name).into_owned();
+                let under_prefix = Need {
+                    verb: need.verb,
+                    rows: need.rows.map(|(id, _)| (id, prefix.as_bytes())),
+                    level: need.level,
+                };
+                if grant.covers(&self.name, names, self.region, under_prefix) {
+                    prefixes.push(prefix);
+                }
+            }
+        }
+        KeyPrefixes(prefixes)
     }
 
     /// The rules and the caller's entry in them, or `None` if the caller is rejected or is not a user of the rules.

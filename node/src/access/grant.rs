@@ -295,6 +295,25 @@ impl Grant {
     }
 }
 
+/// The key prefixes under which a caller has a permission in one keyspace.
+pub(crate) struct KeyPrefixes(pub(super) Vec<String>);
+
+impl KeyPrefixes {
+    pub(crate) fn all() -> KeyPrefixes {
+        KeyPrefixes(vec![String::new()])
+    }
+
+    /// Whether the caller has the permission for all keys with this prefix.
+    pub(crate) fn cover(&self, key_prefix: &[u8]) -> bool {
+        let mut granted = self.0.iter();
+        granted.any(|it| key_prefix.starts_with(it.as_bytes()))
+    }
+
+    pub(crate) fn first(&self) -> Option<&[u8]> {
+        self.0.first().map(String::as_bytes)
+    }
+}
+
 /// Whether the values of a keyspace can be limited to some fields.
 pub(crate) fn has_fields(names: &Names, id: KeyspaceId) -> bool {
     let value_type = names.topology().keyspace(id).map(|it| it.value_type);

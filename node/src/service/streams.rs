@@ -10,7 +10,7 @@
 //! `docs/build/change-streams.md` for the user's view.
 
 pub(super) mod changes;
-mod consumers;
+pub(super) mod consumers;
 
 use self::changes::ChangeStreams;
 use self::consumers::Members;

@@ -683,3 +683,108 @@ async fn grant_with_fields_allows_nothing_in_a_keyspace_of_another_type() {
     let error = client.kv("Get", row_in("stock", json!({}))).await;
     assert_eq!(error["reason"], "UNAUTHENTICATED");
 }
+
+/// Creates a consumer of `profiles` that starts with the existing rows.
+fn create_request(name: &str, key_prefix: &str) -> Value {
+    let spec = json!({"keyspace": "profiles", "key_prefix": key_prefix, "slices": 1, "tries": 1, "dead_letters": "dead"});
+    json!({"name": name, "create": spec, "rows": true})
+}
+
+fn pull_request(name: &str) -> Value {
+    json!({"keyspace": "profiles", "consumer": name, "wait_ms": 20_000})
+}
+
+#[tokio::test]
+async fn grant_with_a_prefix_allows_only_the_consumers_within_that_prefix() {
+    let client = Client::start().await;
+    for (name, key_prefix) in [("own", "ad"), ("other", "b"), ("whole", "")] {
+        client
+            .prepare("consumers", create_request(name, key_prefix))
+            .await;
+    }
+    let foreign = client.prepare("pull", pull_request("other")).await;
+    let ack = |name: &str, page: &Value| json!({"keyspace": "profiles", "consumer": name, "done": [page["deliveries"][0]["handle"]]});
+
+    client
+        .restrict(r#"{ may = ["read"], keyspace = "profiles", prefix = "a", fields = ["town"] }"#);
+    client
+        .prepare("consumers", create_request("own", "ad"))
+        .await;
+    let page = client.kv("Pull", pull_request("own")).await;
+    assert_eq!(
+        page["deliveries"][0]["change"]["value"], PROJECTED,
+        "{page}"
+    );
+    assert_eq!(client.kv("Ack", ack("own", &page)).await["lost"], json!([]));
+
+    // A consumer outside the grant cannot be distinguished from a missing consumer.
+    let not_pulled = client.kv("Pull", pull_request("missing")).await;
+    assert_eq!(not_pulled["reason"], DENIED);
+    let not_created = client.kv("Consumers", create_request("missing", "a")).await;
+    for name in ["other", "whole"] {
+        let error = client.kv("Pull", pull_request(name)).await;
+        assert_eq!(error["message"], not_pulled["message"], "{error}");
+        let error = client.kv("Consumers", create_request(name, "a")).await;
+        assert_eq!(error["reason"], not_created["reason"], "{error}");
+    }
+    let reply = client.kv("Ack", ack("other", &foreign)).await;
+    assert_eq!(reply["lost"].as_array().unwrap().len(), 1, "{reply}");
+
+    // The dead letters would reveal the hidden fields, unless the grant covers all fields.
+    for (fields, reason) in [(r#", fields = ["town"]"#, json!(DENIED)), ("", Value::Null)] {
+        client.restrict(&format!(
+            r#"{{ may = ["read"], keyspace = "profiles", prefix = "a"{fields} }},
+               {{ may = ["read"], keyspace = "dead" }},
+               {{ may = ["read"], keyspace = "people", fields = ["town"] }}"#
+        ));
+        let request = json!({"keyspace": "profiles", "consumer": "own"});
+        assert_eq!(client.kv("Pull", request).await["reason"], reason);
+    }
+}
+
+#[tokio::test]
+async fn waiting_pull_does_not_follow_a_consumer_that_is_replaced_with_other_keys() {
+    let client = Client::start().await;
+    client
+        .prepare("consumers", create_request("c", "none"))
+        .await;
+    // The second grant lets the test create the other consumer. It does not apply to pulls, whose level is eventual.
+    client.restrict(
+        r#"{ may = ["read"], keyspace = "profiles", prefix = "none" },
+           { may = ["read"], keyspace = "profiles", levels = ["session"] },
+           { may = ["operate"] }"#,
+    );
+    let request = json!({"keyspace": "profiles", "consumer": "c"});
+    client.prepare("pull", request).await;
+    let replace = async {
+        client
+            .prepare("consumers", json!({"name": "c", "delete": true}))
+            .await;
+        let mut create = create_request("c", "");
+        create["options"] = json!({"level": "session"});
+        client.prepare("consumers", create).await;
+    };
+    let (reply, ()) = tokio::join!(client.kv("Pull", pull_request("c")), replace);
+    assert_eq!(reply["reason"], DENIED, "{reply}");
+}
+
+#[tokio::test]
+async fn retry_skips_the_dead_letters_of_an_earlier_consumer_with_other_keys() {
+    let client = Client::start().await;
+    for (sort, key) in [("00/1", "bob"), ("00/2", "none/1")] {
+        let letter = json!({"change": {"kind": "put", "key": key, "value": "v"}});
+        let put =
+            json!({"keyspace": "dead", "key": "c", "sort": sort, "value": letter.to_string()});
+        client.prepare("put", put).await;
+    }
+    client
+        .prepare("consumers", create_request("c", "none"))
+        .await;
+    client
+        .prepare("consumers", json!({"name": "c", "retry": true}))
+        .await;
+    let page = client.prepare("pull", pull_request("c")).await;
+    let deliveries = page["deliveries"].as_array().unwrap();
+    assert_eq!(deliveries.len(), 1, "{page}");
+    assert_eq!(deliveries[0]["change"]["key"], "none/1");
+}

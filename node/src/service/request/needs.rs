@@ -80,11 +80,13 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
         Ask::Scan(it) => needs(Verb::Scan, &it.key),
         Ask::Changes(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
         Ask::Changes(it) => needs(Verb::Scan, &it.key),
+        // These requests do not name their keys. `Edge::permit_need` accepts any keys of the keyspace, and the handler checks the key
+        // prefix of the consumer.
         Ask::Pull(_) | Ask::Ack(_) => needs(Verb::Scan, b""),
-        Ask::Consumers(it) => match it.action {
+        Ask::Consumers(it) => match &it.action {
             None => needs(Verb::Status, b""),
             // The handler also requires `operate` if the consumer does not exist yet.
-            Some(Action::Create(_)) => needs(Verb::Scan, b""),
+            Some(Action::Create(spec)) => needs(Verb::Scan, &spec.key_prefix),
             Some(_) => needs(Verb::Operate, b""),
         },
         Ask::Overlap(it) => {

@@ -34,12 +34,12 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 
 use super::needs::levels;
 use crate::access::fields::{Fields, limit_problem};
-use crate::access::grant::{Need, Verb, has_fields};
+use crate::access::grant::{KeyPrefixes, Need, Verb, has_fields};
 use crate::access::{Asker, Denial, GrantLevel};
 use crate::failure::Failure;
 use crate::limits::BATCH_KEYS_MAX;
 use crate::service::Edge;
-use crate::service::streams::changes;
+use crate::service::streams::consumers::Spec;
 use crate::settings::Names;
 
 const OPTION: &str = "options.fields";
@@ -413,7 +413,7 @@ impl Edge {
         }
     }
 
-    /// Removes the hidden fields from the reply to `body`.
+    /// Removes the hidden fields from the reply to `body`. A pull uses `Edge::project_pull` instead.
     pub(super) fn project(
         &self,
         projection: &Projection<'_>,
@@ -465,7 +465,6 @@ impl Edge {
                 self.project_cursor(projection, &stream.keyspace, &mut page.cursor)?;
                 reported.write_to(&mut page.header);
             }
-            (Ask::Pull(pull), Reply::Pull(page)) => self.project_pull(projection, pull, page)?,
             // The etag of a counter or a set element is a digest of its state, from which the caller could guess the total.
             (Ask::Update(update), Reply::Update(written)) => {
                 if !projection.may_get(&update.key, update.field.as_ref()) {
@@ -508,16 +507,17 @@ impl Edge {
     }
 
     /// Projects the deliveries of a pull. Changes of hidden map fields are acknowledged here, or they would block their keys forever.
-    fn project_pull(
+    pub(super) fn project_pull(
         &self,
         projection: &Projection<'_>,
         pull: &v1::PullRequest,
+        spec: &Spec,
         page: &mut v1::PullReply,
     ) -> Result<(), Failure> {
         let unsent = self.unsent(pull, page);
-        self.check_dead_letter_access(projection, pull, page)?;
+        self.check_dead_letter_access(projection, pull, spec)?;
         unsent.keep();
-        let mut reported = Reported::of(&projection.returned(Verb::Scan, b""));
+        let mut reported = Reported::of(&projection.returned(Verb::Scan, &spec.key_prefix));
         let mut hidden = Vec::new();
         page.deliveries.retain_mut(|delivery| {
             let change = delivery.change.as_mut();
@@ -529,12 +529,13 @@ impl Edge {
         });
         reported.write_to(&mut page.header);
         if !hidden.is_empty() {
-            self.ack(v1::AckRequest {
+            let request = v1::AckRequest {
                 keyspace: pull.keyspace.clone(),
                 consumer: pull.consumer.clone(),
                 done: hidden,
                 ..v1::AckRequest::default()
-            })?;
+            };
+            self.ack(request, &KeyPrefixes::all())?;
         }
         Ok(())
     }
@@ -545,17 +546,16 @@ impl Edge {
         &self,
         projection: &Projection<'_>,
         pull: &v1::PullRequest,
-        page: &v1::PullReply,
+        spec: &Spec,
     ) -> Result<(), Failure> {
-        if !projection.granted(Verb::Scan, b"").is_limited() {
+        if !projection
+            .granted(Verb::Scan, &spec.key_prefix)
+            .is_limited()
+        {
             return Ok(());
         }
-        let keyspace = match self.dead_letter_keyspace(pull) {
-            Some(keyspace) => keyspace,
-            None if page.deliveries.is_empty() => return Ok(()),
-            None => return Err(changes::late()),
-        };
-        let Some((id, ..)) = projection.names.keyspace(&keyspace) else {
+        let keyspace = &spec.dead_letters;
+        let Some((id, ..)) = projection.names.keyspace(keyspace) else {
             return Ok(());
         };
         let can_read = [Verb::Get, Verb::Scan].into_iter().any(|verb| {

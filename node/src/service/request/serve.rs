@@ -16,11 +16,11 @@ use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Ask;
 use tokio::time::timeout;
 
-use super::needs::each_need;
+use super::needs::{each_need, levels};
 use super::projection::Projection;
 use super::slow::FinishedRequest;
 use super::{parts, repeated};
-use crate::access::grant::{Need, Verb};
+use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Asker, Credentials};
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
@@ -29,6 +29,8 @@ use crate::service::Edge;
 use crate::service::kv::{BatchCapacity, TransportTimeout};
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::service::streams::changes;
+use crate::service::streams::consumers::Spec;
+use crate::settings::Names;
 use crate::traces::Traced;
 use crate::wire;
 use crate::wire::request_ids::is_said;
@@ -89,7 +91,7 @@ impl Edge {
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
             each_need(&names, id, &body, level, wishes, |need| {
-                self.permit(&asker, need)
+                self.permit_need(&asker, &names, &body, need)
             })?;
             asker.spend(self.driver.monotonic())?;
             if asked.batch_capacity.is_none() {
@@ -110,6 +112,9 @@ impl Edge {
                 }
                 Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
                     Box::pin(self.call_long(&asker, id, level, given, body, &asked)).await?
+                }
+                Ask::Ack(request) => {
+                    Reply::Ack(self.ack(request, &scannable(&asker, &names, id, level))?)
                 }
                 Ask::CompareAndSet(request) => {
                     Box::pin(self.compare_and_set_or_read(id, request, within)).await?
@@ -138,6 +143,21 @@ impl Edge {
         let result = asker.caller.asks(counted).await;
         ending.with(&result);
         result
+    }
+
+    /// Checks one need of a request. A pull or an acknowledgment passes if the caller may scan any keys of the keyspace.
+    fn permit_need(
+        &self,
+        asker: &Asker,
+        names: &Names,
+        body: &Ask,
+        need: Need<'_>,
+    ) -> Result<(), Failure> {
+        let (Ask::Pull(_) | Ask::Ack(_), Some((id, _))) = (body, need.rows) else {
+            return self.permit(asker, need);
+        };
+        let prefixes = asker.key_prefixes(names, need);
+        self.permit(asker, need.of(id, prefixes.first().unwrap_or_default()))
     }
 
     /// Whether the reply to an update must omit the total, because the caller may not read the row.
@@ -172,6 +192,9 @@ impl Edge {
             Ask::CompareAndSet(request) => {
                 Box::pin(self.compare_and_set_or_read(id, request, within)).await
             }
+            Ask::Ack(request) => self
+                .ack(request, &scannable(asker, &names, id, level))
+                .map(Reply::Ack),
             Ask::Scan(request) => {
                 let page = Box::pin(self.scan_projected(request, &projection, within));
                 page.await.map(Reply::Scan)
@@ -195,6 +218,8 @@ impl Edge {
     ) -> Result<Reply, Failure> {
         let (began, mut within, mut next) = (Instant::now(), asked.within, body.clone());
         loop {
+            // The definition of the consumer that a pull has read. The consumer may have been replaced since.
+            let mut consumer: Option<Spec> = None;
             let mut reply = match next {
                 // Return without the second permission check, because this call may already have changed a consumer.
                 Ask::Consumers(it) => {
@@ -204,6 +229,19 @@ impl Edge {
                         .map(Reply::Consumers);
                 }
                 Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
+                Ask::Pull(it) => {
+                    let budget =
+                        wire::budget(it.options.as_ref().map_or(0, |it| it.deadline_ms), within)?;
+                    let deadline = self.after(budget);
+                    let prefixes = scannable(asker, &self.names(), id, level);
+                    let (page, spec) = Box::pin(self.pull(it, &prefixes, within)).await?;
+                    consumer = Some(spec);
+                    let mut reply = Reply::Pull(page);
+                    if let Some(id) = id.filter(|id| self.encrypts(*id)) {
+                        Box::pin(self.decrypt_reply(id, &body, &mut reply, deadline)).await?;
+                    }
+                    reply
+                }
                 request => {
                     self.call_in(id, request, within, self.batch_capacity())
                         .await?
@@ -212,14 +250,22 @@ impl Edge {
             let current = self.identify(asked.shown).await;
             let names = self.names();
             each_need(&names, id, &body, level, &[], |need| {
-                self.permit(&current, need)
+                match (&consumer, id) {
+                    (Some(spec), Some(id)) => self.permit(&current, need.of(id, &spec.key_prefix)),
+                    _ => self.permit(&current, need),
+                }
             })?;
             if !Projection::is_needed(&current, options) {
                 return Ok(reply);
             }
             let had_deliveries = has_deliveries(&reply);
             let projection = Projection::new(&current, &names, id, level, options, &body)?;
-            self.project(&projection, &body, &mut reply)?;
+            if let (Ask::Pull(pull), Reply::Pull(page), Some(spec)) = (&body, &mut reply, &consumer)
+            {
+                self.project_pull(&projection, pull, spec, page)?;
+            } else {
+                self.project(&projection, &body, &mut reply)?;
+            }
             // If all pulled changes were hidden, pull again, because an empty reply would suggest that the consumer has caught up.
             let budget = wire::budget(options.map_or(0, |it| it.deadline_ms), asked.within)?;
             let elapsed = began.elapsed();
@@ -290,9 +336,7 @@ impl Edge {
             }
             Ask::Members(request) => Reply::Members(Box::pin(self.members(request, within)).await?),
             Ask::Changes(request) => Reply::Changes(Box::pin(self.changes(request, within)).await?),
-            Ask::Pull(request) => Reply::Pull(Box::pin(self.pull(request, within)).await?),
-            Ask::Ack(request) => Reply::Ack(self.ack(request)?),
-            Ask::Consumers(_) | Ask::Overlap(_) => {
+            Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
                 return Err(Failure::internal(
                     "internal error: the request was dispatched without the caller's identity",
                 ));
@@ -397,6 +441,16 @@ impl Edge {
         id.filter(|id| id.attempt > 0 && is_said(id))
             .is_some_and(|id| id.first_node == self.names().node_name(self.node))
     }
+}
+
+/// The key prefixes that the caller may scan in a keyspace. `level` is the name of the requested level.
+fn scannable(asker: &Asker, names: &Names, id: Option<KeyspaceId>, level: &str) -> KeyPrefixes {
+    let need = Need {
+        verb: Verb::Scan,
+        rows: id.map(|id| (id, &b""[..])),
+        level: levels(level, &[]).next().flatten(),
+    };
+    asker.key_prefixes(names, need)
 }
 
 fn has_deliveries(reply: &Reply) -> bool {

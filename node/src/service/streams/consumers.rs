@@ -34,7 +34,8 @@ use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::Action;
 
 pub(crate) use self::member::Members;
-use self::state::{ResumePoint, Slice, Spec, Stored};
+pub(crate) use self::state::Spec;
+use self::state::{ResumePoint, Slice, Stored};
 use crate::access::Asker;
 use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
@@ -103,7 +104,10 @@ impl Edge {
             true => Ok(found),
             false => Err(Failure::consumer_exists()),
         };
-        if let Some((found, _)) = self.consumer(name, deadline).await? {
+        // A consumer that the caller may not see gives the same error as a missing consumer.
+        if let Some((found, _)) = self.consumer(name, deadline).await?
+            && self.shows_consumer(asker, &found.spec)
+        {
             return same(found);
         }
         self.permit(asker, Need::to(Verb::Operate))?;
@@ -129,6 +133,15 @@ impl Edge {
             true => Ok(new),
             false => same(self.known_consumer(name, deadline).await?),
         }
+    }
+
+    /// Whether the caller may learn that a consumer exists, which requires the permission to list consumers or to scan its keys.
+    fn shows_consumer(&self, asker: &Asker, spec: &Spec) -> bool {
+        let names = self.names();
+        let may = |need: Need<'_>| asker.check(&names, need).is_ok();
+        let id = names.keyspace(&spec.keyspace).map(|(id, ..)| id);
+        may(Need::to(Verb::Status))
+            || id.is_some_and(|id| may(Need::to(Verb::Scan).of(id, &spec.key_prefix)))
     }
 
     /// Validates a consumer's definition and fills in its defaults.

@@ -158,6 +158,8 @@ impl Edge {
                 window.read.trouble.clear();
                 for row in page.rows {
                     match decode(row.content) {
+                        // An earlier consumer with this name has left the letter, and this consumer's workers may not be allowed to read it.
+                        Some(change) if !change.key.starts_with(&held.spec.key_prefix) => {}
                         Some(change) => window.add_letter(row.sort, change),
                         None => {
                             "a dead letter was not retried because it is truncated or cannot be \

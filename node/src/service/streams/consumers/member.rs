@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::state::{Spec, Stored, Window};
+use crate::access::grant::KeyPrefixes;
 use crate::failure::Failure;
 use crate::limits::{CONSUMER_LEASE, CONSUMER_RENEWED_EVERY, CONSUMER_SAVED_EVERY};
 use crate::lock::lock;
@@ -114,7 +115,7 @@ impl HeldSlice<'_> {
     }
 }
 
-async fn until<T>(member: &Member, find: impl Fn(&MemberState) -> Option<T>) -> T {
+pub(super) async fn until<T>(member: &Member, find: impl Fn(&MemberState) -> Option<T>) -> T {
     let mut changes = member.subscribe();
     loop {
         if let Some(found) = find(&changes.borrow_and_update()) {
@@ -372,6 +373,11 @@ impl Edge {
 }
 
 impl MemberState {
+    /// Whether a caller who may scan these prefixes may use the member. The definition never changes once it is set.
+    pub(super) fn is_within(&self, prefixes: &KeyPrefixes) -> bool {
+        prefixes.cover(self.spec.as_ref().map_or(&b""[..], |it| &it.key_prefix[..]))
+    }
+
     /// Fails the deliveries that were not acknowledged in time. Returns whether there were any.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
         let windows = self.windows.values_mut();

@@ -8,10 +8,12 @@ use std::time::Duration;
 use hansa_consistency::session::Context;
 use hansa_proto::v1;
 use prost::Message as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::member::{Member, MemberState};
-use super::state::{Handle, Window};
+use super::member::{self, ConsumerKey, Member, MemberState};
+use super::state::{Handle, Spec, Window};
+use crate::access::Denial;
+use crate::access::grant::KeyPrefixes;
 use crate::failure::Failure;
 use crate::limits::{
     CHANGES_WAIT_MAX_MS, CONSUMER_ANSWER_MS, CONSUMER_OPEN_MAX, CONSUMER_WHY_BYTES, PAGE_BYTES_MAX,
@@ -118,20 +120,69 @@ fn bounded(
 }
 
 impl Edge {
+    /// Serves a caller who may scan these prefixes. Also returns the definition of the consumer from which the deliveries come.
     pub(in crate::service) async fn pull(
         &self,
         request: v1::PullRequest,
+        prefixes: &KeyPrefixes,
         within: TransportTimeout,
-    ) -> Result<v1::PullReply, Failure> {
+    ) -> Result<(v1::PullReply, Spec), Failure> {
         self.target(&request.keyspace)?;
         super::row(&request.consumer)?;
         let wanted = self.parse_pull_request(&request, within)?;
         let name = (request.keyspace, request.consumer);
         loop {
-            let pulling = Pulling::begin(self, self.streams.members.of(&name), wanted.id);
+            let member = self.member_within(&name, prefixes, wanted.deadline).await?;
+            let pulling = Pulling::begin(self, member, wanted.id);
             if let Some(reply) = self.pull_from(&pulling, &wanted).await? {
-                return Ok(reply);
+                // The definition is missing only if the pull was canceled before the member had started.
+                let spec = pulling.member.borrow().spec.clone();
+                return Ok((reply, spec.unwrap_or_default()));
             }
+        }
+    }
+
+    /// Returns the consumer's member, if the consumer's keys are within the prefixes. Otherwise, the call neither starts a member nor
+    /// affects one, and fails as it does for a missing consumer.
+    async fn member_within(
+        &self,
+        name: &ConsumerKey,
+        prefixes: &KeyPrefixes,
+        deadline: Duration,
+    ) -> Result<Member, Failure> {
+        let members = &self.streams.members;
+        if prefixes.cover(b"") {
+            return Ok(members.of(name));
+        }
+        let mut startup_failure: Option<Failure> = None;
+        loop {
+            let running = members.known(name);
+            if let Some(member) = running.filter(|it| it.borrow().is_within(prefixes)) {
+                return Ok(member);
+            }
+            let found = self.consumer(&name.1, deadline).await?;
+            let spec = found.map(|it| it.0.spec);
+            if !spec.is_some_and(|it| it.keyspace == name.0 && prefixes.cover(&it.key_prefix)) {
+                let message = "the consumer does not exist in this keyspace, or the user has no \
+                               grant that allows `scan` on its key prefix; check the consumer with \
+                               `hansa consumer list`, and the grants with `hansa access test`";
+                return Err(Denial::NotGranted(message.to_owned()).into());
+            }
+            // The failure is returned only after the check above, because the consumer may have been replaced during the startup.
+            if let Some(failure) = startup_failure {
+                return Err(failure);
+            }
+            // This can be the member of an earlier consumer with the same name, which ends when it next reads the register.
+            let member = members.of(name);
+            let settled = member::until(&member, |state: &MemberState| {
+                (state.is_within(prefixes) || state.ended.is_some()).then_some(())
+            });
+            let left = deadline.saturating_sub(self.driver.monotonic());
+            timeout(left, settled).await.map_err(|_| changes::late())?;
+            if member.borrow().is_within(prefixes) {
+                return Ok(member);
+            }
+            startup_failure = member.borrow().startup_failure();
         }
     }
 
@@ -150,18 +201,6 @@ impl Edge {
             member: self.streams.members.known(&name),
             handles: handles.collect(),
         }
-    }
-
-    /// The dead-letter keyspace of the consumer that a pull has just read, which is empty if the consumer has none. Returns `None` if this
-    /// node does not know the consumer's definition.
-    pub(in crate::service) fn dead_letter_keyspace(
-        &self,
-        request: &v1::PullRequest,
-    ) -> Option<String> {
-        let name = (request.keyspace.clone(), request.consumer.clone());
-        let member = self.streams.members.known(&name)?;
-        let state = member.borrow();
-        state.spec.as_ref().map(|it| it.dead_letters.clone())
     }
 
     fn parse_pull_request(
@@ -251,7 +290,12 @@ impl Edge {
         }
     }
 
-    pub(in crate::service) fn ack(&self, request: v1::AckRequest) -> Result<v1::AckReply, Failure> {
+    /// Serves a caller who may scan these prefixes. A consumer outside them is treated as missing, so all handles are reported as lost.
+    pub(in crate::service) fn ack(
+        &self,
+        request: v1::AckRequest,
+        prefixes: &KeyPrefixes,
+    ) -> Result<v1::AckReply, Failure> {
         self.target(&request.keyspace)?;
         super::row(&request.consumer)?;
         if request.done.len() + request.failed.len() + request.released.len() > CONSUMER_OPEN_MAX {
@@ -275,7 +319,8 @@ impl Edge {
         let released = released.map_err(|()| invalid_handle("released"))?;
         let now = self.driver.monotonic();
         let name = (request.keyspace.clone(), request.consumer.clone());
-        if let Some(member) = self.streams.members.known(&name) {
+        let running = self.streams.members.known(&name);
+        if let Some(member) = running.filter(|it| it.borrow().is_within(prefixes)) {
             member.send_modify(|state| {
                 (state.is_busy, state.asked_at) = (true, now);
                 answers.retain(|(handle, failed)| {
@@ -304,6 +349,14 @@ fn invalid_handle(field: &'static str) -> Failure {
 }
 
 impl MemberState {
+    /// The error with which the member has ended before it could serve a pull.
+    fn startup_failure(&self) -> Option<Failure> {
+        match (&self.spec, &self.ended) {
+            (None, Some(Err(failure))) => Some(failure.clone()),
+            _ => None,
+        }
+    }
+
     fn release(&mut self, handles: &[Handle]) {
         for handle in handles {
             if let Some(window) = self.windows.values_mut().find(|it| it.id == handle.window) {
