@@ -7,9 +7,8 @@
 use std::collections::BTreeSet;
 
 use hansa_consistency::key::{KeyspaceId, RegionId};
-use hansa_consistency::topology::ValueType;
 
-use super::grant::{Grant, Need, Verb, has_fields};
+use super::grant::{Grant, GrantLevel, Need, Verb, has_fields};
 use super::rules::{Rules, User};
 use crate::limits::{FIELD_NAME_BYTES_MAX, FIELDS_MAX};
 use crate::settings::{Names, Problem};
@@ -102,6 +101,42 @@ pub(super) fn problems(path: &str, grant: &Grant, names: &Names) -> Vec<Problem>
     found
 }
 
+/// The keyspace that a grant names, if it holds registers. For a part, returns the keyspace that it belongs to.
+fn register_keyspace(grant: &Grant, names: &Names) -> Option<KeyspaceId> {
+    let (id, ..) = names.keyspace(grant.keyspace.as_deref()?)?;
+    let is_register = Need::to(Verb::Put).of(id, b"").is_of_registers(names);
+    is_register.then(|| names.whole_of(id))
+}
+
+/// Describes the parts of a valid grant with `fields` that probably do not do what their author expects.
+fn grant_warnings(path: &str, grant: &Grant, names: &Names) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let Some(fields) = &grant.fields else {
+        return warnings;
+    };
+    for field in fields {
+        if field.contains('*') {
+            warnings.push(format!(
+                "{path}.fields: `{field}` is not a pattern, and matches only a field with exactly \
+                 this name; list each field, or omit `fields` to cover all fields"
+            ));
+        } else if let Some(("register" | "counter" | "set" | "flag", name)) = field.split_once(':')
+        {
+            warnings.push(format!(
+                "{path}.fields: `{field}` matches only a field with exactly this name, because a \
+                 grant names fields without their types; write `{name}`"
+            ));
+        }
+    }
+    if grant.may.contains(&Verb::Delete) && register_keyspace(grant, names).is_some() {
+        warnings.push(format!(
+            "{path}.may: `delete` has no effect, because deleting a register removes all of its \
+             fields; move it to a grant without `fields`, or remove it"
+        ));
+    }
+    warnings
+}
+
 impl Rules {
     /// The fields for which the user with this name has the permission `need` in the region `from`.
     pub(super) fn fields<'a>(
@@ -123,23 +158,27 @@ impl Rules {
         Fields::Only(union)
     }
 
-    /// Describes each user who can put a register but can read only some of its fields. Such a put deletes the other fields.
+    /// Describes the grants with `fields` that are probably mistakes, and each user whose puts can erase fields that it cannot write back.
     pub fn field_warnings(&self, names: &Names) -> Vec<String> {
         let mut warnings = Vec::new();
+        for (role, grants) in &self.roles {
+            for (at, grant) in grants.iter().enumerate() {
+                warnings.extend(grant_warnings(&format!("roles.{role}[{at}]"), grant, names));
+            }
+        }
         for (name, user) in &self.users {
             let limited = self.grants_of(user).filter(|it| it.fields.is_some());
-            let keyspaces: BTreeSet<&str> =
-                limited.filter_map(|it| it.keyspace.as_deref()).collect();
-            for keyspace in keyspaces {
-                if let Some((id, policy, _)) = names.keyspace(keyspace)
-                    && policy.value_type == ValueType::Register
-                    && self.overwrites_hidden_fields(name, user, names, id)
-                {
+            let keyspaces: BTreeSet<KeyspaceId> = limited
+                .filter_map(|it| register_keyspace(it, names))
+                .collect();
+            for id in keyspaces {
+                if self.put_erases_fields(name, user, names, id) {
+                    let keyspace = names.keyspace_name(id);
                     warnings.push(format!(
-                        "users.{name}: the user can put registers of `{keyspace}` but can read \
-                         only some of their fields, and a put replaces the whole value, including \
-                         the hidden fields; remove the `put` permission, or store the fields in a \
-                         map"
+                        "users.{name}: the user can put registers of `{keyspace}` but can read or \
+                         write only some of their fields, and a put replaces the whole value, \
+                         which erases the other fields; remove the `put` permission, or store the \
+                         fields in a map"
                     ));
                 }
             }
@@ -147,29 +186,35 @@ impl Rules {
         warnings
     }
 
-    fn overwrites_hidden_fields(
-        &self,
-        name: &str,
-        user: &User,
-        names: &Names,
-        id: KeyspaceId,
-    ) -> bool {
-        // The user's permissions change only at the prefixes of its grants, so those prefixes represent all keys.
-        let prefixes: BTreeSet<&str> = self
+    /// Whether the user can put some register of a keyspace or its parts, but can write or read only some of its fields.
+    fn put_erases_fields(&self, name: &str, user: &User, names: &Names, id: KeyspaceId) -> bool {
+        // The user's permissions change only at the prefixes of its grants and of the parts, so those prefixes represent all keys.
+        let mut prefixes: BTreeSet<&[u8]> = self
             .grants_of(user)
-            .map(|it| it.prefix.as_deref().unwrap_or_default())
+            .map(|it| it.prefix.as_deref().unwrap_or_default().as_bytes())
             .collect();
+        prefixes.extend(names.parts(id).map(|(_, prefix)| prefix));
         let regions = names.regions().iter().filter_map(|it| names.region(it));
         let mut regions = regions.filter_map(|it| user.caller_region(names, it).ok());
+        let levels = [
+            GrantLevel::Eventual,
+            GrantLevel::Session,
+            GrantLevel::Strong,
+        ];
         let none = Fields::Only(BTreeSet::new());
         regions.any(|from| {
-            prefixes.iter().any(|prefix| {
-                let [put, get, scan] = [Verb::Put, Verb::Get, Verb::Scan].map(|verb| {
-                    let need = Need::to(verb).of(id, prefix.as_bytes());
-                    self.fields(name, user, names, from, need)
-                });
-                let reads = get != none || scan != none;
-                put != none && reads && get.is_limited() && scan.is_limited()
+            prefixes.iter().any(|&prefix| {
+                let granted = |verb: Verb, level: Option<GrantLevel>| {
+                    let rows = Some((names.part_for(id, prefix), prefix));
+                    self.fields(name, user, names, from, Need { verb, rows, level })
+                };
+                let (get, scan) = (granted(Verb::Get, None), granted(Verb::Scan, None));
+                let reads_part =
+                    (get != none || scan != none) && get.is_limited() && scan.is_limited();
+                levels.iter().any(|level| {
+                    let put = granted(Verb::Put, Some(*level));
+                    put != none && (put.is_limited() || reads_part)
+                })
             })
         })
     }

@@ -202,6 +202,12 @@ impl<'a> Need<'a> {
         self.is_of_values() && self.rows.is_some_and(|(id, _)| names.holds_keys(id))
     }
 
+    /// Whether the rows are registers, which a put or a delete replaces as a whole.
+    pub fn is_of_registers(self, names: &Names) -> bool {
+        let policy = self.rows.and_then(|(id, _)| names.topology().keyspace(id));
+        policy.is_some_and(|it| it.value_type == ValueType::Register)
+    }
+
     /// Returns the keyspace whose residency restriction forbids the call, given the regions of the node and the caller. If a keyspace's
     /// values are encrypted with keys that another keyspace holds (`encrypted_by`), a call that reads or writes those values must satisfy
     /// the restrictions of both keyspaces.

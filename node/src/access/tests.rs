@@ -436,3 +436,31 @@ fn user_who_can_put_a_partly_hidden_register_gets_a_warning() {
         assert_eq!(warnings.len(), count, "{other}");
     }
 }
+
+#[test]
+fn limited_puts_and_misleading_field_grants_get_a_warning() {
+    let put = r#"{ may = ["put"], keyspace = "all", fields = ["a"] }"#;
+    let get =
+        |field: &str| format!(r#"{{ may = ["get"], keyspace = "all", fields = ["{field}"] }}"#);
+    for (grants, expected) in [
+        (put.to_owned(), Some("erases the other fields")),
+        (format!(r#"{put}, {{ may = ["read"] }}"#), Some("erases")),
+        (
+            format!(r#"{put}, {{ may = ["read", "put"], levels = ["strong"] }}"#),
+            Some("erases"),
+        ),
+        (format!(r#"{put}, {{ may = ["read", "put"] }}"#), None),
+        (put.replace("put", "delete"), Some("`delete` has no effect")),
+        (get("*"), Some("is not a pattern")),
+        (get("register:town"), Some("write `town`")),
+        (get("geo:town"), None),
+    ] {
+        let text = format!("roles.r = [{grants}]\nusers.a.roles = [\"r\"]");
+        let warnings = read(&text).unwrap().field_warnings(&names());
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{grants}");
+        assert!(
+            warnings.concat().contains(expected.unwrap_or_default()),
+            "{warnings:?}"
+        );
+    }
+}

@@ -355,6 +355,10 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                 "NOT_JSON_OBJECT",
             ),
             (
+                json!({"keyspace": "profiles", "keys": [{"key": "ada"}, {"key": "text"}]}),
+                "keys[1] of the request",
+            ),
+            (
                 json!({"keyspace": "people", "keys": [{"key": "ada", "field": town}, {"key": "ada", "field": email}]}),
                 DENIED,
             ),
@@ -372,22 +376,21 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (map(json!({"field": email, "value": "x"})), DENIED),
         ],
         ("Kv", "Delete") => vec![
-            (register(json!({"key": "new"})), "header"),
+            (register(json!({})), DENIED),
+            (map(json!({"key": "new", "field": town})), "header"),
             (map(json!({"field": email})), DENIED),
         ],
-        ("Kv", "Clear") => vec![
-            (register(json!({"key": "new"})), "deleted"),
-            (map(json!({})), DENIED),
-        ],
+        ("Kv", "Clear") => vec![(register(json!({})), DENIED), (map(json!({})), DENIED)],
         ("Kv", "CompareAndSet") => vec![
             (
                 register(json!({"expect_absent": true, "value": "{}"})),
                 "current",
             ),
             (
-                register(json!({"key": "text", "expect_absent": true})),
+                register(json!({"key": "text", "expect_absent": true, "value": "{}"})),
                 "CONDITION_FAILED",
             ),
+            (register(json!({"expect_absent": true})), DENIED),
             (
                 register(json!({"expect_value": WHOLE, "value": "{}"})),
                 DENIED,
@@ -417,6 +420,7 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                 register(json!({"changes": [{"put": "{}"}, {"sort": "s", "put": WHOLE}]})),
                 DENIED,
             ),
+            (register(json!({"changes": [{"delete": true}]})), DENIED),
             (map(json!({"changes": [{"delete": true}]})), "WRONG_TYPE"),
         ],
         ("Kv", "Scan") => vec![
@@ -787,4 +791,19 @@ async fn retry_skips_the_dead_letters_of_an_earlier_consumer_with_other_keys() {
     let deliveries = page["deliveries"].as_array().unwrap();
     assert_eq!(deliveries.len(), 1, "{page}");
     assert_eq!(deliveries[0]["change"]["key"], "none/1");
+}
+
+#[tokio::test]
+async fn another_grant_without_fields_allows_deleting_a_register() {
+    let client = Client::start().await;
+    client.restrict(
+        r#"{ may = ["read", "write"], keyspace = "profiles", fields = ["town"] },
+           { may = ["delete"], keyspace = "profiles", prefix = "a" }"#,
+    );
+    for name in ["Delete", "Clear"] {
+        for (key, reason) in [("ada", Value::Null), ("bob", json!(DENIED))] {
+            let reply = client.kv(name, register(json!({"key": key}))).await;
+            assert_eq!(reply["reason"], reason, "{name} {key}: {reply}");
+        }
+    }
 }

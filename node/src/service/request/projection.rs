@@ -232,6 +232,18 @@ impl<'a> Projection<'a> {
         Err(self.denied(Verb::Put, consequence).at("value"))
     }
 
+    fn check_delete(&self, key: &[u8], field: Option<&v1::Field>) -> Result<(), Failure> {
+        if self.is_map {
+            return self.check_field(Verb::Delete, key, field);
+        }
+        if self.granted(Verb::Delete, key).is_limited() {
+            let consequence = "so it cannot delete a register, which would remove all fields; ask \
+                               an administrator for a grant without `fields`";
+            return Err(self.denied(Verb::Delete, consequence));
+        }
+        Ok(())
+    }
+
     /// Rejects a condition on a value that is partly hidden, with which the caller could test guesses.
     fn check_value_condition(&self, key: &[u8]) -> Result<(), Failure> {
         if self.granted(Verb::Get, key).is_limited() {
@@ -365,11 +377,12 @@ impl Edge {
             }
             Ask::Members(it) => projection.check_field(Verb::Scan, &it.key, it.field.as_ref()),
             Ask::Put(it) => projection.check_put(&it.key, it.field.as_ref(), &it.value),
-            Ask::Delete(it) => projection.check_field(Verb::Delete, &it.key, it.field.as_ref()),
+            Ask::Delete(it) => projection.check_delete(&it.key, it.field.as_ref()),
             Ask::Update(it) => projection.check_field(Verb::Update, &it.key, it.field.as_ref()),
+            Ask::Clear(it) if !projection.is_map => projection.check_delete(&it.key, None),
             Ask::Clear(it) => {
                 for verb in [Verb::Delete, Verb::Scan] {
-                    if projection.is_map && projection.granted(verb, &it.key).is_limited() {
+                    if projection.granted(verb, &it.key).is_limited() {
                         let consequence =
                             "so it cannot clear a map; delete the fields individually";
                         return Err(projection.denied(verb, consequence));
@@ -385,7 +398,7 @@ impl Edge {
                 }
                 match &it.value {
                     Some(value) => projection.check_put(&it.key, field, value),
-                    None => projection.check_field(Verb::Delete, &it.key, field),
+                    None => projection.check_delete(&it.key, field),
                 }
             }
             // An atomic write cannot name a field, so the handler rejects it in a map.
@@ -394,8 +407,10 @@ impl Edge {
                     projection.check_value_condition(&it.key)?;
                 }
                 for change in &it.changes {
-                    if let Some(Change::Put(value)) = &change.change {
-                        projection.check_put(&it.key, None, value)?;
+                    match &change.change {
+                        Some(Change::Put(value)) => projection.check_put(&it.key, None, value)?,
+                        Some(Change::Delete(_)) => projection.check_delete(&it.key, None)?,
+                        _ => {}
                     }
                 }
                 Ok(())
@@ -431,11 +446,14 @@ impl Edge {
             }
             (Ask::BatchGet(get), Reply::BatchGet(batch)) => {
                 let mut reported = Reported::default();
-                for (key, row) in get.keys.iter().zip(&mut batch.rows) {
+                for (index, (key, row)) in get.keys.iter().zip(&mut batch.rows).enumerate() {
                     let fields = projection.returned(Verb::Get, &key.key);
                     let is_projected = project_content!(projection, batch_row, row, fields);
                     if !is_projected {
-                        return Err(Failure::not_json_object());
+                        let mut failure = Failure::not_json_object();
+                        failure.message =
+                            format!("keys[{index}] of the request: {}", failure.message);
+                        return Err(failure);
                     }
                     reported.add(&fields);
                 }

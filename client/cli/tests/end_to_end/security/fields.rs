@@ -74,3 +74,31 @@ fn the_report_lists_the_data_of_each_purpose() {
     assert_eq!(kiosk["grants"][0]["prefix"], "kiosk/");
     assert!(bank.ok("access report").contains("marketing\tshop\t"));
 }
+
+#[test]
+fn access_test_reports_that_a_limited_write_affects_the_whole_register() {
+    let bank = Bank::secured();
+    bank.apply(
+        r#"
+roles.editor = [
+  { may = ["write"], keyspace = "letters", fields = ["town"] },
+  { may = ["delete"], keyspace = "letters", prefix = "old/" },
+]
+users.shop.roles = ["editor"]
+"#,
+    );
+    bank.ends(
+        "access test shop delete letters new/1",
+        1,
+        "removes all fields",
+    );
+    assert!(
+        !bank
+            .ok("access test shop delete letters old/1")
+            .contains("only these")
+    );
+    assert!(
+        bank.ok("access test shop put letters new/1")
+            .contains("erases its other fields")
+    );
+}

@@ -43,6 +43,18 @@ pub(super) fn run(
         let link = links.into_iter().find(|it| it.keyspace == keyspace)?;
         (!link.problem.is_empty()).then_some(link.problem)
     };
+    let deletes_register = asked.verb == Verb::Delete && need.is_of_registers(&names);
+    let role_with_all_fields = |user: &User| {
+        let allows = |it: &Grant| it.fields.is_none() && it.covers(&asked.name, &names, from, need);
+        let mut roles = user.roles.iter();
+        let role = roles.find(|role| {
+            rules
+                .roles
+                .get(*role)
+                .is_some_and(|it| it.iter().any(allows))
+        });
+        role.cloned()
+    };
     let granted = match user {
         _ if rules.version == 0 => {
             Ok("no access rules are defined, so every user has full access".to_owned())
@@ -50,6 +62,14 @@ pub(super) fn run(
         _ if asked.name == ROOT => Ok("root has every permission".to_owned()),
         None => Err("the user is not defined in the access rules".to_owned()),
         Some(user) => match rules.granting(&asked.name, user, &names, from, need) {
+            Some(_) if deletes_register => match role_with_all_fields(user) {
+                Some(role) => Ok(format!("granted by role {role}")),
+                None => Err(
+                    "the user's grants cover only some fields, but deleting a register \
+                             removes all fields"
+                        .to_owned(),
+                ),
+            },
             Some(role) => match link_problem(user) {
                 Some(problem) => Err(problem),
                 None => Ok(format!("granted by role {role}")),
@@ -95,6 +115,9 @@ pub(super) fn run(
     });
     if let Some(fields) = fields {
         text += &format!("only these fields: {}\n", show_names(&fields));
+        if asked.verb == Verb::Put && need.is_of_registers(&names) {
+            text += "a put replaces the whole register, and erases its other fields\n";
+        }
         json["fields"] = json!(fields);
     }
     code_after_printing(output.either(&json, &text), code)
