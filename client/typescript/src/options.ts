@@ -377,10 +377,22 @@ function classify(shape: Shape, option: string): { advice: string | undefined; i
   const spelling = plain(option);
   const [guarded = "", , general] =
     GUARDS.find(([name, spellings]) => spellings.test(spelling) && (shape.guards?.includes(name) ?? true)) ?? [];
+  if (guarded === "" && shape.narrowing?.fields && isOneTypoFrom(spelling, "fields")) {
+    return { advice: "use `fields`", isGuarded: true };
+  }
   const similar = [spelling, `${spelling}ms`, plain(guarded), spelling.replace(/^timeout(ms)?$/, "deadlinems")];
   const meant = shape.has.find((it) => similar.includes(plain(it)));
   const advice = meant ? `use \`${meant}\`` : (shape.advice?.[guarded] ?? general);
   return { advice, isGuarded: guarded !== "" && advice !== undefined && !shape.harmless?.includes(guarded) };
+}
+
+/** Whether a text differs from a word by one added, missing or wrong letter, or by two swapped neighbors. */
+function isOneTypoFrom(text: string, word: string): boolean {
+  let at = 0;
+  while (at < word.length && text[at] === word[at]) at++;
+  const restsMatch = (inText: number, inWord: number) => text.slice(at + inText) === word.slice(at + inWord);
+  const isSwap = text[at] === word[at + 1] && text[at + 1] === word[at] && restsMatch(2, 2);
+  return isSwap || restsMatch(1, 0) || restsMatch(0, 1) || restsMatch(1, 1);
 }
 
 /** Option names can come from an application's users, so their number must not grow without limit. */

@@ -29,6 +29,10 @@ for (const [name, call] of Object.entries(CALLS)) {
       const error = await failure(call(client, { fields } as ProjectionOptions));
       assert.deepEqual([error.reason, error.field], ["INVALID", "fields"]);
     }
+    for (const option of ["feilds", "filds", "fieldss", "fielts"]) {
+      const error = await failure(call(client, { [option]: ["town"] }));
+      assert.deepEqual([error.reason, error.field], ["INVALID", option]);
+    }
     assert.equal(node.requests.length, 0);
 
     // The fake reports no projection, like an older node.
