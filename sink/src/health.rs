@@ -110,6 +110,7 @@ struct Counters {
 struct TableCounters {
     expired: u64,
     is_maintenance_failing: bool,
+    is_maintenance_waiting: bool,
 }
 
 /// The state of a continuous backup. Times are Unix times in milliseconds, or 0 if there is no such time.
@@ -243,6 +244,12 @@ impl Health {
         let mut inner = self.lock();
         let table = inner.counters.table.get_or_insert_default();
         table.is_maintenance_failing = is_failing;
+    }
+
+    pub(crate) fn set_maintenance_waiting(&self, is_waiting: bool) {
+        let mut inner = self.lock();
+        let table = inner.counters.table.get_or_insert_default();
+        table.is_maintenance_waiting = is_waiting;
     }
 
     /// Counts changes that the destination has rejected.

@@ -18,8 +18,8 @@
 //! 5. `columns.rs`: the table's schema, and the conversion of changes to rows.
 //! 6. `location.rs`: opens the directory or bucket that stores the table.
 //! 7. `upload.rs`: stores data files and checkpoints in small requests.
-//! 8. `maintenance.rs`: schedules `expire.rs`, `compact.rs` and `vacuum.rs`, which share `files.rs`. `cluster.rs` checks
-//!    the clock on which they rely.
+//! 8. `maintenance.rs`: schedules `expire.rs`, `compact.rs` and `vacuum.rs`, which share `files.rs`. `cluster.rs` and
+//!    `trusted.rs` check the clock on which they rely.
 
 mod checkpoint;
 mod cluster;
@@ -34,6 +34,7 @@ mod protocol;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trusted;
 mod upload;
 mod vacuum;
 

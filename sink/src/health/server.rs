@@ -132,7 +132,7 @@ fn missing_regions(counters: &Counters) -> Vec<Sample> {
 }
 
 /// A metric is a counter if its name ends in `_total`, and otherwise a gauge.
-const METRICS: [Metric; 15] = [
+const METRICS: [Metric; 16] = [
     Metric {
         name: "hansa_sink_state",
         help: "1 for the sink's current state, and 0 for the other states.",
@@ -185,6 +185,11 @@ const METRICS: [Metric; 15] = [
         name: "hansa_sink_table_maintenance_failing",
         help: "1 if the last maintenance of a Delta table failed or could not start, and otherwise 0.",
         samples: |_, counters| of_table(counters, |it| it.is_maintenance_failing.into()),
+    },
+    Metric {
+        name: "hansa_sink_table_maintenance_waiting",
+        help: "1 while the expiry of a Delta table's data waits for a new time of the clock to last, and otherwise 0.",
+        samples: |_, counters| of_table(counters, |it| it.is_maintenance_waiting.into()),
     },
     Metric {
         name: "hansa_sink_backup_writer",

@@ -20,21 +20,34 @@ pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 /// The default of the node setting `history`.
 const HISTORY_MS: u64 = DAY_MS as u64;
 
-/// Returns this machine's Unix time in milliseconds, if the cluster confirms it within [`CLOCK_TOLERANCE`].
+/// A reading of this machine's clock that is not ahead of the cluster by more than [`CLOCK_TOLERANCE`].
+#[derive(Clone, Copy)]
+pub(super) struct ConfirmedTime {
+    pub(super) now_ms: i64,
+    /// Whether the cluster is ahead by more than the tolerance. That must not pause the maintenance, because the cluster's time stays ahead
+    /// for a long time after a wrong clock has been corrected.
+    pub(super) is_behind: bool,
+}
+
+/// Compares this machine's clock with the cluster's.
 ///
-/// The times of changes cannot confirm it, because `keep` must also work while nothing changes.
-pub(super) async fn confirmed_time_ms(client: &Client, source: &Source) -> anyhow::Result<i64> {
+/// The times of changes cannot confirm the clock, because `keep` must also work while nothing changes.
+pub(super) async fn confirmed_time(
+    client: &Client,
+    source: &Source,
+) -> anyhow::Result<ConfirmedTime> {
     let now = SystemTime::now();
-    let is_ahead = !has_passed(client, source, now - CLOCK_TOLERANCE).await?;
-    let is_behind = has_passed(client, source, now + CLOCK_TOLERANCE).await?;
     ensure!(
-        !is_ahead && !is_behind,
-        "this machine's clock shows {}, which differs from the cluster's time by more than {}: \
+        has_passed(client, source, now - CLOCK_TOLERANCE).await?,
+        "this machine's clock shows {}, which is ahead of the cluster's time by more than {}: \
          correct the clock",
         format_time(milliseconds(now).unsigned_abs()),
         humantime::format_duration(CLOCK_TOLERANCE)
     );
-    Ok(milliseconds(now))
+    Ok(ConfirmedTime {
+        now_ms: milliseconds(now),
+        is_behind: has_passed(client, source, now + CLOCK_TOLERANCE).await?,
+    })
 }
 
 /// Whether the cluster's agreed time has reached this time. Unlike a node's status, this needs no further permission.

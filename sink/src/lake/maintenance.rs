@@ -3,9 +3,10 @@
 //! A *pass* applies `keep`, compacts the finished days and deletes unused files. It derives its work from the table, so any
 //! sink can continue after another was killed. A failed pass does not stop the appends.
 //!
-//! A pass runs only while the cluster confirms this machine's clock. A wrong clock therefore cannot make data expire.
+//! A pass runs only while this machine's clock is not ahead of the cluster, and data expires only by the trusted time (`trusted.rs`).
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -14,11 +15,11 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::Lake;
-use super::cluster::{self, CLOCK_TOLERANCE};
+use super::cluster::{self, CLOCK_TOLERANCE, ConfirmedTime};
 use super::columns::DAY_MS;
 use super::compact::{FILE_BYTES, Target};
 use super::table::{Table, is_temporary};
+use super::{Lake, trusted};
 use crate::backoff::Backoff;
 use crate::clock::{format_time, now_ms};
 use crate::connect::ConnectionOptions;
@@ -44,7 +45,8 @@ struct Pass {
     /// The directory of a local table.
     folder: Option<PathBuf>,
     progress: Progress,
-    now_ms: i64,
+    confirmed: ConfirmedTime,
+    trusted_ms: i64,
     keep: Option<Duration>,
     first_unfinished: i32,
     target: Target,
@@ -60,7 +62,7 @@ fn first_kept(now_ms: i64, keep: Duration) -> i32 {
     (now_ms - (keep + CLOCK_TOLERANCE).as_millis() as i64).div_euclid(DAY_MS) as i32
 }
 
-/// Runs a pass at startup, when a day has finished, and once an hour. Returns when `progress` has closed and no pass is running.
+/// Maintains the table. Returns when `progress` has closed and no pass is running.
 pub(super) async fn run(
     client: &Client,
     connection: &ConnectionOptions,
@@ -69,8 +71,43 @@ pub(super) async fn run(
     table: &Table,
     progress: Progress,
 ) {
-    // The time of the last pass, and its first unfinished day.
-    let mut last = None::<(u64, i32)>;
+    let (sender, trusted_time) = watch::channel(None::<i64>);
+    let is_confirmed = AtomicBool::new(false);
+    // The clock runs concurrently with the passes, so that the time of a long pass is saved too.
+    let clock = async {
+        while progress.borrow().is_none() {
+            sleep(TICK / 10).await;
+        }
+        trusted::run(table, &source.health, &is_confirmed, sender).await;
+    };
+    tokio::join!(
+        unless_closed(&progress, clock),
+        run_passes(
+            client,
+            connection,
+            source,
+            lake,
+            table,
+            progress.clone(),
+            trusted_time,
+            &is_confirmed
+        ),
+    );
+}
+
+/// Runs a pass at startup, when a day has finished, when the trusted time has followed a step, and once an hour.
+async fn run_passes(
+    client: &Client,
+    connection: &ConnectionOptions,
+    source: &Source,
+    lake: &Lake,
+    table: &Table,
+    progress: Progress,
+    trusted_time: watch::Receiver<Option<i64>>,
+    is_confirmed: &AtomicBool,
+) {
+    // The wall-clock time and the trusted time of the last pass, and its first unfinished day.
+    let mut last = None::<(u64, i64, i32)>;
     let (mut has_checked_ttl, mut backoff) = (false, Backoff::default());
     let mut pause = TICK;
     loop {
@@ -79,13 +116,17 @@ pub(super) async fn run(
         }
         pause = TICK;
         let time_ms = *progress.borrow();
-        let Some(first_unfinished) = time_ms.map(first_unfinished) else {
+        let trusted_ms = *trusted_time.borrow();
+        let Some((first_unfinished, trusted_ms)) = time_ms.map(first_unfinished).zip(trusted_ms)
+        else {
             continue;
         };
         // Days follow the wall clock, so the interval does too.
         let started_ms = now_ms();
-        if last.is_some_and(|(at_ms, day)| {
-            started_ms.abs_diff(at_ms) < PASS_INTERVAL_MS && first_unfinished <= day
+        if last.is_some_and(|(at_ms, at_trusted_ms, day)| {
+            started_ms.abs_diff(at_ms) < PASS_INTERVAL_MS
+                && trusted_ms.abs_diff(at_trusted_ms) < PASS_INTERVAL_MS
+                && first_unfinished <= day
         }) {
             continue;
         }
@@ -93,13 +134,22 @@ pub(super) async fn run(
             if !std::mem::replace(&mut has_checked_ttl, true) {
                 cluster::warn_about_ttl(connection, source, lake.keep).await;
             }
-            let now_ms = cluster::confirmed_time_ms(client, source).await?;
+            let confirmed = cluster::confirmed_time(client, source).await;
+            is_confirmed.store(confirmed.is_ok(), Ordering::Relaxed);
+            let confirmed = confirmed?;
+            if confirmed.is_behind {
+                source.health.warn(
+                    "this machine's clock is behind the cluster's time, so days are compacted and \
+                     removed late: check the clocks with `hansa check`",
+                );
+            }
             anyhow::Ok(Pass {
                 source: source.clone(),
                 table: table.clone(),
                 folder: lake.location.folder()?,
                 progress: progress.clone(),
-                now_ms,
+                confirmed,
+                trusted_ms,
                 keep: lake.keep,
                 first_unfinished,
                 target: Target {
@@ -114,7 +164,7 @@ pub(super) async fn run(
             Some(Ok(pass)) => {
                 let has_succeeded = spawn_blocking(move || pass.run()).await.unwrap_or(false);
                 source.health.set_maintenance_failing(!has_succeeded);
-                last = Some((started_ms, first_unfinished));
+                last = Some((started_ms, trusted_ms, first_unfinished));
                 backoff = Backoff::default();
             }
             Some(Err(error)) => {
@@ -141,6 +191,11 @@ async fn unless_closed<T>(progress: &Progress, work: impl Future<Output = T>) ->
 impl Pass {
     fn is_cancelled(&self) -> bool {
         self.progress.has_changed().is_err()
+    }
+
+    /// The time that decides which days and files are due.
+    fn expiry_ms(&self) -> i64 {
+        self.confirmed.now_ms.min(self.trusted_ms)
     }
 
     /// Returns whether every step has succeeded. Each step runs even if an earlier step has failed.
@@ -176,7 +231,7 @@ impl Pass {
         let Some(keep) = self.keep else {
             return Ok(());
         };
-        let date = first_kept(self.now_ms, keep);
+        let date = first_kept(self.expiry_ms(), keep);
         let count = self.table.expire(date)?;
         if count > 0 {
             let text = format!(
@@ -225,8 +280,13 @@ impl Pass {
         if self.is_cancelled() {
             bail!("the sink is stopping");
         }
-        let (clock, folder) = (|| now_ms() as i64, self.folder.as_deref());
-        let count = self.table.vacuum(self.now_ms, clock, folder)?;
+        // A backward jump of the clock must not make a retention start early.
+        let earliest_ms = self.confirmed.now_ms.max(self.trusted_ms);
+        let clock = || (now_ms() as i64).max(earliest_ms);
+        let (is_behind, folder) = (self.confirmed.is_behind, self.folder.as_deref());
+        let count = self
+            .table
+            .vacuum(self.expiry_ms(), clock, is_behind, folder)?;
         if count > 0 {
             self.source
                 .health

@@ -55,6 +55,9 @@ struct Unused {
     version: Version,
     /// The time in the file's tombstone. `None` if no tombstone was seen.
     removed_ms: Option<i64>,
+    /// Whether `since_ms` is from a clock that was behind the cluster. The retention starts again when the clock has caught up.
+    #[serde(default)]
+    is_provisional: bool,
 }
 
 fn is_day_directory(name: &str) -> bool {
@@ -114,12 +117,14 @@ fn retention(snapshot: &SnapshotRef) -> anyhow::Result<Duration> {
 impl Table {
     /// Updates the ledger, deletes the files that are due, and returns their number. `folder` is the directory of a local table.
     ///
-    /// `confirmed_ms` is the time that the cluster has confirmed, and decides which files are due. It can be days old after a
-    /// long compaction or a pause, so the retention of a file starts at the current time, which `clock` returns.
+    /// `confirmed_ms` is a time that has certainly passed, and decides which files are due. It can be days old after a long compaction or
+    /// a pause, so the retention of a file starts at the current time, which `clock` returns. `is_behind` is set if that clock is behind
+    /// the cluster.
     pub(super) fn vacuum(
         &self,
         confirmed_ms: i64,
         clock: impl Fn() -> i64,
+        is_behind: bool,
         folder: Option<&Path>,
     ) -> anyhow::Result<usize> {
         let mut stored = self.uploader.list_data_files()?;
@@ -128,7 +133,8 @@ impl Table {
         }
         let snapshot = self.existing_snapshot()?;
         let retention_ms = i64::try_from(retention(&snapshot)?.as_millis()).unwrap_or(i64::MAX);
-        let ledger = self.update_ledger(&snapshot, stored, || clock().max(confirmed_ms))?;
+        let ledger =
+            self.update_ledger(&snapshot, stored, || clock().max(confirmed_ms), is_behind)?;
         let (mut due, mut needed_fence) = (Vec::<String>::new(), None::<Version>);
         for (path, file) in ledger {
             let age_ms = confirmed_ms - file.since_ms;
@@ -172,6 +178,7 @@ impl Table {
         snapshot: &SnapshotRef,
         stored: Vec<String>,
         clock: impl Fn() -> i64,
+        is_behind: bool,
     ) -> anyhow::Result<Ledger> {
         let url = self.root.join(LEDGER)?;
         let bytes = self.read(url.clone())?.unwrap_or_default();
@@ -189,10 +196,13 @@ impl Table {
             }
             // A new tombstone means that the file was part of the table in the meantime.
             let known = known.filter(|it| it.removed_ms == removed_ms && it.version <= version);
+            let running =
+                known.filter(|it| it.since_ms <= now_ms && (is_behind || !it.is_provisional));
             let unused = Unused {
-                since_ms: known.map_or(now_ms, |it| it.since_ms.min(now_ms)),
+                since_ms: running.map_or(now_ms, |it| it.since_ms),
                 version: known.map_or(version, |it| it.version),
                 removed_ms,
+                is_provisional: running.map_or(is_behind, |it| it.is_provisional),
             };
             ledger.insert(path, unused);
         }

@@ -91,7 +91,12 @@ impl Fixture {
 
     fn vacuum(&self, day: i64) -> usize {
         self.table
-            .vacuum(day * DAY_MS, || day * DAY_MS, Some(self.folder.path()))
+            .vacuum(
+                day * DAY_MS,
+                || day * DAY_MS,
+                false,
+                Some(self.folder.path()),
+            )
             .unwrap()
     }
 
@@ -255,10 +260,29 @@ async fn vacuum_does_not_shorten_the_retention_after_a_pause() {
     fixture.compact(TARGET);
     // The first pass finds the tombstones, and the second finds the ledger.
     for _ in 0..2 {
-        let paused = fixture.table.vacuum(90 * DAY_MS, || 100 * DAY_MS, None);
+        let paused = fixture
+            .table
+            .vacuum(90 * DAY_MS, || 100 * DAY_MS, false, None);
         assert_eq!(paused.unwrap(), 0);
     }
     assert_eq!((fixture.vacuum(106), fixture.vacuum(107)), (0, 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn vacuum_works_behind_the_cluster_but_restarts_the_retention_after_a_correction() {
+    for (is_still_behind, deleted) in [(true, 2), (false, 0)] {
+        let fixture = Fixture::new(2);
+        fixture.compact(TARGET);
+        let vacuum = |day: i64, is_behind: bool| {
+            let outcome = fixture
+                .table
+                .vacuum(day * DAY_MS, || day * DAY_MS, is_behind, None);
+            outcome.unwrap()
+        };
+        assert_eq!(vacuum(70, true), 0);
+        assert_eq!(vacuum(100, is_still_behind), deleted);
+        assert_eq!(vacuum(107, is_still_behind), 2 - deleted);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -266,7 +290,7 @@ async fn vacuum_rejects_a_retention_that_it_could_misread() {
     let fixture = Fixture::new(1);
     for interval in ["30 days", "interval 1 week 2 days", "interval 2 months"] {
         fixture.set_retention(interval);
-        let error = fixture.table.vacuum(0, || 0, None).unwrap_err();
+        let error = fixture.table.vacuum(0, || 0, false, None).unwrap_err();
         assert!(error.to_string().contains("use one unit"), "{error:#}");
     }
 }

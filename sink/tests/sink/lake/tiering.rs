@@ -38,6 +38,14 @@ fn recipe(language: &str, word: &str) -> String {
     blocks.find(|it| it.contains(word)).unwrap().to_owned()
 }
 
+/// The file in which sinks save the trusted time.
+const TRUSTED: &str = "_hansa/clock/trusted.json";
+
+/// The contents of that file after a sink has seen this Unix time last for hours, which a test cannot wait for.
+fn trusted(time: u64) -> String {
+    json!({"trusted_ms": time * 1000}).to_string()
+}
+
 /// A wall clock for other processes. Day 0 is tomorrow.
 struct Clock {
     folder: TempDir,
@@ -79,15 +87,17 @@ impl Clock {
         time
     }
 
-    /// Moves to noon of a day, and waits until the node uses that time.
-    async fn begin_day(&self, day: u64, node: &Node) {
-        let time = UNIX_EPOCH + Duration::from_secs(self.set(day, 12 * HOUR));
+    /// Moves to noon of a day, and waits until the node uses that time. Returns the new Unix time.
+    async fn begin_day(&self, day: u64, node: &Node) -> u64 {
+        let seconds = self.set(day, 12 * HOUR);
+        let time = UNIX_EPOCH + Duration::from_secs(seconds);
         until("the node's clock", async || {
             let mut changes = node.client.changes("data").from(Start::Time(time));
             changes.next().await.unwrap().is_ok()
                 && node.client.put("data", "ready", "").await.is_ok()
         })
         .await;
+        seconds
     }
 
     fn date(&self, day: u64) -> String {
@@ -185,6 +195,15 @@ impl Log {
             }
             self.next_version += 1;
         }
+    }
+
+    /// Makes the next sinks trust this Unix time. No sink may be running.
+    async fn trust(&self, time: u64) {
+        let path = format!("orders/{TRUSTED}");
+        self.bucket
+            .put(&path.into(), trusted(time).into())
+            .await
+            .unwrap();
     }
 
     async fn reaches(&mut self, position: u64) {
@@ -359,7 +378,7 @@ async fn table_keeps_each_change_of_the_retained_days_in_one_file_per_day() {
         filler.await.unwrap();
     }
     node.put_stable("filled").await;
-    clock.begin_day(5, &node).await;
+    log.trust(clock.begin_day(5, &node).await).await;
     let monitored = format!("metrics_listen = '127.0.0.1:{metrics_port}'\n{sink}");
     sinks.push(node.run(&monitored, &environment));
     let counted = format!("hansa_sink_table_expired_changes_total{{sink=\"archive\"}} {MISSED}\n");
@@ -393,15 +412,19 @@ async fn table_keeps_each_change_of_the_retained_days_in_one_file_per_day() {
     assert!(got.bytes().is_none());
 
     // After the file retention, no object of an older day remains.
-    clock.begin_day(6, &node).await;
+    sinks.clear();
+    log.trust(clock.begin_day(6, &node).await).await;
+    sinks.extend([start(), start()]);
     write(&node, ["o/6".to_owned()].into_iter()).await;
     log.reaches(written + MISSED + 2).await;
     log.settles(&clock, 3, 5).await;
     let (mut minutes, mut moved_at) = (12 * 60, Instant::now());
     until("the deletion of the old files", async || {
-        if minutes < 22 * 60 && moved_at.elapsed() > Duration::from_secs(3) {
+        if minutes < 22 * 60 && moved_at.elapsed() > Duration::from_secs(6) {
             (minutes, moved_at) = (minutes + 70, Instant::now());
-            clock.set(6, minutes * 60);
+            sinks.clear();
+            log.trust(clock.set(6, minutes * 60)).await;
+            sinks.push(start());
         }
         log.objects_before(&clock.date(3)).await == 0
     })
@@ -448,4 +471,62 @@ async fn sink_with_a_wrong_clock_removes_nothing() {
     })
     .await;
     assert!(!node.log().contains("file(s) of the days before"));
+}
+
+#[tokio::test]
+async fn brief_jump_of_a_shared_clock_removes_nothing() {
+    let Some(clock) = Clock::start("a jump of a shared clock") else {
+        return;
+    };
+    let mut environment = clock.environment();
+    environment.push(("HANSA_HISTORY", "60d"));
+    let node = Node::start(&environment).await;
+    let table = node.folder.path().join("table");
+    fs::create_dir_all(table.join(TRUSTED).parent().unwrap()).unwrap();
+    fs::write(
+        table.join(TRUSTED),
+        trusted(clock.begin_day(0, &node).await),
+    )
+    .unwrap();
+    let sink = format!(
+        "[[sink]]\nname = 'lake'\nfrom = {{ keyspace = 'data', key_prefix = 'order' }}\n\
+         to = 'file://{}'\nevery = '1s'\nkeep = '10d'\n",
+        table.display()
+    );
+    let _running = node.run(&sink, &clock.environment());
+    let reaches = async |position: u64| {
+        until("a commit", async || {
+            super::newest(&table).is_some_and(|it| it.1 >= position)
+        })
+        .await;
+    };
+    node.client.put("data", "order-1042", "head").await.unwrap();
+    reaches(1).await;
+    let line = node.client.put("data", ("order-1042", "line/1"), "line");
+    line.await.unwrap();
+    reaches(2).await;
+
+    // A pass applies `keep` before it compacts.
+    clock.begin_day(30, &node).await;
+    node.client.put("data", "order-2", "").await.unwrap();
+    until("a pass during the jump", async || {
+        let log = node.log();
+        log.contains("maintenance is waiting") && log.contains("compacted the day")
+    })
+    .await;
+    // The node's time stays ahead, which must not stop the passes.
+    clock.set(0, 12 * HOUR);
+    until("a pass after the correction", async || {
+        let log = node.log();
+        log.contains("no longer waiting") && log.contains("behind the cluster's time")
+    })
+    .await;
+    assert!(!node.log().contains("file(s) of the days before"));
+
+    // The manual's query must not return the later change of another sort key.
+    if has_python("the query of the archive") {
+        let program = recipe("python", "duckdb").replace("s3://lake/orders", "table")
+            + "import os\nprint(order[0][0], flush=True)\nos._exit(0)";
+        assert_eq!(python(node.folder.path(), &program).trim(), "head");
+    }
 }
