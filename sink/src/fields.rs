@@ -2,6 +2,8 @@
 //!
 //! The nodes limit each change to the sink's `fields` and to the grants of its user, and report the result as a *projection*.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use anyhow::{bail, ensure};
 
 #[derive(Clone, Default)]
@@ -10,6 +12,8 @@ pub(crate) struct Fields {
     pub(crate) requested: Option<Vec<String>>,
     /// The fields that `match` or `by` reads. Without one of them, the sink would silently skip every change.
     required: Vec<String>,
+    /// The requested fields for which a warning has been returned.
+    reported: Arc<Mutex<Vec<String>>>,
 }
 
 impl Fields {
@@ -24,6 +28,7 @@ impl Fields {
         let fields = Fields {
             requested,
             required,
+            reported: Arc::default(),
         };
         if let Some(name) = fields.missing_from(fields.requested.as_deref()) {
             bail!("`match` or `by` uses the field {name:?}, which is not in `fields`: add it");
@@ -42,6 +47,23 @@ impl Fields {
         Ok(())
     }
 
+    /// Returns a warning if the projection lacks requested fields. Each field is reported once.
+    pub(crate) fn warning(&self, projection: Option<&[String]>) -> Option<String> {
+        let (requested, projection) = (self.requested.as_ref()?, projection?);
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut missing = requested.clone();
+        missing.retain(|it| !projection.contains(it) && !reported.contains(it));
+        if missing.is_empty() {
+            return None;
+        }
+        reported.extend_from_slice(&missing);
+        Some(format!(
+            "warning: `fields` lists {missing:?}, which the sink's user may not read, so the \
+             destination does not receive them: add them to the user's grant, or remove them from \
+             `fields`"
+        ))
+    }
+
     fn missing_from(&self, projection: Option<&[String]>) -> Option<&String> {
         let projection = projection?;
         self.required.iter().find(|it| !projection.contains(it))
@@ -51,6 +73,16 @@ impl Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_requested_field_that_is_not_granted_is_reported_once() {
+        let both = vec!["town".to_owned(), "email".to_owned()];
+        let fields = Fields::new(Some(both.clone()), Vec::new()).unwrap();
+        assert_eq!(fields.warning(Some(&both[..])), None);
+        let warning = fields.warning(Some(&both[..1])).unwrap();
+        assert!(warning.contains(r#"["email"]"#), "{warning}");
+        assert_eq!(fields.warning(Some(&both[..1])), None);
+    }
 
     #[test]
     fn a_required_field_must_be_requested_and_granted() {

@@ -16,6 +16,9 @@ pub(crate) use history::{HistoryProbe, STABLE_LAG, cursor_time_ms, is_caught_up,
 /// The pause before a call is retried. It equals the pause of the SDK's change streams.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 
+/// The longest time for which the check of the fields may delay the start of a sink.
+const FIELDS_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A sink's name, and the changes that it follows.
 #[derive(Clone)]
 pub(crate) struct Source {
@@ -63,6 +66,29 @@ impl Source {
         Some(pseudonyms.scope(&self.key_prefix))
     }
 
+    /// Checks the projection that a node has reported, and warns about requested fields that it lacks.
+    pub(crate) fn check_fields(&self, projection: Option<&[String]>) -> anyhow::Result<()> {
+        if let Some(warning) = self.fields.warning(projection) {
+            self.health.log(&warning);
+        }
+        self.fields.check(projection)
+    }
+
+    /// Warns about requested fields that are not granted. A consumer of a map cannot rely on its deliveries for that, because it
+    /// receives none for such fields.
+    pub(crate) async fn warn_about_fields(&self, client: &Client) {
+        if self.fields.requested.is_none() {
+            return;
+        }
+        let mut changes = self.changes(client).keys_only();
+        let first = tokio::time::timeout(FIELDS_CHECK_TIMEOUT, changes.next()).await;
+        if let Ok(Some(Ok(page))) = first
+            && let Some(warning) = self.fields.warning(page.projection.as_deref())
+        {
+            self.health.log(&warning);
+        }
+    }
+
     fn changes(&self, client: &Client) -> Changes {
         let changes = client
             .changes(&self.keyspace)
@@ -86,7 +112,7 @@ impl Follower<'_> {
                 .context("the change stream ended unexpectedly")?
             {
                 Ok(mut page) => {
-                    self.source.fields.check(page.projection.as_deref())?;
+                    self.source.check_fields(page.projection.as_deref())?;
                     for change in &mut page.changes {
                         self.source.hide_keys(change);
                     }

@@ -142,6 +142,7 @@ pub(crate) async fn run(
         outcome => outcome.context("cannot create the sink's consumer")?,
     }
     health.log(&format!("reading changes from {}", source.keyspace));
+    source.warn_about_fields(client).await;
     let member = Arc::new(Member {
         client: client.clone(),
         source: source.clone(),
@@ -197,7 +198,7 @@ impl<D: Destination> Member<D> {
                 }
             };
             let projection = deliveries.first().and_then(|it| it.projection.as_deref());
-            if let Err(error) = self.source.fields.check(projection) {
+            if let Err(error) = self.source.check_fields(projection) {
                 self.release(&consumer, deliveries).await?;
                 return Err(error);
             }

@@ -58,8 +58,14 @@ impl Nodes {
         }
         let (mut found, error) = greet_all(&builder, &urls, known).await;
         let Some(first) = found.first() else {
+            let problem = match error.as_ref().map(|it| it.reason()) {
+                Some("ACCESS_DENIED" | "UNAUTHENTICATED") => {
+                    "the user may not read the status of the nodes"
+                }
+                _ => "cannot reach any node",
+            };
             let error = error.map_or_else(|| anyhow!("no endpoint was given"), anyhow::Error::from);
-            return Err(error.context("cannot reach any node"));
+            return Err(error.context(problem));
         };
         let cluster_id = first.status.cluster_id.clone();
         let mut near = Vec::new();

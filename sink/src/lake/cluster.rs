@@ -85,14 +85,14 @@ pub(super) async fn warn_about_ttl(
         return;
     };
     // Nodes report how far their history reaches, but not the setting.
-    let mut history_ms = HISTORY_MS;
+    let mut measured_ms = None;
     if let Some(node) = nodes.responding.first()
         && let Ok(metrics) = node.admin.metrics().await
     {
-        history_ms = history_ms.max(reported_history_ms(&metrics).unwrap_or(0));
+        measured_ms = reported_history_ms(&metrics);
     }
     let keep_ms = keep.map(|it| it.as_millis() as u64);
-    for text in ttl_warnings(keyspace.ttl_ms, keep_ms, history_ms) {
+    for text in ttl_warnings(keyspace.ttl_ms, keep_ms, measured_ms) {
         source.health.log(&text);
     }
 }
@@ -104,8 +104,8 @@ fn reported_history_ms(metrics: &str) -> Option<u64> {
     Some((seconds * 1000.0) as u64)
 }
 
-/// `ttl_ms` is 0 if the keyspace has no TTL.
-fn ttl_warnings(ttl_ms: u64, keep_ms: Option<u64>, history_ms: u64) -> Vec<String> {
+/// `ttl_ms` is 0 if the keyspace has no TTL. `measured_ms` is the history that a node holds, which may still be growing.
+fn ttl_warnings(ttl_ms: u64, keep_ms: Option<u64>, measured_ms: Option<u64>) -> Vec<String> {
     let mut warnings = Vec::new();
     if keep_ms.is_some_and(|it| ttl_ms == 0 || ttl_ms > it) {
         let ttl = match ttl_ms {
@@ -117,11 +117,25 @@ fn ttl_warnings(ttl_ms: u64, keep_ms: Option<u64>, history_ms: u64) -> Vec<Strin
              that still exists in the cluster: set a TTL that is not longer than `keep`"
         ));
     }
-    if (1..history_ms).contains(&ttl_ms) {
+    if (1..HISTORY_MS.max(measured_ms.unwrap_or(0))).contains(&ttl_ms) {
+        let history = match measured_ms {
+            Some(ms) => {
+                let length = humantime::format_duration(Duration::from_secs(ms / 1000));
+                if ms > ttl_ms {
+                    format!("is shorter than the change history, which reaches back {length}")
+                } else {
+                    format!(
+                        "may become shorter than the change history, which reaches back {length} \
+                         now and grows to the nodes' setting `history`"
+                    )
+                }
+            }
+            None => "is shorter than the default change history of 24h".to_owned(),
+        };
         warnings.push(format!(
-            "warning: the keyspace's TTL of {} is shorter than the change history, which is 24h by \
-             default. If the sink falls further behind than the TTL, it continues, and the table \
-             misses the expired values: raise the TTL, or watch the alert HansaTableMissedValues",
+            "warning: the keyspace's TTL of {} {history}. If the sink falls further behind than \
+             the TTL, it continues, and the table misses the expired values: raise the TTL, or \
+             watch the alert HansaTableMissedValues",
             format_period(ttl_ms)
         ));
     }
@@ -134,15 +148,17 @@ mod tests {
 
     #[test]
     fn ttl_is_compared_with_keep_and_the_history() {
-        for (ttl_ms, keep_ms, expected) in [
-            (0, None, None),
-            (0, Some(50), Some("no TTL")),
-            (51, Some(50), Some("a TTL of 51ms")),
-            (50, Some(50), None),
-            (10, None, None),
-            (9, None, Some("shorter than the change history")),
+        let day = HISTORY_MS;
+        for (ttl_ms, keep_ms, measured_ms, expected) in [
+            (0, None, None, None),
+            (0, Some(day), None, Some("no TTL")),
+            (2 * day, Some(day), None, Some("a TTL of 2d")),
+            (day, Some(day), None, None),
+            (day - 1, None, None, Some("default change history of 24h")),
+            (day, None, Some(3 * day), Some("reaches back 3days.")),
+            (day / 2, None, Some(60_000), Some("reaches back 1m now")),
         ] {
-            let warnings = ttl_warnings(ttl_ms, keep_ms, 10);
+            let warnings = ttl_warnings(ttl_ms, keep_ms, measured_ms);
             assert_eq!(warnings.len(), usize::from(expected.is_some()));
             assert!(warnings.concat().contains(expected.unwrap_or_default()));
         }

@@ -21,7 +21,7 @@ use url::Url;
 use uuid::Uuid;
 
 use super::files::{date_of, file_name};
-use super::table::{Table, partition_context};
+use super::table::{Table, is_temporary, partition_context};
 use super::upload::parquet_writer;
 
 /// The size limit of a compacted file.
@@ -106,6 +106,26 @@ struct Rewrite<'a> {
     uploaded: Vec<(Url, RecordBatch)>,
 }
 
+/// Adds the diagnosis and the fix to the error from reading a data file, unless the store is the cause.
+fn explain_read_error(table: &Table, file: &FileMeta, error: anyhow::Error) -> anyhow::Error {
+    if is_temporary(&error) {
+        return error;
+    }
+    let problem = match table.uploader.size(&file.location) {
+        Ok(None) => "the file is missing".to_owned(),
+        Ok(Some(size)) if size != file.size => format!(
+            "the file is damaged, because it has {size} bytes but the log lists {}",
+            file.size
+        ),
+        Ok(Some(_)) => "the file cannot be read, and is probably damaged".to_owned(),
+        Err(_) => return error,
+    };
+    error.context(format!(
+        "{problem}: restore it from a backup of the table or from an earlier version of the \
+         object. Until then, its day is not compacted and queries of that day fail. The cause"
+    ))
+}
+
 impl Rewrite<'_> {
     fn copy(&mut self, scan: &Scan, file: &ScanFile) -> anyhow::Result<()> {
         let table = self.table;
@@ -115,10 +135,13 @@ impl Rewrite<'_> {
             size: file.size.try_into()?,
         };
         let (reader, mut count) = (table.engine.parquet_handler(), 0);
-        for rows in reader.read_parquet_files(&[input], scan.physical_schema().clone(), None)? {
+        let inputs = [input];
+        let explain = |error: anyhow::Error| explain_read_error(table, &inputs[0], error);
+        let batches = reader.read_parquet_files(&inputs, scan.physical_schema().clone(), None);
+        for rows in batches.map_err(|it| explain(it.into()))? {
             let logical = transform_to_logical(
                 &*table.engine,
-                rows?,
+                rows.map_err(|it| explain(it.into()))?,
                 scan.physical_schema(),
                 scan.logical_schema(),
                 file.transform.clone(),

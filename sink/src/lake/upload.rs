@@ -11,7 +11,9 @@ use delta_kernel_default_engine::executor::TaskExecutor as _;
 use delta_kernel_default_engine::executor::tokio::TokioMultiThreadExecutor;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, ObjectStore, PutMultipartOptions, PutOptions};
+use object_store::{
+    Attribute, Attributes, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions,
+};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
@@ -80,6 +82,12 @@ impl Uploader {
         Ok(self.executor.block_on(task)?)
     }
 
+    /// Returns the size of a file in bytes, or `None` if it does not exist.
+    pub(super) fn size(&self, url: &Url) -> anyhow::Result<Option<u64>> {
+        let task = size(Arc::clone(&self.store), Path::from_url_path(url.path())?);
+        Ok(self.executor.block_on(task)?)
+    }
+
     /// Deletes files. A file that another sink has already deleted is not an error.
     pub(super) fn delete(&self, paths: &[String]) -> anyhow::Result<()> {
         let paths = paths.iter().map(Path::parse);
@@ -97,6 +105,14 @@ async fn list_data_files(store: Arc<dyn ObjectStore>) -> object_store::Result<Ve
         }
     }
     Ok(paths)
+}
+
+async fn size(store: Arc<dyn ObjectStore>, path: Path) -> object_store::Result<Option<u64>> {
+    match store.head(&path).await {
+        Ok(file) => Ok(Some(file.size)),
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 async fn delete(store: Arc<dyn ObjectStore>, paths: Vec<Path>) -> object_store::Result<()> {

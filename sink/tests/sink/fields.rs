@@ -76,7 +76,7 @@ async fn no_destination_receives_a_hidden_field() {
     sinks += &sink(
         "narrow",
         "profiles",
-        ", start = 'rows', fields = ['segment']",
+        ", start = 'rows', fields = ['segment', 'email']",
         &hook("narrow"),
     );
     sinks += &sink("bursts", "profiles", "", &alerts("value.town"));
@@ -129,6 +129,7 @@ async fn no_destination_receives_a_hidden_field() {
         let withheld = events.iter().find(|it| it["withheld"] == true).unwrap();
         assert!(withheld["data"].is_null() && withheld["type"] != "hansa.delete");
     }
+    assert!(world.said().contains("`fields` lists [\"email\"]"));
     let messages = topics[0].read();
     assert!(
         messages

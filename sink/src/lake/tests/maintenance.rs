@@ -199,6 +199,23 @@ async fn compaction_commits_after_an_append_but_not_after_a_removal_of_its_input
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn compaction_reports_a_truncated_file_as_damaged() {
+    let fixture = Fixture::new(2);
+    let mut files = fs::read_dir(fixture.folder.path().join(DIRECTORY)).unwrap();
+    let path = files.next().unwrap().unwrap().path();
+    let bytes = fs::read(&path).unwrap();
+    for length in [100, 0] {
+        fs::write(&path, &bytes[..length]).unwrap();
+        let outcome = fixture.table.rewrite_day(DATE, TARGET, &|| false);
+        let message = format!("{:#}", outcome.err().unwrap());
+        assert!(
+            message.contains("is damaged") && message.contains("restore it"),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn table_continues_after_keep_has_removed_its_newest_change() {
     let mut fixture = Fixture::new(0);
     fixture.append_to(DATE + 1, 1);
