@@ -27,6 +27,7 @@ use delta_kernel::transaction::UpdateTableOperation;
 use delta_kernel::{SnapshotRef, Version};
 use serde::{Deserialize, Serialize};
 
+use super::cluster::CLOCK_TOLERANCE;
 use super::columns::DAY_MS;
 use super::compact::Origin;
 use super::files::{decode, file_name, parse_date};
@@ -58,6 +59,21 @@ struct Unused {
     /// Whether `since_ms` is from a clock that was behind the cluster. The retention starts again when the clock has caught up.
     #[serde(default)]
     is_provisional: bool,
+    /// Whether `since_ms` was ahead of the trusted time, and so may be from a jump of the clock.
+    #[serde(default)]
+    is_untrusted: bool,
+}
+
+impl Unused {
+    /// Whether a sink with this clock keeps `since_ms`. A sink that is behind the cluster leaves the later times of other sinks alone, or
+    /// they would restart each other's retentions forever.
+    fn is_start_valid(&self, now_ms: i64, is_behind: bool) -> bool {
+        if is_behind {
+            self.since_ms <= now_ms || !self.is_untrusted
+        } else {
+            self.since_ms <= now_ms && !self.is_provisional
+        }
+    }
 }
 
 fn is_day_directory(name: &str) -> bool {
@@ -133,8 +149,7 @@ impl Table {
         }
         let snapshot = self.existing_snapshot()?;
         let retention_ms = i64::try_from(retention(&snapshot)?.as_millis()).unwrap_or(i64::MAX);
-        let ledger =
-            self.update_ledger(&snapshot, stored, || clock().max(confirmed_ms), is_behind)?;
+        let ledger = self.update_ledger(&snapshot, stored, confirmed_ms, clock, is_behind)?;
         let (mut due, mut needed_fence) = (Vec::<String>::new(), None::<Version>);
         for (path, file) in ledger {
             let age_ms = confirmed_ms - file.since_ms;
@@ -177,6 +192,7 @@ impl Table {
         &self,
         snapshot: &SnapshotRef,
         stored: Vec<String>,
+        confirmed_ms: i64,
         clock: impl Fn() -> i64,
         is_behind: bool,
     ) -> anyhow::Result<Ledger> {
@@ -186,7 +202,8 @@ impl Table {
         let before: Ledger = serde_json::from_slice(&bytes).unwrap_or_default();
         let (listed, tombstones) = (self.listed_names(snapshot)?, self.tombstones(snapshot)?);
         // The clock is read last, so that a pause cannot make the time older than the snapshot or the ledger.
-        let now_ms = clock();
+        let now_ms = clock().max(confirmed_ms);
+        let is_untrusted = now_ms - confirmed_ms > CLOCK_TOLERANCE.as_millis() as i64;
         let (version, mut ledger) = (snapshot.version(), Ledger::new());
         for path in stored {
             let (known, tombstone) = (before.get(&path), tombstones.get(&path).copied());
@@ -196,13 +213,13 @@ impl Table {
             }
             // A new tombstone means that the file was part of the table in the meantime.
             let known = known.filter(|it| it.removed_ms == removed_ms && it.version <= version);
-            let running =
-                known.filter(|it| it.since_ms <= now_ms && (is_behind || !it.is_provisional));
+            let running = known.filter(|it| it.is_start_valid(now_ms, is_behind));
             let unused = Unused {
                 since_ms: running.map_or(now_ms, |it| it.since_ms),
                 version: known.map_or(version, |it| it.version),
                 removed_ms,
                 is_provisional: running.map_or(is_behind, |it| it.is_provisional),
+                is_untrusted: running.map_or(is_untrusted, |it| it.is_untrusted),
             };
             ledger.insert(path, unused);
         }

@@ -303,6 +303,25 @@ async fn vacuum_works_behind_the_cluster_but_restarts_the_retention_after_a_corr
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sink_behind_the_cluster_corrects_only_a_retention_that_started_during_a_jump() {
+    for (trusted_day, deleted) in [(100, 2), (130, 0)] {
+        let fixture = Fixture::new(2);
+        fixture.compact(TARGET);
+        let vacuum = |trusted_day: i64, day: i64, is_behind: bool| {
+            let outcome =
+                fixture
+                    .table
+                    .vacuum(trusted_day * DAY_MS, || day * DAY_MS, is_behind, None);
+            outcome.unwrap()
+        };
+        assert_eq!(vacuum(trusted_day, 130, false), 0);
+        assert_eq!(vacuum(100, 100, true), 0);
+        assert_eq!(vacuum(107, 107, true), deleted);
+        assert_eq!(vacuum(137, 137, false), 2 - deleted);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn vacuum_rejects_a_retention_that_it_could_misread() {
     let fixture = Fixture::new(1);
     for interval in ["30 days", "interval 1 week 2 days", "interval 2 months"] {
