@@ -533,7 +533,7 @@ class ConflictsReply(_message.Message):
     def __init__(self, conflicts: _Optional[_Iterable[_Union[Conflict, _Mapping]]] = ..., next: _Optional[int] = ...) -> None: ...
 
 class Conflict(_message.Message):
-    __slots__ = ("id", "keyspace", "key", "sort", "found_ms", "winner", "loser", "decider", "value", "value_bytes", "winner_etag")
+    __slots__ = ("id", "keyspace", "key", "sort", "found_ms", "winner", "loser", "decider", "value", "value_bytes", "winner_etag", "projected", "withheld")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -545,6 +545,8 @@ class Conflict(_message.Message):
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
     WINNER_ETAG_FIELD_NUMBER: _ClassVar[int]
+    PROJECTED_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_FIELD_NUMBER: _ClassVar[int]
     id: int
     keyspace: str
     key: bytes
@@ -556,7 +558,9 @@ class Conflict(_message.Message):
     value: bytes
     value_bytes: int
     winner_etag: bytes
-    def __init__(self, id: _Optional[int] = ..., keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., found_ms: _Optional[int] = ..., winner: _Optional[_Union[ConflictSide, _Mapping]] = ..., loser: _Optional[_Union[ConflictSide, _Mapping]] = ..., decider: _Optional[_Union[Decider, str]] = ..., value: _Optional[bytes] = ..., value_bytes: _Optional[int] = ..., winner_etag: _Optional[bytes] = ...) -> None: ...
+    projected: bool
+    withheld: bool
+    def __init__(self, id: _Optional[int] = ..., keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., found_ms: _Optional[int] = ..., winner: _Optional[_Union[ConflictSide, _Mapping]] = ..., loser: _Optional[_Union[ConflictSide, _Mapping]] = ..., decider: _Optional[_Union[Decider, str]] = ..., value: _Optional[bytes] = ..., value_bytes: _Optional[int] = ..., winner_etag: _Optional[bytes] = ..., projected: bool = ..., withheld: bool = ...) -> None: ...
 
 class ConflictSide(_message.Message):
     __slots__ = ("region", "node", "hlc", "strong", "deleted", "expires_at_ms")

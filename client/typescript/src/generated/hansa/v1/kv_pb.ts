@@ -412,7 +412,8 @@ export const ReceiptSchema: GenMessage<Receipt> = /*@__PURE__*/
  */
 export type Projection = Message<"hansa.v1.Projection"> & {
   /**
-   * In order. If the caller's grants differ by key prefix, a row may have only some of these fields.
+   * In order. If the caller's grants differ by key prefix, a row may have only some of these fields, and a row
+   * under a grant without `fields` is complete.
    *
    * @generated from field: repeated string fields = 1;
    */
