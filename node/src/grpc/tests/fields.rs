@@ -377,7 +377,6 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
         ],
         ("Kv", "Delete") => vec![
             (register(json!({})), DENIED),
-            (map(json!({"key": "new", "field": town})), "header"),
             (map(json!({"field": email})), DENIED),
         ],
         ("Kv", "Clear") => vec![(register(json!({})), DENIED), (map(json!({})), DENIED)],
@@ -806,4 +805,14 @@ async fn another_grant_without_fields_allows_deleting_a_register() {
             assert_eq!(reply["reason"], reason, "{name} {key}: {reply}");
         }
     }
+}
+
+#[tokio::test]
+async fn grant_with_fields_allows_deleting_a_granted_field_of_a_map() {
+    let client = Client::start().await;
+    client.restrict(GRANTS);
+    let town = || map(json!({"field": {"register": "town"}}));
+    assert_eq!(client.kv("Get", town()).await["value"], "Lyon");
+    assert_eq!(client.kv("Delete", town()).await["reason"], Value::Null);
+    assert_ne!(client.kv("Get", town()).await["value"], "Lyon");
 }
