@@ -14,7 +14,9 @@ use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output;
 
 /// The fields that `--redact` hides, at any depth. `message` is included because a connection error starts with the node's address.
-const PRIVATE: [&str; 5] = [
+const PRIVATE: [&str; 7] = [
+    "hub_warnings",
+    "hub_failures",
     "cluster_id",
     "peer_address",
     "client_address",
@@ -116,13 +118,21 @@ fn redact(value: &mut Json) {
         Json::Object(fields) => {
             for (name, value) in fields {
                 match PRIVATE.contains(&name.as_str()) {
-                    true => *value = "(left out)".into(),
+                    true => hide(value),
                     false => redact(value),
                 }
             }
         }
         Json::Array(values) => values.iter_mut().for_each(redact),
         _ => {}
+    }
+}
+
+/// Replaces a text, or each text of a list.
+fn hide(value: &mut Json) {
+    match value {
+        Json::Array(values) => values.iter_mut().for_each(hide),
+        _ => *value = "(left out)".into(),
     }
 }
 
@@ -196,5 +206,16 @@ mod tests {
         let mut value = unanswered("http://127.0.0.1:1", &silent.unwrap_err());
         redact(&mut value);
         assert!(!value.to_string().contains("127.0.0.1"), "{value}");
+    }
+
+    #[test]
+    fn redaction_hides_each_problem_of_a_site() {
+        let mut value =
+            json!({"hub_warnings": ["cannot reach https://hub:7101"], "hub_failures": []});
+        redact(&mut value);
+        assert_eq!(
+            value,
+            json!({"hub_warnings": ["(left out)"], "hub_failures": []})
+        );
     }
 }
