@@ -210,6 +210,21 @@ async fn channel(address: SocketAddr) -> Channel {
 }
 
 impl Running {
+    /// Repeats a get until it finds nothing, and returns that reply.
+    async fn expired(&self, request: v1::GetRequest) -> v1::GetReply {
+        let absent = async {
+            loop {
+                let reply = self.edge.get(request.clone(), None).await.unwrap();
+                if !reply.found {
+                    return reply;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let waited = tokio::time::timeout(Duration::from_secs(60), absent).await;
+        waited.expect("the row expires")
+    }
+
     pub(crate) async fn kv(&self) -> KvClient<Channel> {
         KvClient::new(channel(self.clients).await).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }

@@ -19,10 +19,12 @@
 //! 7. `request/closing.rs`: ending long-lived streams at shutdown.
 //! 8. `request/current.rs`: the current value in the error of a failed compare-and-set.
 //! 9. `request/projection.rs`: limiting requests and replies to some fields.
+//! 10. `request/long.rs`: calls that are authorized again before their reply.
 
 pub(crate) mod closing;
 mod current;
 pub(crate) mod gate;
+mod long;
 mod needs;
 pub(crate) mod parts;
 pub(super) mod projection;

@@ -155,7 +155,15 @@ async fn shard_pages_omit_expired_values_elements_and_counters() {
     waited.expect("the node accepts the write in format 3");
     let increment = update("brief-counter", b"ada", Change::Increment(1));
     kv.update(increment).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let mut element = get("brief-set", b"ada");
+    element.element = Some("secret".into());
+    for row in [
+        get("brief-register", b"ada"),
+        element,
+        get("brief-counter", b"ada"),
+    ] {
+        node.expired(row).await;
+    }
     for (keyspace, rows) in [
         ("brief-register", 1),
         ("brief-set", 0),

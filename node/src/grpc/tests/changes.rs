@@ -79,8 +79,7 @@ async fn cached_change_loses_its_value_when_the_value_expires() {
         let page = node.edge.changes(request.clone(), None).await.unwrap();
         assert_eq!(page.changes.len(), 1);
     }
-    tokio::time::sleep(Duration::from_millis(1100)).await;
-    let expired = node.edge.get(get("profiles", b"ada"), None).await.unwrap();
+    let expired = node.expired(get("profiles", b"ada")).await;
     for request in requests {
         let page = node.edge.changes(request, None).await.unwrap();
         let [change] = &page.changes[..] else {

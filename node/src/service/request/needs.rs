@@ -15,13 +15,15 @@ use crate::settings::Names;
 
 /// Calls `each` for every need of a request, and at least once. `level` is the name of the requested level. `wishes` are the request's
 /// ranked consistency preferences. Keys after the first `BATCH_KEYS_MAX` and preferences after the first `WISHES_MAX` are ignored,
-/// because a request with that many is rejected anyway.
+/// because a request with that many is rejected anyway. `consumer_prefix` supplies the keys of a pull or an acknowledgment, which does
+/// not name them.
 pub(super) fn each_need<E>(
     names: &Names,
     id: Option<KeyspaceId>,
     body: &Ask,
     level: &str,
     wishes: &[v1::Wish],
+    consumer_prefix: impl FnOnce() -> Vec<u8>,
     mut each: impl FnMut(Need<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let needs = |verb, key: &[u8]| {
@@ -37,7 +39,7 @@ pub(super) fn each_need<E>(
         let rows = id.map(|id| (part(id), key));
         levels(level, wishes).try_for_each(|level| each(Need { verb, rows, level }))
     };
-    each_verb(body, needs)
+    each_verb(body, consumer_prefix, needs)
 }
 
 /// The levels at which a request needs its permissions. There is at least one item.
@@ -64,7 +66,11 @@ pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = O
 }
 
 /// Calls `needs` with each permission that a request requires, and the partition key or key prefix that it applies to.
-fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>) -> Result<(), E> {
+fn each_verb<E>(
+    body: &Ask,
+    consumer_prefix: impl FnOnce() -> Vec<u8>,
+    mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>,
+) -> Result<(), E> {
     match body {
         Ask::Get(it) => needs(Verb::Get, &it.key),
         Ask::Put(it) => needs(Verb::Put, &it.key),
@@ -80,9 +86,7 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
         Ask::Scan(it) => needs(Verb::Scan, &it.key),
         Ask::Changes(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
         Ask::Changes(it) => needs(Verb::Scan, &it.key),
-        // These requests do not name their keys. `Edge::permit_need` accepts any keys of the keyspace, and the handler checks the key
-        // prefix of the consumer.
-        Ask::Pull(_) | Ask::Ack(_) => needs(Verb::Scan, b""),
+        Ask::Pull(_) | Ask::Ack(_) => needs(Verb::Scan, &consumer_prefix()),
         Ask::Consumers(it) => match &it.action {
             None => needs(Verb::Status, b""),
             // The handler also requires `operate` if the consumer does not exist yet.
@@ -160,7 +164,7 @@ mod tests {
             needs.push((verb, key.to_vec()));
             Ok::<(), ()>(())
         };
-        each_verb(&clear, collect).unwrap();
+        each_verb(&clear, Vec::new, collect).unwrap();
         let key = b"ada".to_vec();
         assert_eq!(needs, [(Verb::Delete, key.clone()), (Verb::Scan, key)]);
     }
@@ -186,6 +190,7 @@ mod tests {
                 &batch,
                 "eventual",
                 &[],
+                Vec::new,
                 refuse,
             )
             .is_err()

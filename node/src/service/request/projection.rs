@@ -499,6 +499,7 @@ impl Edge {
             | (Ask::CompareAndSet(_), Reply::CompareAndSet(_))
             | (Ask::Atomic(_), Reply::Atomic(_))
             | (Ask::Ack(_), Reply::Ack(_))
+            | (Ask::Consumers(_), Reply::Consumers(_))
             | (Ask::Overlap(_), Reply::Overlap(_)) => {}
             _ => {
                 return Err(Failure::internal(

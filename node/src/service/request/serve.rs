@@ -29,7 +29,6 @@ use crate::service::Edge;
 use crate::service::kv::{BatchCapacity, TransportTimeout};
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::service::streams::changes;
-use crate::service::streams::consumers::Spec;
 use crate::settings::Names;
 use crate::traces::Traced;
 use crate::wire;
@@ -62,6 +61,29 @@ impl<'a> RequestContext<'a> {
     }
 }
 
+/// The caller and the resolved options of a request.
+pub(super) struct Call<'a> {
+    pub(super) asker: &'a Asker,
+    /// `None` if the request does not name an existing keyspace.
+    pub(super) keyspace: Option<KeyspaceId>,
+    /// The name of the requested level.
+    pub(super) level: &'static str,
+    pub(super) options: Option<&'a v1::RequestOptions>,
+    pub(super) context: &'a RequestContext<'a>,
+}
+
+impl Call<'_> {
+    /// The key prefixes that the caller may scan in the keyspace.
+    pub(super) fn scannable(&self, names: &Names) -> KeyPrefixes {
+        let need = Need {
+            verb: Verb::Scan,
+            rows: self.keyspace.map(|id| (id, &b""[..])),
+            level: levels(self.level, &[]).next().flatten(),
+        };
+        self.asker.key_prefixes(names, need)
+    }
+}
+
 impl Edge {
     /// Serves a request.
     pub(crate) async fn serve(
@@ -71,7 +93,6 @@ impl Edge {
     ) -> Result<Reply, Failure> {
         changes::allow_for_waiting(&mut body);
         let options = repeated::options(&mut body).clone();
-        let room = asked.batch_capacity.unwrap_or(self.batch_capacity());
         let asker = self.identify(asked.shown).await;
         let names = self.names();
         let stretch = parts::route(&names, &mut body);
@@ -88,10 +109,19 @@ impl Edge {
         });
         let level = level_name(command, default, options.as_ref());
         let mut within = asked.within;
+        let call = Call {
+            asker: &asker,
+            keyspace: id,
+            level,
+            options: options.as_ref(),
+            context: &asked,
+        };
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
-            each_need(&names, id, &body, level, wishes, |need| {
-                self.permit_need(&asker, &names, &body, need)
+            // The consumer is not known yet, so any keys that the caller may scan are enough. The handler checks the consumer's prefix.
+            let consumer_prefix = || call.scannable(&names).first().unwrap_or_default().to_vec();
+            each_need(&names, id, &body, level, wishes, consumer_prefix, |need| {
+                self.permit(&asker, need)
             })?;
             asker.spend(self.driver.monotonic())?;
             if asked.batch_capacity.is_none() {
@@ -103,23 +133,9 @@ impl Edge {
                 self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
                     .await;
             }
-            let given = options.as_ref();
-            let mut reply = match body {
-                // Box the large futures of these calls, so that they do not enlarge the future of every request.
-                _ if Projection::is_needed(&asker, given) => {
-                    Box::pin(self.call_projected(&asker, id, level, given, body, within, &asked))
-                        .await?
-                }
-                Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
-                    Box::pin(self.call_long(&asker, id, level, given, body, &asked)).await?
-                }
-                Ask::Ack(request) => {
-                    Reply::Ack(self.ack(request, &scannable(&asker, &names, id, level))?)
-                }
-                Ask::CompareAndSet(request) => {
-                    Box::pin(self.compare_and_set_or_read(id, request, within)).await?
-                }
-                _ => self.call_in(id, body, within, room).await?,
+            let mut reply = match Projection::is_needed(&asker, call.options) {
+                true => Box::pin(self.call_projected(&call, body, within)).await?,
+                false => self.dispatch(&call, body, within, None).await?,
             };
             match (&mut reply, stretch) {
                 (Reply::Scan(page), Some(stretch)) => stretch.go_on(page),
@@ -145,21 +161,6 @@ impl Edge {
         result
     }
 
-    /// Checks one need of a request. A pull or an acknowledgment passes if the caller may scan any keys of the keyspace.
-    fn permit_need(
-        &self,
-        asker: &Asker,
-        names: &Names,
-        body: &Ask,
-        need: Need<'_>,
-    ) -> Result<(), Failure> {
-        let (Ask::Pull(_) | Ask::Ack(_), Some((id, _))) = (body, need.rows) else {
-            return self.permit(asker, need);
-        };
-        let prefixes = asker.key_prefixes(names, need);
-        self.permit(asker, need.of(id, prefixes.first().unwrap_or_default()))
-    }
-
     /// Whether the reply to an update must omit the total, because the caller may not read the row.
     fn hides_total(&self, asker: &Asker, id: Option<KeyspaceId>, body: &Ask) -> bool {
         let (Ask::Update(update), Some(id)) = (body, id) else {
@@ -172,112 +173,60 @@ impl Edge {
     /// Serves a call that may be limited to some fields (`projection.rs`).
     async fn call_projected(
         self: &Arc<Edge>,
-        asker: &Asker,
-        id: Option<KeyspaceId>,
-        level: &str,
-        options: Option<&v1::RequestOptions>,
+        call: &Call<'_>,
         mut body: Ask,
         within: TransportTimeout,
-        asked: &RequestContext<'_>,
     ) -> Result<Reply, Failure> {
         let names = self.names();
-        let projection = Projection::new(asker, &names, id, level, options, &body)?;
+        let projection = Projection::new(
+            call.asker,
+            &names,
+            call.keyspace,
+            call.level,
+            call.options,
+            &body,
+        )?;
         self.check_fields(&projection, &mut body)?;
-        let room = asked.batch_capacity.unwrap_or(self.batch_capacity());
-        let served = match body.clone() {
-            // `call_long` projects the reply itself, because the caller's grants can change while the call waits.
-            Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
-                return Box::pin(self.call_long(asker, id, level, options, body, asked)).await;
-            }
-            Ask::CompareAndSet(request) => {
-                Box::pin(self.compare_and_set_or_read(id, request, within)).await
-            }
-            Ask::Ack(request) => self
-                .ack(request, &scannable(asker, &names, id, level))
-                .map(Reply::Ack),
-            Ask::Scan(request) => {
-                let page = Box::pin(self.scan_projected(request, &projection, within));
-                page.await.map(Reply::Scan)
-            }
-            request => Box::pin(self.call_in(id, request, within, room)).await,
-        };
+        let served = self
+            .dispatch(call, body.clone(), within, Some(&projection))
+            .await;
         let mut reply = served.map_err(|failure| projection.project_failure(&body, failure))?;
-        self.project(&projection, &body, &mut reply)?;
+        // The replies of long calls are already projected, with the caller's latest grants (`long.rs`).
+        if !matches!(body, Ask::Changes(_) | Ask::Overlap(_) | Ask::Pull(_)) {
+            self.project(&projection, &body, &mut reply)?;
+        }
         Ok(reply)
     }
 
-    /// Serves a call that may take a long time. The caller's permissions and fields are checked again before the reply is sent.
-    async fn call_long(
+    /// Passes an authorized request to its handler. Large futures are boxed, so that they do not enlarge the future of every request.
+    async fn dispatch(
         self: &Arc<Edge>,
-        asker: &Asker,
-        id: Option<KeyspaceId>,
-        level: &str,
-        options: Option<&v1::RequestOptions>,
+        call: &Call<'_>,
         body: Ask,
-        asked: &RequestContext<'_>,
+        within: TransportTimeout,
+        projection: Option<&Projection<'_>>,
     ) -> Result<Reply, Failure> {
-        let (began, mut within, mut next) = (Instant::now(), asked.within, body.clone());
-        loop {
-            // The definition of the consumer that a pull has read. The consumer may have been replaced since.
-            let mut consumer: Option<Spec> = None;
-            let mut reply = match next {
-                // Return without the second permission check, because this call may already have changed a consumer.
-                Ask::Consumers(it) => {
-                    return self
-                        .consumers(asker, it, within)
-                        .await
-                        .map(Reply::Consumers);
-                }
-                Ask::Overlap(it) => Reply::Overlap(self.overlap(asker, it, within).await?),
-                Ask::Pull(it) => {
-                    let budget =
-                        wire::budget(it.options.as_ref().map_or(0, |it| it.deadline_ms), within)?;
-                    let deadline = self.after(budget);
-                    let prefixes = scannable(asker, &self.names(), id, level);
-                    let (page, spec) = Box::pin(self.pull(it, &prefixes, within)).await?;
-                    consumer = Some(spec);
-                    let mut reply = Reply::Pull(page);
-                    if let Some(id) = id.filter(|id| self.encrypts(*id)) {
-                        Box::pin(self.decrypt_reply(id, &body, &mut reply, deadline)).await?;
-                    }
-                    reply
-                }
-                request => {
-                    self.call_in(id, request, within, self.batch_capacity())
-                        .await?
-                }
-            };
-            let current = self.identify(asked.shown).await;
-            let names = self.names();
-            each_need(&names, id, &body, level, &[], |need| {
-                match (&consumer, id) {
-                    (Some(spec), Some(id)) => self.permit(&current, need.of(id, &spec.key_prefix)),
-                    _ => self.permit(&current, need),
-                }
-            })?;
-            if !Projection::is_needed(&current, options) {
-                return Ok(reply);
+        match body {
+            Ask::Changes(_) | Ask::Overlap(_) => Box::pin(self.call_long(call, body)).await,
+            Ask::Pull(request) => Box::pin(self.pull_visible(call, request)).await,
+            Ask::Ack(request) => self
+                .ack(request, &call.scannable(&self.names()))
+                .map(Reply::Ack),
+            Ask::Consumers(request) => {
+                let reply = Box::pin(self.consumers(call.asker, request, within));
+                reply.await.map(Reply::Consumers)
             }
-            let had_deliveries = has_deliveries(&reply);
-            let projection = Projection::new(&current, &names, id, level, options, &body)?;
-            if let (Ask::Pull(pull), Reply::Pull(page), Some(spec)) = (&body, &mut reply, &consumer)
-            {
-                self.project_pull(&projection, pull, spec, page)?;
-            } else {
-                self.project(&projection, &body, &mut reply)?;
+            Ask::CompareAndSet(request) => {
+                Box::pin(self.compare_and_set_or_read(call.keyspace, request, within)).await
             }
-            // If all pulled changes were hidden, pull again, because an empty reply would suggest that the consumer has caught up.
-            let budget = wire::budget(options.map_or(0, |it| it.deadline_ms), asked.within)?;
-            let elapsed = began.elapsed();
-            let repeats = had_deliveries && !has_deliveries(&reply) && elapsed < budget / 2;
-            let mut pull = match &body {
-                Ask::Pull(pull) if repeats => pull.clone(),
-                _ => return Ok(reply),
-            };
-            pull.wait_ms = pull.wait_ms.saturating_sub(elapsed.as_millis() as u32);
-            within = asked.within;
-            spend(elapsed, &mut pull.options, &mut within);
-            next = Ask::Pull(pull);
+            Ask::Scan(request) if let Some(projection) = projection => {
+                let page = Box::pin(self.scan_projected(request, projection, within));
+                page.await.map(Reply::Scan)
+            }
+            _ => {
+                let room = call.context.batch_capacity.unwrap_or(self.batch_capacity());
+                self.call_in(call.keyspace, body, within, room).await
+            }
         }
     }
 
@@ -443,20 +392,6 @@ impl Edge {
     }
 }
 
-/// The key prefixes that the caller may scan in a keyspace. `level` is the name of the requested level.
-fn scannable(asker: &Asker, names: &Names, id: Option<KeyspaceId>, level: &str) -> KeyPrefixes {
-    let need = Need {
-        verb: Verb::Scan,
-        rows: id.map(|id| (id, &b""[..])),
-        level: levels(level, &[]).next().flatten(),
-    };
-    asker.key_prefixes(names, need)
-}
-
-fn has_deliveries(reply: &Reply) -> bool {
-    matches!(reply, Reply::Pull(page) if !page.deliveries.is_empty())
-}
-
 /// The etag of the version that the caller of a get already has.
 fn known_etag<'a>(
     body: &Ask,
@@ -474,7 +409,11 @@ fn known_etag<'a>(
 }
 
 /// Subtracts elapsed time from a request's deadline and transport timeout.
-fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut TransportTimeout) {
+pub(super) fn spend(
+    time: Duration,
+    options: &mut Option<v1::RequestOptions>,
+    within: &mut TransportTimeout,
+) {
     *within = within.map(|it| it.saturating_sub(time));
     if let Some(options) = options.as_mut().filter(|it| it.deadline_ms > 0) {
         options.deadline_ms = options

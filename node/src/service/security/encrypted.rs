@@ -184,27 +184,35 @@ impl Edge {
                 let changes = page.changes.iter_mut().collect();
                 self.decrypt_changes(id, changes, deadline).await?;
             }
-            (Ask::Pull(request), Reply::Pull(page)) => {
-                let unsent = self.unsent(request, page);
-                let changes = page
-                    .deliveries
-                    .iter_mut()
-                    .filter_map(|it| it.change.as_mut());
-                let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
-                // Count the pull as a delivery attempt for its changes, even if a value is damaged. Otherwise the consumer would
-                // redeliver the damaged change at once, and every later pull would fail.
-                if outcome
-                    .as_ref()
-                    .err()
-                    .is_none_or(|it| it.has_reason(Reason::Damaged))
-                {
-                    unsent.keep();
-                }
-                outcome?;
-            }
             _ => {}
         }
         Ok(())
+    }
+
+    /// Decrypts the deliveries of a pull.
+    pub(in crate::service) async fn decrypt_pull(
+        &self,
+        id: KeyspaceId,
+        request: &v1::PullRequest,
+        page: &mut v1::PullReply,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let unsent = self.unsent(request, page);
+        let changes = page
+            .deliveries
+            .iter_mut()
+            .filter_map(|it| it.change.as_mut());
+        let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
+        // Count the pull as a delivery attempt for its changes, even if a value is damaged. Otherwise the consumer would
+        // redeliver the damaged change at once, and every later pull would fail.
+        if outcome
+            .as_ref()
+            .err()
+            .is_none_or(|it| it.has_reason(Reason::Damaged))
+        {
+            unsent.keep();
+        }
+        outcome
     }
 
     /// Decrypts scanned rows, and removes the rows of erased subjects.

@@ -1,0 +1,103 @@
+//! Calls that may take a long time. The caller's grants can change meanwhile, so its permissions and fields are checked again before the
+//! reply is sent.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body as Ask;
+
+use super::needs::each_need;
+use super::projection::Projection;
+use super::serve::{Call, spend};
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::wire;
+
+impl Edge {
+    /// Authorizes a request again with the caller's current grants. Calls `project` if the reply must be limited to some fields.
+    async fn authorize_again(
+        &self,
+        call: &Call<'_>,
+        body: &Ask,
+        consumer_prefix: &[u8],
+        project: impl FnOnce(&Projection<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let asker = self.identify(call.context.shown).await;
+        let (names, prefix) = (self.names(), || consumer_prefix.to_vec());
+        each_need(
+            &names,
+            call.keyspace,
+            body,
+            call.level,
+            &[],
+            prefix,
+            |need| self.permit(&asker, need),
+        )?;
+        if !Projection::is_needed(&asker, call.options) {
+            return Ok(());
+        }
+        project(&Projection::new(
+            &asker,
+            &names,
+            call.keyspace,
+            call.level,
+            call.options,
+            body,
+        )?)
+    }
+
+    /// Serves a change stream or an overlap.
+    pub(super) async fn call_long(
+        self: &Arc<Edge>,
+        call: &Call<'_>,
+        body: Ask,
+    ) -> Result<Reply, Failure> {
+        let within = call.context.within;
+        let mut reply = match body.clone() {
+            Ask::Overlap(it) => Reply::Overlap(self.overlap(call.asker, it, within).await?),
+            request => {
+                self.call_in(call.keyspace, request, within, self.batch_capacity())
+                    .await?
+            }
+        };
+        self.authorize_again(call, &body, b"", |it| self.project(it, &body, &mut reply))
+            .await?;
+        Ok(reply)
+    }
+
+    /// Serves a pull. If all pulled changes are hidden from the caller, pulls again, because an empty reply would suggest that the consumer
+    /// has caught up.
+    pub(super) async fn pull_visible(
+        self: &Arc<Edge>,
+        call: &Call<'_>,
+        request: v1::PullRequest,
+    ) -> Result<Reply, Failure> {
+        let deadline_ms = call.options.map_or(0, |it| it.deadline_ms);
+        let budget = wire::budget(deadline_ms, call.context.within)?;
+        let (began, deadline) = (Instant::now(), self.after(budget));
+        let body = Ask::Pull(request.clone());
+        loop {
+            let (mut next, mut within, elapsed) =
+                (request.clone(), call.context.within, began.elapsed());
+            next.wait_ms = next.wait_ms.saturating_sub(elapsed.as_millis() as u32);
+            spend(elapsed, &mut next.options, &mut within);
+            let prefixes = call.scannable(&self.names());
+            // Authorize with the definition that the pull has read, because the consumer may have been replaced since.
+            let (mut page, spec) = Box::pin(self.pull(next, &prefixes, within)).await?;
+            if let Some(id) = call.keyspace.filter(|id| self.encrypts(*id)) {
+                Box::pin(self.decrypt_pull(id, &request, &mut page, deadline)).await?;
+            }
+            let had_deliveries = !page.deliveries.is_empty();
+            self.authorize_again(call, &body, &spec.key_prefix, |it| {
+                self.project_pull(it, &request, &spec, &mut page)
+            })
+            .await?;
+            let are_all_hidden = had_deliveries && page.deliveries.is_empty();
+            if !are_all_hidden || began.elapsed() >= budget / 2 {
+                return Ok(Reply::Pull(page));
+            }
+        }
+    }
+}
