@@ -21,6 +21,10 @@ assert CASES, "the conformance suite is missing"
 LISTINGS = {"scan": "rows", "query": "rows", "fields": "rows", "members": "elements", "partition_keys": "keys"}
 
 
+class ApplicationError(Exception):
+    pass
+
+
 class Runner:
     def __init__(self, clients, blocking):
         self.blocking = blocking
@@ -117,6 +121,10 @@ class Runner:
                 return await self.call(target.turn, on=arguments.pop("enabled"), **arguments)
             case "atomic":
                 return await self.call(target.atomic, changes=take_atomic(arguments), **arguments)
+            case "transact":
+                return await self.transact(target, **arguments)
+            case "transaction":
+                return await self.transaction(target, **arguments)
             case "resume":
                 return target.resume(arguments.pop("text"), **arguments)
             case "export":
@@ -140,6 +148,38 @@ class Runner:
                 return {"lost": len(await self.ack(target, **arguments))}
             case _:
                 return await self.call(getattr(target, operation), **arguments)
+
+    async def transact(self, target, items):
+        done = await self.call(target.transact().items(build_item(**python_arguments(it)) for it in items).commit)
+        return vars(done) | {
+            "rows": [done.row(index) for index, it in enumerate(items) if "read" in it],
+            "written": [done.written(index) for index, it in enumerate(items) if it.keys() & {"put", "delete", "add"}],
+        }
+
+    async def transaction(self, target, calls):
+        result = {"runs": 0, "thrown": False}
+
+        async def function(tx):
+            result.update(runs=result["runs"] + 1, values=[])
+            for arguments in map(python_arguments, calls):
+                match arguments.pop("call"):
+                    case "throw":
+                        raise ApplicationError
+                    case "interfere":
+                        if result["runs"] == 1:
+                            await self.call(target.put, level="strong", **arguments)
+                    case "get":
+                        result["values"].append(await self.call(tx.get, **arguments))
+                    case name:
+                        getattr(tx, name)(**arguments)
+            return result
+
+        try:
+            return await self.call(
+                target.transaction, (lambda tx: asyncio.run(function(tx))) if self.blocking else function
+            )
+        except ApplicationError:
+            return result | {"thrown": True}
 
     async def take(self, stream, count):
         taken = self.held[stream]
@@ -184,6 +224,13 @@ def python_arguments(arguments):
             value = [(it["key"], it["sort"]) if "sort" in it else it["key"] for it in value]
         converted[name] = value
     return converted
+
+
+def build_item(keyspace, key, sort=b"", field=None, **parts):
+    item = hansa.Item(keyspace, key, sort=sort, field=field)
+    for name, value in parts.items():
+        getattr(item, name)(*([] if value is True else [value]))
+    return item
 
 
 def take_atomic(arguments):

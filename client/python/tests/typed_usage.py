@@ -22,6 +22,9 @@ def blocking(client: hansa.Client) -> None:
     with client.watch("k") as stream:
         assert_type(next(stream), hansa.ChangePage)
     client.put("k", "a", "v", level="bounded")  # type: ignore[arg-type]
+    assert_type(client.transact().item(hansa.Item("k", "a").add(1)).read("k", "b").commit().row(1), hansa.Lookup)
+    assert_type(client.session().transaction(lambda tx: tx.get("k", "a")), bytes | None)
+    client.transaction(lambda tx: tx.put("k", "a", 1))  # type: ignore[arg-type]
     client.put("k", "a", 1)  # type: ignore[arg-type]
     client.get("k", "a", ack_regions=1)  # type: ignore[call-arg]
 
@@ -29,4 +32,6 @@ def blocking(client: hansa.Client) -> None:
 async def asynchronous(client: hansa.AsyncClient) -> None:
     assert_type(await client.get("k", "a"), hansa.GetResult)
     assert_type([it async for it in client.members("k", "a")], list[bytes])
+    assert_type(await client.transact().delete("k", "a").commit(), hansa.Committed)
+    assert_type(await client.transaction(lambda tx: tx.get("k", "a")), bytes | None)
     await client.put("k", "a", "v", level="bounded")  # type: ignore[arg-type]

@@ -47,6 +47,15 @@ export async function asPartOf<T>(origin: Origin, work: () => Promise<T>): Promi
   }
 }
 
+/** Like `asPartOf`, for work that does not wait. */
+export function asSyncPartOf<T>(origin: Origin, work: () => T): T {
+  try {
+    return work();
+  } catch (error) {
+    throw attribute(error, origin);
+  }
+}
+
 /** Adds the call to an error, unless the error already belongs to a call. */
 export function attribute(error: unknown, origin: Origin): unknown {
   if (!(error instanceof HansaError) || error.call !== undefined) return error;

@@ -1,6 +1,6 @@
 import { isNativeError } from "node:util/types";
 
-import type { Found } from "./types.js";
+import type { FailedItem, Found } from "./types.js";
 
 /**
  * Whether a failed call may have changed any data. After `no`, a retry is safe. After `maybe`, retry only with
@@ -37,6 +37,7 @@ export interface ErrorDetails extends Origin {
   field?: string;
   etag?: Buffer;
   current?: Found;
+  failedItems?: readonly FailedItem[];
   retryAfterMs?: number;
   regions?: readonly string[];
   endpoint?: string;
@@ -75,6 +76,7 @@ export class HansaError extends Error {
   readonly unfinished: string | undefined;
   /** Private, so that logging the error does not print the value. */
   readonly #current: Found | undefined;
+  readonly #failedItems: readonly FailedItem[];
 
   /** @internal */
   constructor(details: ErrorDetails) {
@@ -98,6 +100,7 @@ export class HansaError extends Error {
     this.attempts = details.attempts ?? 0;
     this.unfinished = details.unfinished;
     this.#current = details.current;
+    this.#failedItems = details.failedItems ?? [];
   }
 
   /** For a failed `cas`, the row as it was at or after the failure. Undefined if the node could not read it in time. */
@@ -105,12 +108,17 @@ export class HansaError extends Error {
     return this.#current;
   }
 
+  /** For a transaction, every item that failed or stayed locked. */
+  get failedItems(): readonly FailedItem[] {
+    return this.#failedItems;
+  }
+
   /** Whether the call applied nothing and may succeed later without any change. */
   get temporary(): boolean {
     return this.applied === "no" && ["unreachable", "unavailable", "overloaded"].includes(this.kind);
   }
 
-  /** Adds `message`, which `JSON.stringify` would omit. It does not include `current`, which holds a value. */
+  /** Adds `message`, which `JSON.stringify` would omit. It does not include `current` and `failedItems`, which hold values. */
   toJSON(): object {
     return { ...this, message: this.message };
   }
@@ -124,7 +132,8 @@ function describeOrigin({ call, keyspace, lock }: Origin): string {
 
 /** @internal Returns a copy of the error with some details replaced. */
 export function amend(error: HansaError, changes: Partial<ErrorDetails>): HansaError {
-  return new HansaError({ ...error, cause: error.cause, current: error.current, ...changes });
+  const { cause, current, failedItems } = error;
+  return new HansaError({ ...error, cause, current, failedItems, ...changes });
 }
 
 export function invalid(description: string, field?: string, reason = "INVALID"): HansaError {

@@ -27,7 +27,7 @@ const TRACEPARENT_LENGTH_MAX = 512;
 /** Other reads wait for changes, concern one node or are expensive. */
 const HEDGED = new Set(["get", "batchGet", "scan", "members"]);
 /** These errors show that a node completes writes. A stalled node can still return the others. */
-const WRITE_OUTCOMES = new Set(["CONDITION_FAILED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"]);
+const WRITE_OUTCOMES = new Set(["CONDITION_FAILED", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"]);
 
 export type Operation = wire.RequestBody["case"];
 export type BodyInit = NonNullable<MessageInitShape<typeof pb.PipeRequestSchema>["body"]>;
@@ -420,7 +420,9 @@ class Call {
       throw new FailedAttempt("permanent", error);
     }
     // At level strong, a failed condition is stored under the request ID, so it is the outcome of every attempt.
-    const isOutcome = error.reason === "CONDITION_FAILED" && this.#level === "strong";
+    // A transaction also stores that a value was not a usable integer.
+    const isBadInteger = ["WRONG_TYPE", "OVERFLOW"].includes(error.reason) && error.failedItems.length > 0;
+    const isOutcome = (error.reason === "CONDITION_FAILED" || isBadInteger) && this.#level === "strong";
     this.#isUnknown = wasUnknown && !isOutcome;
     this.#first = firstBefore;
     if (error.reason === "INVALID" && this.#resetClock(endpoint, reply.value.serverHlc)) {
@@ -576,7 +578,7 @@ class Call {
   }
 }
 
-function deadlineExceeded(description: string): HansaError {
+export function deadlineExceeded(description: string): HansaError {
   return new HansaError({ kind: "unavailable", applied: "no", reason: "DEADLINE_EXCEEDED", description });
 }
 

@@ -1,6 +1,6 @@
 // The Hansa SDK for Node.js. Reading order:
 //
-// 1. client.ts, operations.ts, session.ts, changes.ts, consumer.ts and lock.ts are the public API.
+// 1. client.ts, operations.ts, session.ts, changes.ts, consumer.ts, lock.ts, transact.ts and transaction.ts are the public API.
 //    calls.ts and options.ts check its arguments.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
@@ -24,4 +24,6 @@ export type { Lock, LockOptions } from "./lock.js";
 export type { Operations } from "./operations.js";
 export type { Pages } from "./pages.js";
 export type { Session } from "./session.js";
+export type { CommitOptions, Committed, Item, Transact, ValueOptions } from "./transact.js";
+export type { Transaction } from "./transaction.js";
 export type * from "./types.js";

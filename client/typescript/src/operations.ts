@@ -14,6 +14,8 @@ import { startsWith } from "./residency.js";
 import type { Effect } from "./retry.js";
 import type { Router } from "./router.js";
 import type { SessionState } from "./session-state.js";
+import { Transact } from "./transact.js";
+import { runTransaction, type Transaction } from "./transaction.js";
 import type * as t from "./types.js";
 import * as wire from "./wire.js";
 
@@ -285,6 +287,25 @@ export abstract class Operations {
       ttlMs: wire.ttl(options.ttlMs),
     };
     return this.#write({ case: "atomic", value }, options);
+  }
+
+  /** Returns the builder of a transaction, which reads, checks and writes up to 100 registers, all or nothing. */
+  transact(...none: []): Transact {
+    if (none.length > 0) {
+      const why = "it has no arguments: pass items to `item`, options to `commit`, or a function to `transaction`";
+      throw amend(invalid(why), { call: "transact" });
+    }
+    return new Transact(this.#router, this.#session);
+  }
+
+  /**
+   * Runs `work` as a transaction, and returns its result. If it throws, nothing is written.
+   *
+   * The function runs again if a row that it read has changed, so it must not have other effects. If the deadline passes first,
+   * the error is `CONTENDED`. After an error with `applied: "maybe"`, its last run may have committed.
+   */
+  transaction<T>(work: (tx: Transaction) => T | Promise<T>, ...options: [options?: t.CallOptions]): Promise<T> {
+    return runTransaction(this.#router, this.#session, work, options);
   }
 
   #scan(call: string, value: ScanFilter, options: t.RangeOptions & { keysOnly?: boolean }): Pages<t.Row> {

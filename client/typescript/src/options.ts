@@ -43,6 +43,7 @@ const RESULT = [
   "current",
   "writtenAt",
   "region",
+  "transactionId",
 ];
 
 const ROW_PROPERTIES = new Set(["key", ...ROW, "element", ...RESULT]);
@@ -369,6 +370,33 @@ export function checkOptions(name: ShapeName, options: unknown): void {
       }
     }
   }
+}
+
+/** The objects of transactions, in which every unknown property is an error. */
+const EXACT = {
+  "an item": [
+    ...["keyspace", "key", ...ROW, "ifFound", "ifAbsent", "ifEtag", "ifValue", "ifAtLeast"],
+    ...["put", "delete", "add", "ttlMs", "read"],
+  ],
+  "a row in a transaction": ROW,
+  "a write in a transaction": [...ROW, "ttlMs"],
+  "`commit`": [...CALL, "repeat"],
+  "`transaction`": CALL,
+};
+
+/** Checks the last arguments of a call, which must be at most one object. Returns a plain copy of that object. */
+export function exactOptions<T extends object>(subject: keyof typeof EXACT, args: readonly [T?]): Partial<T> {
+  const [[options = {}], names] = [args, EXACT[subject]];
+  if (args.length > 1 || Object.prototype.toString.call(options) !== "[object Object]") {
+    throw invalid(`${subject} takes one object, with ${names.join(", ")}`, "options");
+  }
+  const values = options as Record<string, unknown>;
+  for (const option in values) {
+    if (names.includes(option)) continue;
+    const advice = EXACT["an item"].includes(option) ? "set it in `transact().item(...)`" : `use ${names.join(", ")}`;
+    throw invalid(`${subject} does not have the option \`${option}\`: ${advice}`, option);
+  }
+  return Object.fromEntries(names.filter((it) => it in values).map((it) => [it, values[it]])) as Partial<T>;
 }
 
 /** Returns the advice for an option that a call does not have, and whether the call must not ignore the option. */

@@ -297,7 +297,7 @@ function encode(id: bigint, body: wire.RequestBody): Uint8Array {
   try {
     const data = toBinary(PipeRequestSchema, create(PipeRequestSchema, { id, body }));
     if (data.length <= MESSAGE_BYTES_MAX) return data;
-    why = `the request is too large (${data.length} bytes) and was not sent: a value can have at most 1 MiB`;
+    why = `the request is too large (${data.length} bytes) and was not sent: a value can have at most 1 MiB, and a request 4 MiB`;
   } catch (error) {
     why = `the request was not sent: ${describe(error)}`;
   }

@@ -8,11 +8,19 @@ import { EMPTY, type RequestBody } from "./wire.js";
 /** Returns an error if the request must not go to the node that sent this handshake. */
 export function checkResidency(hello: Hello, body: RequestBody): HansaError | undefined {
   if (body.case === "consumers") return undefined;
-  const { keyspace } = body.value;
+  if (body.case !== "transact") return checkKeys(hello, body.value.keyspace, (homes) => keysOf(body, homes));
+  for (const { keyspace, key } of body.value.items) {
+    const error = checkKeys(hello, keyspace, () => [key]);
+    if (error) return error;
+  }
+  return undefined;
+}
+
+function checkKeys(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint8Array[]): HansaError | undefined {
   const homes = hello.homes.filter((it) => it.keyspace === keyspace);
   if (homes.length === 0) return undefined;
   homes.sort((a, b) => b.prefix.length - a.prefix.length);
-  for (const key of keysOf(body, homes)) {
+  for (const key of keys(homes)) {
     const regions = homes.find((it) => startsWith(key, it.prefix))?.regions ?? [];
     if (regions.length > 0 && !regions.includes(hello.region)) {
       const description = `these keys of \`${keyspace}\` are served only in ${regions.join(", ")}: connect to a node there`;
@@ -22,7 +30,7 @@ export function checkResidency(hello: Hello, body: RequestBody): HansaError | un
   return undefined;
 }
 
-function keysOf(body: Exclude<RequestBody, { case: "consumers" }>, homes: Home[]): Uint8Array[] {
+function keysOf(body: Exclude<RequestBody, { case: "consumers" | "transact" }>, homes: Home[]): Uint8Array[] {
   switch (body.case) {
     case "batchGet":
       return body.value.keys.map((it) => it.key);

@@ -233,6 +233,16 @@ export interface Found extends Content {
   fence: bigint | undefined;
 }
 
+/** An item that made a transaction fail. */
+export interface FailedItem {
+  /** The item's position in the transaction, starting at 0. */
+  index: number;
+  /** `CONDITION_FAILED`, `CONTENDED`, `WRONG_TYPE` or `OVERFLOW`. */
+  reason: string;
+  /** The row as the transaction found it. Undefined if the node did not return it, which does not mean that it is absent. */
+  current: Found | undefined;
+}
+
 export interface Got extends Found {
   receipt: Receipt;
 }
@@ -307,4 +317,6 @@ export interface Change extends Row {
   writtenAt: Date;
   /** The region in which the write was made. */
   region: string;
+  /** The ID of the transaction that made this write, if any. */
+  transactionId?: string;
 }

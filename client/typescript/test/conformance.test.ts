@@ -177,6 +177,41 @@ interface Worker {
   deliveries: hansa.Delivery[];
 }
 
+async function transact(on: hansa.Operations, fields: Fields[]): Promise<unknown> {
+  const items = fields.map((it) => new Arguments(it).options<hansa.Item>(...Object.keys(it)));
+  const done = await on.transact().items(items).commit();
+  return {
+    ...done,
+    rows: items.flatMap((it, index) => (it.read ? [done.row(index)] : [])),
+    written: items.flatMap((it, index) => ("put" in it || "delete" in it || "add" in it ? [done.written(index)] : [])),
+  };
+}
+
+type FunctionCall = hansa.RowOptions & { call: string; keyspace: string; key: string; value: string };
+
+async function transaction(on: hansa.Operations, calls: FunctionCall[]): Promise<unknown> {
+  const result = { runs: 0, values: [] as unknown[], thrown: false };
+  const own = new Error("the application's error");
+  try {
+    return await on.transaction(async (tx) => {
+      result.runs += 1;
+      result.values = [];
+      for (const { call, keyspace, key, value, ...row } of calls) {
+        if (call === "throw") throw own;
+        else if (call === "get") result.values.push(await tx.get(keyspace, key, row));
+        else if (call === "put") tx.put(keyspace, key, value, row);
+        else if (call === "delete") tx.delete(keyspace, key, row);
+        else if (call !== "interfere") assert.fail(`unknown call ${call}`);
+        else if (result.runs === 1) await persist(() => on.put(keyspace, key, value, { ...row, level: "strong" }));
+      }
+      return result;
+    });
+  } catch (error) {
+    if (error !== own) throw error;
+    return { ...result, thrown: true };
+  }
+}
+
 async function perform(op: string, target: unknown, args: Arguments): Promise<unknown> {
   const [on, client, session] = [target as hansa.Operations, target as hansa.Client, target as hansa.Session];
   const keyspace = () => args.get<string>("keyspace");
@@ -213,6 +248,10 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return on.turn(...at(), args.get("enabled"), args.write(...row));
     case "atomic":
       return on.atomic(...at(), args.get("changes"), args.write("conditions", "if_etag"));
+    case "transact":
+      return transact(on, args.get("items"));
+    case "transaction":
+      return transaction(on, args.get("calls"));
     case "overlap":
       return on.overlap(...at(), args.get("other_key"), args.read("at_least"));
     case "scan":

@@ -34,7 +34,9 @@ from ._errors import (
 from ._lock import AsyncLock
 from ._operations import AsyncOperations
 from ._pages import AsyncItems, AsyncPages
-from ._sync_client import Changes, Client, Consumer, Items, Lock, Operations, Pages, Session
+from ._sync_client import Changes, Client, Consumer, Items, Lock, Operations, Pages, Session, Transact, Transaction
+from ._transact import AsyncTransact, Committed, Item
+from ._transaction import AsyncTransaction
 from ._types import (
     BatchResult,
     Change,
@@ -50,6 +52,7 @@ from ._types import (
     Duration,
     EndpointInfo,
     Failed,
+    FailedItem,
     Field,
     FieldType,
     GetResult,
@@ -87,6 +90,8 @@ __all__ = [
     "AsyncOperations",
     "AsyncPages",
     "AsyncSession",
+    "AsyncTransact",
+    "AsyncTransaction",
     "Atomic",
     "BatchResult",
     "Certs",
@@ -96,6 +101,7 @@ __all__ = [
     "ClearOptions",
     "ClearResult",
     "Client",
+    "Committed",
     "ConflictError",
     "Consumer",
     "ConsumerSlice",
@@ -109,6 +115,7 @@ __all__ = [
     "Duration",
     "EndpointInfo",
     "Failed",
+    "FailedItem",
     "Field",
     "FieldType",
     "GetResult",
@@ -116,6 +123,7 @@ __all__ = [
     "IndeterminateError",
     "InternalError",
     "InvalidError",
+    "Item",
     "Items",
     "Lock",
     "Lookup",
@@ -134,6 +142,8 @@ __all__ = [
     "Session",
     "Start",
     "StreamLevel",
+    "Transact",
+    "Transaction",
     "UnavailableError",
     "Unfinished",
     "UnreachableError",

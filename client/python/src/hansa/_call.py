@@ -42,7 +42,7 @@ _HLC_COUNTER_BITS = 16
 # Other reads wait for changes, are expensive, or concern a single node.
 _HEDGED = ("get", "batch_get", "scan", "members")
 # A stalled node can still return other errors. The empty reason stands for success.
-_WRITE_OUTCOMES = ("", "CONDITION_FAILED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
+_WRITE_OUTCOMES = ("", "CONDITION_FAILED", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 _CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
 _CLEAR_AGAIN = "some rows may have been deleted, so call `clear` again"
 
@@ -147,7 +147,11 @@ class Call:
     def final_error(self, error: HansaError) -> HansaError:
         """Turns the last attempt's error into the error of the whole call."""
         # A strong operation stores a failed condition under its request ID, so it is the outcome of every attempt.
-        is_outcome = self.effect is Effect.ONCE and self.level == "strong" and error.reason == "CONDITION_FAILED"
+        # A transaction also stores that a value was not a usable integer.
+        is_stored = error.reason == "CONDITION_FAILED" or (
+            error.reason in ("WRONG_TYPE", "OVERFLOW") and bool(error.failed_items)
+        )
+        is_outcome = self.effect is Effect.ONCE and self.level == "strong" and is_stored
         if self.unknown and error.applied == "no" and not is_outcome:
             last = error
             message = f"{self._advice}; the last attempt failed: {last.message} ({last.reason})"

@@ -164,7 +164,8 @@ class Core:
         started = time.monotonic()
         call.options.traceparent = traceparent if len(traceparent) <= TRACEPARENT_MAX else ""
         if (size := call.request.ByteSize()) > _wire.MESSAGE_BYTES_MAX:
-            raise invalid(f"the request is too large ({size} bytes) and was not sent: a value can have at most 1 MiB")
+            limits = "a value can have at most 1 MiB, and a request 4 MiB"
+            raise invalid(f"the request is too large ({size} bytes) and was not sent: {limits}")
         runtime.calls_in_flight += 1
         try:
             async with asyncio.timeout(call.timeout):

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Literal, Self
 
-from ._types import Lookup, Unfinished
+from ._types import FailedItem, Lookup, Unfinished
 
 Applied = Literal["no", "maybe"]
 
@@ -53,6 +53,8 @@ class HansaError(Exception):
     """For a failed condition, the row's version. Empty if the row was never written."""
     current: Lookup | None = None
     """For a failed `cas`, the row as it was at or after the failure. None if the node could not read it in time."""
+    failed_items: tuple[FailedItem, ...] = ()
+    """For a transaction, every item that failed or stayed locked."""
     retry_after: float | None = None
     """The delay in seconds that the node suggests before a retry."""
     regions: tuple[str, ...] = ()
@@ -135,7 +137,8 @@ def naming(call: str, keyspace: str = "", lock: bytes | None = None) -> Iterator
 
 def _name_argument(error: HansaError) -> None:
     """Replaces the request field in a node's message with the argument that the application passed."""
-    last = error.field.rpartition(".")[2]
+    # The field of a transaction's item contains the item's position, which must stay.
+    last = error.field if error.field.startswith("items") else error.field.rpartition(".")[2]
     argument = (_ARGUMENTS | _ARGUMENTS_OF_CALL.get(error.call, {})).get(last, last)
     if error.field and argument != error.field:
         # A field such as `value` is also an ordinary word, which must stay.
@@ -163,6 +166,9 @@ def from_status(code: int, reason: str, message: str, applied: Applied) -> Hansa
         # This failed precondition is the node's, so there is nothing to correct in the request.
         case _ if reason in ("CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED"):
             kind = UnavailableError
+        # Locks and compare-and-set loops take a ConflictError as proof that the row has another value.
+        case _ if reason == "CONTENDED":
+            kind = UnavailableError if applied == "no" else IndeterminateError
         case 3 | 5 | 6 | 9 | 11 | 12:
             kind = InvalidError
         case 7 | 16:

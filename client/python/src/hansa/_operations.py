@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar, Unpack, cast
 
 from . import _wire
@@ -15,7 +15,9 @@ from ._errors import HansaError, IndeterminateError, InvalidError, invalid
 from ._pages import AsyncItems, AsyncPages
 from ._retry import Effect
 from ._session_state import SessionState
-from ._signatures import check_types
+from ._signatures import check_types, checked
+from ._transact import AsyncTransact
+from ._transaction import AsyncTransaction, Runs
 from ._types import (
     BatchResult,
     ClearOptions,
@@ -496,6 +498,39 @@ class AsyncOperations:
             return await self._write(request, Effect.ONCE, options, "strong")
         counts = any(it.HasField("increment") for it in body.changes)
         return await self._write(request, Effect.ONCE if counts else Effect.IDEMPOTENT, options)
+
+    @checked
+    def transact(self) -> AsyncTransact:
+        """Returns the builder of a transaction, which reads, checks and writes up to 100 registers, all or nothing."""
+        return AsyncTransact(self._core, self._session)
+
+    @checked
+    async def transaction(
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        timeout: Duration | None = None,
+        traceparent: str = "",
+    ) -> T:
+        """Runs `function(tx)` as a transaction, and returns its result. If it raises an exception, nothing is written.
+
+        The function runs again if a row that it read has changed, so it must not have other effects. If the timeout
+        passes first, the error is `CONTENDED`. After an error with `applied == "maybe"`, its last run may have committed.
+        """
+        runs = Runs(self._core, self._session, timeout, traceparent)
+        while True:
+            try:
+                with runs.run() as transaction:
+                    pending = function(transaction)
+                    if not inspect.isawaitable(pending):
+                        raise TypeError("transaction(): an AsyncClient needs an `async def` function")
+                    result: T = await pending
+            except Exception:
+                if await runs.finish(with_writes=False):
+                    raise
+            else:
+                if await runs.finish(with_writes=True):
+                    return result
 
     async def _write(
         self, request: pb.PipeRequest, effect: Effect, options: WriteOptions, default_level: WriteLevel | None = None

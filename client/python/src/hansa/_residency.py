@@ -15,9 +15,8 @@ def violation(hello: pb.Hello, request: pb.PipeRequest) -> HansaError | None:
     """Returns the error if the request may not go to the node that sent this handshake."""
     if not hello.homes or request.HasField("consumers"):
         return None
-    keyspace = _wire.body(request).keyspace
-    homes = [it for it in hello.homes if it.keyspace == keyspace]
-    for key in _keys(request, homes):
+    for keyspace, key in _rows(hello, request):
+        homes = [it for it in hello.homes if it.keyspace == keyspace]
         home = max((it for it in homes if key.startswith(it.prefix)), key=lambda it: len(it.prefix), default=None)
         if home is not None and home.regions and hello.region not in home.regions:
             message = (
@@ -27,6 +26,13 @@ def violation(hello: pb.Hello, request: pb.PipeRequest) -> HansaError | None:
             error.regions = tuple(home.regions)
             return error
     return None
+
+
+def _rows(hello: pb.Hello, request: pb.PipeRequest) -> list[tuple[str, bytes]]:
+    if request.HasField("transact"):
+        return [(it.keyspace, it.key) for it in request.transact.items]
+    keyspace = _wire.body(request).keyspace
+    return [(keyspace, key) for key in _keys(request, [it for it in hello.homes if it.keyspace == keyspace])]
 
 
 def _keys(request: pb.PipeRequest, homes: list[pb.Home]) -> list[bytes]:

@@ -1,8 +1,12 @@
-"""The blocking client. It contains no logic: each method runs the asyncio method of the same name in a `LoopThread`."""
+"""The blocking client. Each method runs the asyncio method of the same name in a `LoopThread`.
+
+Only `transaction` has its own loop, because the application's function must run in the caller's thread.
+"""
 
 from __future__ import annotations
 
 import functools
+import inspect
 import os
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -19,6 +23,8 @@ from ._loop_thread import LoopThread
 from ._operations import AsyncOperations
 from ._pages import AsyncItems
 from ._signatures import checked
+from ._transact import AsyncTransact, Builder
+from ._transaction import AsyncTransaction, Runs
 from ._types import ChangePage, Delivery, Duration, EndpointInfo, Page
 
 P = ParamSpec("P")
@@ -181,6 +187,32 @@ class Lock(_Wrapper):
             raise
 
 
+class Transact(_Wrapper, Builder):
+    __doc__ = Builder.__doc__
+
+    def __init__(self, thread: LoopThread, inner: AsyncTransact) -> None:
+        super().__init__(thread, inner)
+        self._items = inner._items
+
+    commit = _blocking(AsyncTransact.commit)
+
+
+class Transaction(_Wrapper):
+    __doc__ = AsyncTransaction.__doc__
+
+    get = _blocking(AsyncTransaction.get)
+    put = _wrapping(AsyncTransaction.put, lambda *_: None)
+    delete = _wrapping(AsyncTransaction.delete, lambda *_: None)
+
+
+def _check_has_run(result: object) -> None:
+    """Rejects the result of a function whose body has not run yet, because its writes would be missing."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("transaction(): `function` must not be async or a generator: for `async def`, use AsyncClient")
+
+
 class Operations(_Wrapper):
     __doc__ = AsyncOperations.__doc__
 
@@ -202,6 +234,26 @@ class Operations(_Wrapper):
     remove = _blocking(AsyncOperations.remove)
     turn = _blocking(AsyncOperations.turn)
     atomic = _blocking(AsyncOperations.atomic)
+    transact = _wrapping(AsyncOperations.transact, Transact)
+
+    @checked
+    def transaction(
+        self, function: Callable[[Transaction], T], *, timeout: Duration | None = None, traceparent: str = ""
+    ) -> T:
+        runs = Runs(self._inner._core, self._inner._session, timeout, traceparent)
+        while True:
+            try:
+                with runs.run() as transaction:
+                    result = function(Transaction(self._thread, transaction))
+                    _check_has_run(result)
+            except Exception:
+                if self._thread.call(lambda: runs.finish(with_writes=False)):
+                    raise
+            else:
+                if self._thread.call(lambda: runs.finish(with_writes=True)):
+                    return result
+
+    transaction.__doc__ = AsyncOperations.transaction.__doc__
 
 
 class Session(Operations):

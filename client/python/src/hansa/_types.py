@@ -199,6 +199,18 @@ class Lookup(Content):
 
 
 @dataclass(frozen=True, kw_only=True)
+class FailedItem:
+    """An item that made a transaction fail."""
+
+    index: int
+    """The item's position in the transaction, starting at 0."""
+    reason: str
+    """`CONDITION_FAILED`, `CONTENDED`, `WRONG_TYPE` or `OVERFLOW`."""
+    current: Lookup | None
+    """The row as the transaction found it. None if the node did not return it, which does not mean that it is absent."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class GetResult(Lookup):
     receipt: Receipt
     unchanged: bool
@@ -288,6 +300,8 @@ class Change(Row):
     hlc: int
     """The time of the write on the servers' hybrid logical clock."""
     region: str
+    transaction_id: str | None = None
+    """The ID of the transaction that made this write, if any."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -14,6 +14,7 @@ from ._types import (
     ConsumerSlice,
     ConsumerStatus,
     Duration,
+    FailedItem,
     Field,
     FieldType,
     Lookup,
@@ -166,6 +167,10 @@ def error(message: pb.Error, *, is_read: bool) -> HansaError:
     result.field = message.field
     result.etag = message.etag
     result.current = lookup(message.current) if message.HasField("current") else None
+    result.failed_items = tuple(
+        FailedItem(index=it.index, reason=it.reason, current=lookup(it.current) if it.HasField("current") else None)
+        for it in message.failed_items
+    )
     result.regions = tuple(message.regions)
     result.retry_after = message.retry_after_ms / 1000 or None
     return result
@@ -245,6 +250,7 @@ def change(message: pb.Change) -> Change:
         withheld=message.withheld,
         hlc=message.hlc,
         region=message.region,
+        transaction_id=message.transaction_id or None,
         **_position(message),
         **content(message),
     )

@@ -554,6 +554,74 @@ class BatchRow(_message.Message):
     fence: int
     def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ..., fence: _Optional[int] = ...) -> None: ...
 
+class TransactRequest(_message.Message):
+    __slots__ = ("items", "options")
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[TransactItem]
+    options: RequestOptions
+    def __init__(self, items: _Optional[_Iterable[_Union[TransactItem, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class TransactItem(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "field", "found", "etag", "value", "at_least", "put", "delete", "add", "ttl_ms", "read")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    field: Field
+    found: bool
+    etag: bytes
+    value: bytes
+    at_least: int
+    put: bytes
+    delete: bool
+    add: int
+    ttl_ms: int
+    read: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., found: bool = ..., etag: _Optional[bytes] = ..., value: _Optional[bytes] = ..., at_least: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., add: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., read: bool = ...) -> None: ...
+
+class TransactReply(_message.Message):
+    __slots__ = ("header", "rows", "replayed", "written", "transaction_id")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    REPLAYED_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    rows: _containers.RepeatedCompositeFieldContainer[BatchRow]
+    replayed: bool
+    written: _containers.RepeatedCompositeFieldContainer[BatchRow]
+    transaction_id: str
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[BatchRow, _Mapping]]] = ..., replayed: bool = ..., written: _Optional[_Iterable[_Union[BatchRow, _Mapping]]] = ..., transaction_id: _Optional[str] = ...) -> None: ...
+
+class FailedItem(_message.Message):
+    __slots__ = ("index", "reason", "current")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    reason: str
+    current: BatchRow
+    def __init__(self, index: _Optional[int] = ..., reason: _Optional[str] = ..., current: _Optional[_Union[BatchRow, _Mapping]] = ...) -> None: ...
+
+class FailedItems(_message.Message):
+    __slots__ = ("items",)
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[FailedItem]
+    def __init__(self, items: _Optional[_Iterable[_Union[FailedItem, _Mapping]]] = ...) -> None: ...
+
 class MembersRequest(_message.Message):
     __slots__ = ("keyspace", "key", "sort", "page_size", "page_token", "options", "field", "range")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -641,7 +709,7 @@ class ChangesReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., cursor: _Optional[str] = ..., more: bool = ..., again: bool = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[Lost, _Mapping]]] = ...) -> None: ...
 
 class Change(_message.Message):
-    __slots__ = ("kind", "key", "sort", "element", "field", "value", "total", "siblings", "bundle", "etag", "current", "expires_at_ms", "hlc", "region", "withheld")
+    __slots__ = ("kind", "key", "sort", "element", "field", "value", "total", "siblings", "bundle", "etag", "current", "expires_at_ms", "hlc", "region", "withheld", "transaction_id")
     KIND_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -657,6 +725,7 @@ class Change(_message.Message):
     HLC_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     WITHHELD_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
     kind: ChangeKind
     key: bytes
     sort: bytes
@@ -672,7 +741,8 @@ class Change(_message.Message):
     hlc: int
     region: str
     withheld: bool
-    def __init__(self, kind: _Optional[_Union[ChangeKind, str]] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., bundle: _Optional[_Union[Bundle, _Mapping]] = ..., etag: _Optional[bytes] = ..., current: bool = ..., expires_at_ms: _Optional[int] = ..., hlc: _Optional[int] = ..., region: _Optional[str] = ..., withheld: bool = ...) -> None: ...
+    transaction_id: str
+    def __init__(self, kind: _Optional[_Union[ChangeKind, str]] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., bundle: _Optional[_Union[Bundle, _Mapping]] = ..., etag: _Optional[bytes] = ..., current: bool = ..., expires_at_ms: _Optional[int] = ..., hlc: _Optional[int] = ..., region: _Optional[str] = ..., withheld: bool = ..., transaction_id: _Optional[str] = ...) -> None: ...
 
 class Bundle(_message.Message):
     __slots__ = ("registers",)
@@ -881,7 +951,7 @@ class OverlapReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., common: _Optional[int] = ...) -> None: ...
 
 class PipeRequest(_message.Message):
-    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "cancel", "ping")
+    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "cancel", "ping")
     ID_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
@@ -898,6 +968,7 @@ class PipeRequest(_message.Message):
     OVERLAP_FIELD_NUMBER: _ClassVar[int]
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
     CLEAR_FIELD_NUMBER: _ClassVar[int]
+    TRANSACT_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     id: int
@@ -916,12 +987,13 @@ class PipeRequest(_message.Message):
     overlap: OverlapRequest
     atomic: AtomicRequest
     clear: ClearRequest
+    transact: TransactRequest
     cancel: bool
     ping: bool
-    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., transact: _Optional[_Union[TransactRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
 
 class PipeReply(_message.Message):
-    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear")
+    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact")
     ID_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -940,6 +1012,7 @@ class PipeReply(_message.Message):
     OVERLAP_FIELD_NUMBER: _ClassVar[int]
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
     CLEAR_FIELD_NUMBER: _ClassVar[int]
+    TRANSACT_FIELD_NUMBER: _ClassVar[int]
     id: int
     hello: Hello
     error: Error
@@ -958,7 +1031,8 @@ class PipeReply(_message.Message):
     overlap: OverlapReply
     atomic: AtomicReply
     clear: ClearReply
-    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ...) -> None: ...
+    transact: TransactReply
+    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel")
@@ -995,7 +1069,7 @@ class Home(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Error(_message.Message):
-    __slots__ = ("code", "reason", "applied", "message", "etag", "retry_after_ms", "session_token", "field", "server_hlc", "regions", "current")
+    __slots__ = ("code", "reason", "applied", "message", "etag", "retry_after_ms", "session_token", "field", "server_hlc", "regions", "current", "failed_items")
     CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     APPLIED_FIELD_NUMBER: _ClassVar[int]
@@ -1007,6 +1081,7 @@ class Error(_message.Message):
     SERVER_HLC_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
+    FAILED_ITEMS_FIELD_NUMBER: _ClassVar[int]
     code: int
     reason: str
     applied: Applied
@@ -1018,4 +1093,5 @@ class Error(_message.Message):
     server_hlc: int
     regions: _containers.RepeatedScalarFieldContainer[str]
     current: BatchRow
-    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., applied: _Optional[_Union[Applied, str]] = ..., message: _Optional[str] = ..., etag: _Optional[bytes] = ..., retry_after_ms: _Optional[int] = ..., session_token: _Optional[bytes] = ..., field: _Optional[str] = ..., server_hlc: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., current: _Optional[_Union[BatchRow, _Mapping]] = ...) -> None: ...
+    failed_items: _containers.RepeatedCompositeFieldContainer[FailedItem]
+    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., applied: _Optional[_Union[Applied, str]] = ..., message: _Optional[str] = ..., etag: _Optional[bytes] = ..., retry_after_ms: _Optional[int] = ..., session_token: _Optional[bytes] = ..., field: _Optional[str] = ..., server_hlc: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., current: _Optional[_Union[BatchRow, _Mapping]] = ..., failed_items: _Optional[_Iterable[_Union[FailedItem, _Mapping]]] = ...) -> None: ...

@@ -1,0 +1,210 @@
+"""Runs an application's function as a transaction. `client/conformance/protocols.md` has the rules.
+
+A *run* is one call of the function. Each client calls the function itself, so that it stays in the caller's thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from . import _wire
+from ._core import Core, check_timeout
+from ._errors import HansaError, UnavailableError, invalid, naming
+from ._session_state import SessionState
+from ._signatures import checked
+from ._tasks import jitter, wait_for_event
+from ._transact import ITEMS_MAX, Item, send
+from ._types import Data, Duration, Field, Lookup, ReadLevel, to_bytes
+from .generated import kv_pb2 as pb
+
+# The first and the last limit of the pause between two runs, in seconds.
+PAUSE_MIN, PAUSE_MAX = 0.005, 0.2
+
+# The keyspace, partition key, sort key and field.
+_RowKey = tuple[str, bytes, bytes, Field | None]
+
+
+@dataclass
+class _Access:
+    read: Lookup | None = None
+    write: pb.TransactItem | None = None
+
+
+def _item(row: _RowKey) -> Item:
+    keyspace, key, sort, field = row
+    return Item(keyspace, key, sort=sort, field=field)
+
+
+class AsyncTransaction:
+    """The reads and writes of one run of a transaction's function. It cannot be used after that run."""
+
+    def __init__(self, runs: Runs) -> None:
+        self._runs = runs
+        self._rows: dict[_RowKey, _Access] = {}
+        self._reads_in_flight = 0
+        self._has_ended = False
+
+    @checked
+    async def get(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> bytes | None:
+        """Returns a register's value, or None if it is absent. Reads are repeatable, and see this run's writes."""
+        row = keyspace, to_bytes(key), to_bytes(sort), field
+        access = self._access(row)
+        if access.write is not None:
+            return None if access.write.delete else access.write.put
+        if access.read is None:
+            self._reads_in_flight += 1
+            try:
+                found = await self._runs.read(row)
+            finally:
+                self._reads_in_flight -= 1
+            self._check_running()
+            # Concurrent reads of one row must agree.
+            access.read = access.read or found
+        return access.read.value
+
+    @checked
+    def put(
+        self,
+        keyspace: str,
+        key: Data,
+        value: Data,
+        *,
+        sort: Data = b"",
+        field: Field | None = None,
+        ttl: Duration | None = None,
+    ) -> None:
+        """Writes a register when the transaction commits."""
+        write = pb.TransactItem(put=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl))
+        self._access((keyspace, to_bytes(key), to_bytes(sort), field)).write = write
+
+    @checked
+    def delete(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> None:
+        """Deletes a register when the transaction commits."""
+        self._access((keyspace, to_bytes(key), to_bytes(sort), field)).write = pb.TransactItem(delete=True)
+
+    def _check_running(self) -> None:
+        if self._has_ended:
+            raise invalid("the transaction's function has ended: make all reads and writes before it returns")
+
+    def _access(self, row: _RowKey) -> _Access:
+        with naming("transaction", row[0]):
+            self._check_running()
+            if row not in self._rows and len(self._rows) >= ITEMS_MAX:
+                raise invalid(f"a transaction can use at most {ITEMS_MAX} rows: split it", "items")
+        return self._rows.setdefault(row, _Access())
+
+    def _items(self, *, with_writes: bool) -> dict[_RowKey, pb.TransactItem]:
+        items = {}
+        for row, access in self._rows.items():
+            read, write = access.read, access.write if with_writes else None
+            if read is None and write is None:
+                continue
+            item = _item(row)
+            if read is not None:
+                item = item.if_etag(read.etag) if read.found else item.if_absent()
+            if write is not None:
+                item._message.MergeFrom(write)
+            items[row] = item._message
+        return items
+
+
+class Runs:
+    """The state that all runs of one function share. Call the function within `run` until `finish` returns true."""
+
+    def __init__(self, core: Core, session: SessionState | None, timeout: Duration | None, traceparent: str) -> None:
+        self._core, self._session, self._traceparent = core, session, traceparent
+        with naming("transaction"):
+            self._timeout = core.timeout if timeout is None else check_timeout(timeout)
+        self._deadline = time.monotonic() + self._timeout
+        self._conflicts = 0
+        # The rows of the previous run. None marks a row that has changed to an unknown value.
+        self._known: dict[_RowKey, Lookup | None] = {}
+        self._current = AsyncTransaction(self)
+
+    @contextlib.contextmanager
+    def run(self) -> Iterator[AsyncTransaction]:
+        self._current = transaction = AsyncTransaction(self)
+        try:
+            yield transaction
+        finally:
+            transaction._has_ended = True
+        if transaction._reads_in_flight:
+            with naming("transaction"):
+                raise invalid("the function returned while a read was in flight: wait for every `get`")
+
+    async def read(self, row: _RowKey) -> Lookup:
+        with self._reporting(row[0]):
+            if row in self._known:
+                return self._known[row] or await self._get(row, "strong")
+            try:
+                return await self._get(row, "session" if self._session else "eventual")
+            except HansaError as error:
+                if error.reason != "ACCESS_DENIED":
+                    raise
+            # A grant can be limited to level strong.
+            return await self._get(row, "strong")
+
+    async def finish(self, *, with_writes: bool) -> bool:
+        """Commits the last run, or only validates its reads. Returns false if the function must run again."""
+        started = time.monotonic()
+        with self._reporting():
+            items = self._current._items(with_writes=with_writes)
+            try:
+                if items:
+                    await send(self._core, self._session, [*items.values()], None, self._time_left(), self._traceparent)
+                return True
+            except HansaError as error:
+                if error.reason != "CONDITION_FAILED" or error.applied != "no":
+                    raise
+                failed = {it.index: it.current for it in error.failed_items}
+            self._known = {
+                row: failed.get(index, self._current._rows[row].read)
+                for index, (row, item) in enumerate(items.items())
+                if item.HasField("expect")
+            }
+            pause = jitter(min(PAUSE_MIN * 2 ** min(self._conflicts, 8), PAUSE_MAX), 0)
+            self._conflicts += 1
+            # A commit that starts just before the deadline usually ends with an unknown outcome.
+            if pause + min(2 * (time.monotonic() - started), self._timeout / 4) >= self._time_left():
+                raise self._contended()
+            await wait_for_event(self._core.runtime().shared.closed, pause)
+            return False
+
+    async def _get(self, row: _RowKey, level: ReadLevel) -> Lookup:
+        keyspace, key, sort, field = row
+        body = pb.GetRequest(keyspace=keyspace, key=key, sort=sort, field=_wire.encode_field(field))
+        reply, _ = await self._core.read(
+            pb.PipeRequest(get=body),
+            self._session,
+            level=level,
+            timeout=self._time_left(),
+            traceparent=self._traceparent,
+        )
+        return Lookup(found=reply.get.found, fence=None, **_wire.content(reply.get))
+
+    def _time_left(self) -> float:
+        left = self._deadline - time.monotonic()
+        if left <= 0:
+            raise UnavailableError("DEADLINE_EXCEEDED", "the timeout passed before the commit: increase it")
+        return min(left, self._timeout)
+
+    def _contended(self) -> HansaError:
+        problem = f"other writes changed the rows that the function read (runs: {self._conflicts})"
+        return UnavailableError("CONTENDED", f"{problem}: try again, or increase the timeout")
+
+    @contextlib.contextmanager
+    def _reporting(self, keyspace: str = "") -> Iterator[None]:
+        with naming("transaction", keyspace):
+            try:
+                yield
+            except HansaError as error:
+                if self._conflicts and error.reason == "DEADLINE_EXCEEDED" and error.applied == "no":
+                    raise self._contended() from error
+                if error.unfinished:
+                    # The caller does not have the items, so it cannot repeat the request.
+                    error.unfinished = None
+                    error.message = error.message.replace("repeat it with its request ID or ", "")
+                raise

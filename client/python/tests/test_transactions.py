@@ -1,0 +1,186 @@
+"""Retries, reruns and mistakes in transactions, against fake nodes. The conformance suite uses real ones."""
+
+import asyncio
+import pickle
+import threading
+
+import pytest
+from grpc import StatusCode
+
+import hansa
+from cluster import PATIENCE
+from hansa.generated import kv_pb2 as pb
+
+
+@pytest.fixture
+def client(fakes, connect):
+    fakes.add("eu-1")
+    fakes.add("us-1")
+    return connect()
+
+
+def row(value):
+    return {"found": True, "value": value, "etag": b"etag " + value}
+
+
+def identity(received):
+    return received.body.options.request_id.session, received.body.options.request_id.seq
+
+
+def conflict(received, *failed):
+    received.reject("CONDITION_FAILED", StatusCode.ABORTED, failed_items=failed)
+
+
+def test_interrupted_commit_moves_to_another_region_and_its_replay_has_no_rows(fakes, client, background):
+    builder = client.transact().add("k", "a", 1).read("k", "b")
+    call = background(builder.commit)
+    (first := fakes.next()).break_stream()
+    (second := fakes.next()).reject("DEADLINE_EXCEEDED", applied=pb.APPLIED_MAYBE)
+    call = background(builder.commit, repeat=call.exception().unfinished)
+    (third := fakes.next()).reply(replayed=True, transaction_id="t")
+    assert second.node is not first.node and identity(first) == identity(second) == identity(third) != (0, 0)
+    done = call.result()
+    assert (done.replayed, done.transaction_id) == (True, "t")
+    for access in (lambda: done.written(0), lambda: done.row(1)):
+        with pytest.raises(hansa.InvalidError, match=r"REPLAYED.*applied: maybe"):
+            access()
+
+
+def test_read_only_transaction_has_no_request_id_and_returns_only_requested_rows(fakes, client, background):
+    call = background(client.transact().item(hansa.Item("k", "a").if_found()).read("k", "b").commit)
+    (sent := fakes.next()).reply(rows=[{}, {}])
+    assert not sent.body.options.HasField("request_id") and not call.result().row(1).found
+    with pytest.raises(hansa.InvalidError, match="no item 0 with `read`"):
+        call.result().row(0)
+
+
+@pytest.mark.parametrize(
+    ("reason", "applied"), [("CONDITION_FAILED", "no"), ("OVERFLOW", "no"), ("CONTENDED", "maybe")]
+)
+def test_only_a_recorded_failure_resolves_an_unknown_outcome(fakes, client, background, reason, applied):
+    call = background(client.transact().add("k", "a", 1).commit)
+    fakes.next().break_stream()
+    fakes.next().reject(reason, StatusCode.ABORTED, failed_items=[{"reason": reason}])
+    error = pickle.loads(pickle.dumps(call.exception()))
+    assert error.applied == applied
+    assert applied == "maybe" or error.failed_items == (hansa.FailedItem(index=0, reason=reason, current=None),)
+
+
+def test_locked_row_is_not_a_failed_condition(fakes, client, background):
+    call = background(client.cas, "k", "a", "v", if_absent=True)
+    fakes.next().reject("CONTENDED", StatusCode.ABORTED)
+    assert type(call.exception()) is hansa.UnavailableError and call.exception().temporary
+
+
+def test_residency_of_every_item_decides_the_region(fakes, connect, background):
+    for name in ("eu-1", "us-1"):
+        fakes.add(name, homes=[pb.Home(keyspace="r", prefix=b"us/", regions=["us"])])
+    call = background(connect().transact().delete("k", "a").delete("r", "us/1").commit)
+    (sent := fakes.next()).reply(written=[{}, {}])
+    assert sent.node.hello.node == call.result().receipt.served_by == "us-1"
+
+
+def test_older_node_reports_that_it_needs_an_upgrade(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().transact().delete("k", "a").commit)
+    for _ in range(3):
+        fakes.next().reject("INVALID", StatusCode.INVALID_ARGUMENT, field="body")
+    assert (call.exception().reason, call.exception().applied) == ("NOT_SERVED", "no")
+
+
+def test_rerun_uses_the_values_of_the_error_and_a_new_request_id(fakes, client, background):
+    def function(tx):
+        tx.put("k", "a", b"".join(tx.get("k", it) for it in "abca"))
+        return threading.get_ident()
+
+    call = background(lambda: client.transaction(function) == threading.get_ident())
+    for value in (b"1", b"2", b"3"):
+        (read := fakes.next()).reply(**row(value))
+        assert read.body.options.level == pb.LEVEL_EVENTUAL
+    conflict(first := fakes.next(), {"index": 0, "current": row(b"4")}, {"index": 2})
+    (read := fakes.next()).reply(**row(b"5"))
+    assert (read.body.key, read.body.options.level) == (b"c", pb.LEVEL_STRONG)
+    (second := fakes.next()).reply(written=[{}] * 3)
+    assert [(it.etag, it.put) for it in second.body.items] == [(b"etag 4", b"4254"), (b"etag 2", b""), (b"etag 5", b"")]
+    assert identity(first) != identity(second) and call.result()
+
+
+def test_unknown_outcome_does_not_rerun_the_function(fakes, client, background):
+    runs = []
+    call = background(client.transaction, lambda tx: runs.append(tx.put("k", "a", "v")))
+    fakes.next().reject("UNKNOWN_OUTCOME", applied=pb.APPLIED_MAYBE)
+    error = call.exception()
+    assert (type(error), error.call, error.unfinished, len(runs)) == (hansa.IndeterminateError, "transaction", None, 1)
+
+
+def test_timeout_after_a_conflict_is_contention(fakes, client, background):
+    call = background(client.transaction, lambda tx: tx.get("k", "a"))
+    fakes.next().reply()
+    conflict(fakes.next(), {"current": row(b"1")})
+    fakes.next().reject("DEADLINE_EXCEEDED")
+    assert (call.exception().reason, call.exception().temporary) == ("CONTENDED", True)
+
+
+def test_exception_from_unvalidated_reads_does_not_reach_the_caller(fakes, client, background):
+    call = background(client.transaction, lambda tx: int(tx.get("k", "a")))
+    fakes.next().reject("ACCESS_DENIED", StatusCode.PERMISSION_DENIED)
+    (read := fakes.next()).reply()
+    assert read.body.options.level == pb.LEVEL_STRONG
+    fakes.next().reject("DEADLINE_EXCEEDED")
+    assert call.exception().reason == "DEADLINE_EXCEEDED"
+
+
+def test_mistakes_fail_before_anything_is_sent(fakes, client):
+    async def asynchronous(tx):
+        tx.put("k", "a", "v")
+
+    def generator(tx):
+        yield tx.put("k", "a", "v")
+
+    item, ended = hansa.Item("k", "a"), client.transaction(lambda tx: tx)
+    for mistake in (
+        lambda: item.if_etag(None),
+        lambda: item.if_value(None),
+        lambda: item.if_at_least(None),
+        lambda: item.if_absent(False),
+        lambda: item.put(None),
+        lambda: item.add(1.5),
+        lambda: client.transact([item]),
+        lambda: client.transact().put("k", "a", "v", if_absent=True),
+        lambda: client.transact().delete("k", "a").commit(level="eventual"),
+        lambda: client.transaction(asynchronous),
+        lambda: client.transaction(generator),
+        lambda: client.transaction(print, timeuot=1),
+        lambda: client.transaction(lambda tx: tx.put("k", "a", "v", tll=5)),
+    ):
+        with pytest.raises(TypeError):
+            mistake()
+    for mistake in (
+        lambda: ended.get("k", "a"),
+        lambda: ended.put("k", "a", "v"),
+        lambda: client.transact().items([item] * 1000).commit(),
+        lambda: client.transaction(lambda tx: [tx.delete("k", str(it)) for it in range(101)]),
+    ):
+        with pytest.raises(hansa.InvalidError):
+            mistake()
+    assert fakes.inbox.empty()
+
+
+def test_async_function_must_finish_its_reads(fakes):
+    reads = []
+
+    async def hasty(tx):
+        tx.put("k", "a", "v")
+        reads.append(asyncio.create_task(tx.get("k", "b")))
+        await asyncio.to_thread(fakes.next)
+
+    async def main():
+        async with hansa.AsyncClient(fakes.add("eu-1").url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
+            with pytest.raises(TypeError, match="async def"):
+                await client.transaction(lambda tx: tx.put("k", "a", "v"))
+            with pytest.raises(hansa.InvalidError, match="in flight"):
+                await client.transaction(hasty)
+            reads[0].cancel()
+
+    asyncio.run(main())
+    assert fakes.inbox.empty()

@@ -1,0 +1,210 @@
+// Runs an application's function as a transaction. A *run* is one call of the function. client/conformance/protocols.md has
+// the rules.
+
+import { isGeneratorObject } from "node:util/types";
+
+import { toBinary } from "@bufbuild/protobuf";
+
+import { asSyncPartOf, attribute } from "./calls.js";
+import { performance } from "./clock.js";
+import { amend, HansaError, invalid } from "./errors.js";
+import { deadlineExceeded, execute } from "./execute.js";
+import * as pb from "./generated/hansa/v1/kv_pb.js";
+import { exactOptions } from "./options.js";
+import { DEADLINE_MAX_MS, type Router } from "./router.js";
+import { withScope } from "./scope.js";
+import type { SessionState } from "./session-state.js";
+import { encodeItem, ITEMS_MAX, send, type Item, type ValueOptions } from "./transact.js";
+import type { Bytes, CallOptions, Found, RowOptions } from "./types.js";
+import * as wire from "./wire.js";
+
+/** The first and the last limit of the pause between two runs. */
+const PAUSE_MIN_MS = 5;
+const PAUSE_MAX_MS = 200;
+const ORIGIN = { call: "transaction" };
+
+/** One row that a run has used. */
+interface Access {
+  id: string;
+  /** An item that only names the row. */
+  row: pb.TransactItem;
+  read?: Found;
+  write?: pb.TransactItem;
+}
+
+/** The reads and writes of one run of a transaction's function. It cannot be used after that run. */
+export class Transaction {
+  readonly #read: (access: Access) => Promise<Found>;
+  readonly #rows = new Map<string, Access>();
+  #readsInFlight = 0;
+  #hasEnded = false;
+
+  /** @internal */
+  constructor(read: (access: Access) => Promise<Found>) {
+    this.#read = read;
+  }
+
+  /** Returns a register's value, or undefined if it is absent. Reads are repeatable, and see this run's writes. */
+  async get(keyspace: string, key: Bytes, ...options: [options?: RowOptions]): Promise<Buffer | undefined> {
+    const access = this.#access(() => ({ ...exactOptions("a row in a transaction", options), keyspace, key }));
+    const change = access.write?.change;
+    if (change) return change.case === "put" ? wire.buffer(change.value) : undefined;
+    this.#readsInFlight += 1;
+    try {
+      const found = access.read ?? (await this.#read(access));
+      // Concurrent reads of one row must agree.
+      const { value } = (access.read ??= found);
+      return value && wire.buffer(value);
+    } finally {
+      this.#readsInFlight -= 1;
+    }
+  }
+
+  /** Writes a register when the transaction commits. */
+  put(keyspace: string, key: Bytes, value: Bytes, ...options: [options?: ValueOptions]): void {
+    this.#access(() => ({ ...exactOptions("a write in a transaction", options), keyspace, key, put: value }));
+  }
+
+  /** Deletes a register when the transaction commits. */
+  delete(keyspace: string, key: Bytes, ...options: [options?: RowOptions]): void {
+    this.#access(() => ({ ...exactOptions("a row in a transaction", options), keyspace, key, delete: true }));
+  }
+
+  /** @internal Calls the function, and returns its outcome with the rows to commit or validate. */
+  async run<T>(work: (tx: Transaction) => T | Promise<T>): Promise<[{ value: T } | { thrown: unknown }, Access[]]> {
+    try {
+      const value = await work(this);
+      if (this.#readsInFlight > 0 || isGeneratorObject(value)) {
+        throw amend(invalid("the function returned before its work was done: await every `get`"), ORIGIN);
+      }
+      return [{ value }, [...this.#rows.values()].filter((it) => it.read ?? it.write)];
+    } catch (thrown) {
+      return [{ thrown }, [...this.#rows.values()].filter((it) => it.read).map((it) => ({ ...it, write: undefined }))];
+    } finally {
+      this.#hasEnded = true;
+    }
+  }
+
+  /** Returns the state of an item's row, after buffering the item's change if it has one. */
+  #access(describe: () => Item): Access {
+    return asSyncPartOf(ORIGIN, () => {
+      if (this.#hasEnded) throw invalid("the function has ended: make all reads and writes before it returns");
+      const item = encodeItem(describe());
+      const row: pb.TransactItem = { ...item, change: { case: undefined }, ttlMs: 0n };
+      const id = Buffer.from(toBinary(pb.TransactItemSchema, row)).toString("latin1");
+      if (!this.#rows.has(id) && this.#rows.size >= ITEMS_MAX) {
+        throw invalid(`a transaction can use at most ${ITEMS_MAX} rows: split it`, "items");
+      }
+      const access = this.#rows.get(id) ?? { id, row };
+      if (item.change.case) access.write = item;
+      this.#rows.set(id, access);
+      return access;
+    });
+  }
+}
+
+/** @internal */
+export async function runTransaction<T>(
+  router: Router,
+  session: SessionState | undefined,
+  work: (tx: Transaction) => T | Promise<T>,
+  options: [CallOptions?],
+): Promise<T> {
+  const runs = asSyncPartOf(ORIGIN, () => {
+    if (typeof work !== "function") throw invalid("`work` must be a function, followed by the options", "work");
+    return new Runs(router, session, exactOptions("`transaction`", options));
+  });
+  for (;;) {
+    const read = (it: Access): Promise<Found> => runs.read(it).catch((error) => runs.report(error, it.row.keyspace));
+    const [outcome, rows] = await new Transaction(read).run(work);
+    const cause = "thrown" in outcome ? outcome.thrown : undefined;
+    if (!(await runs.finish(rows).catch((error) => runs.report(error, undefined, cause)))) continue;
+    if ("thrown" in outcome) throw outcome.thrown;
+    return outcome.value;
+  }
+}
+
+/** The state that all runs of one function share. */
+class Runs {
+  readonly #startedAt = performance.now();
+  readonly #totalMs: number;
+  #conflicts = 0;
+  /** The rows of the previous run. Undefined marks a row that has changed to an unknown value. */
+  #known = new Map<string, Found | undefined>();
+
+  constructor(
+    private readonly router: Router,
+    private readonly session: SessionState | undefined,
+    private readonly options: CallOptions,
+  ) {
+    this.#totalMs = wire.duration(options.deadlineMs ?? router.deadlineMs, "deadlineMs", 1, DEADLINE_MAX_MS);
+  }
+
+  async read({ id, row }: Access): Promise<Found> {
+    if (this.#known.has(id)) return this.#known.get(id) ?? this.#get(row, pb.Level.STRONG);
+    try {
+      return await this.#get(row, this.session ? pb.Level.SESSION : pb.Level.EVENTUAL);
+    } catch (error) {
+      // A grant can be limited to level strong.
+      if (error instanceof HansaError && error.reason === "ACCESS_DENIED") return this.#get(row, pb.Level.STRONG);
+      throw error;
+    }
+  }
+
+  /** Commits or validates a run. Returns false if the function must run again. */
+  async finish(rows: Access[]): Promise<boolean> {
+    const sentAt = performance.now();
+    try {
+      if (rows.length > 0) await send(this.router, this.session, rows.map(itemOf), this.#remaining());
+      return true;
+    } catch (error) {
+      if (!(error instanceof HansaError && error.reason === "CONDITION_FAILED" && error.applied === "no")) throw error;
+      this.#known = new Map(rows.filter((it) => it.read).map((it) => [it.id, it.read]));
+      for (const { index, current } of error.failedItems) {
+        const row = rows[index];
+        if (!row) throw wire.badReply(false);
+        this.#known.set(row.id, current);
+      }
+    }
+    const pauseMs = Math.random() * Math.min(PAUSE_MIN_MS * 2 ** this.#conflicts, PAUSE_MAX_MS);
+    this.#conflicts += 1;
+    // A commit that starts just before the deadline usually ends with an unknown outcome.
+    const neededMs = Math.min(2 * (performance.now() - sentAt), this.#totalMs / 4);
+    if (pauseMs + neededMs >= this.#remaining().deadlineMs) throw this.#contended();
+    await withScope(this.router.calls, this.options.signal, (scope) => scope.sleep(pauseMs));
+    return false;
+  }
+
+  /** Throws the error of a request as an error of the whole call. */
+  report(error: unknown, keyspace?: string, cause?: unknown): never {
+    if (!(error instanceof HansaError)) throw error;
+    const isContended = this.#conflicts > 0 && error.reason === "DEADLINE_EXCEEDED" && error.applied === "no";
+    // The caller does not have the items, so it cannot repeat the request.
+    const changes = { unfinished: undefined, cause: error.cause ?? cause };
+    throw attribute(amend(isContended ? this.#contended() : error, changes), { ...ORIGIN, keyspace });
+  }
+
+  async #get({ keyspace, key, sort, field }: pb.TransactItem, level: pb.Level): Promise<Found> {
+    const plan = { ...this.#remaining(), effect: "read", session: this.session, options: { level } } as const;
+    const { reply } = await execute(this.router, { case: "get", value: { keyspace, key, sort, field } }, plan);
+    return wire.found(reply);
+  }
+
+  /** Returns the options for the next request. */
+  #remaining(): CallOptions & { deadlineMs: number } {
+    const deadlineMs = this.#totalMs - (performance.now() - this.#startedAt);
+    if (deadlineMs < 1) throw deadlineExceeded("the deadline passed before the commit: increase it");
+    return { ...this.options, deadlineMs };
+  }
+
+  #contended(): HansaError {
+    const problem = `other writes changed the rows that the function read (runs: ${this.#conflicts})`;
+    const description = `${problem}: try again, or increase the deadline`;
+    return new HansaError({ kind: "unavailable", applied: "no", reason: "CONTENDED", description });
+  }
+}
+
+function itemOf({ row, read, write = row }: Access): pb.TransactItem {
+  if (!read) return write;
+  return { ...write, expect: read.found ? { case: "etag", value: read.etag } : { case: "found", value: false } };
+}

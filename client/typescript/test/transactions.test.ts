@@ -1,0 +1,163 @@
+// Retries, reruns and mistakes in transactions, against fake nodes. The conformance suite uses real ones.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { inspect } from "node:util";
+
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { status } from "@grpc/grpc-js";
+
+import { Applied, FailedItemSchema, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
+import { connect, hang, oneNode, script, startNode, type Request } from "./fake.js";
+import { failure, TIMEOUT } from "./support.js";
+
+const row = (text: string) =>
+  ({ found: true, content: { case: "value", value: Buffer.from(text) }, etag: Buffer.from(`etag ${text}`) }) as const;
+const identity = (it?: Request) => `${it?.requestId?.session}-${it?.requestId?.seq}`;
+const succeed = (fields?: object) => (it: Request) => it.succeed(fields);
+const interrupt = (it: Request) => it.break();
+const lose = (it: Request) => it.reject("UNKNOWN_OUTCOME", { applied: Applied.MAYBE });
+
+function abort(reason: string, ...items: MessageInitShape<typeof FailedItemSchema>[]) {
+  const failedItems = items.map((it) => create(FailedItemSchema, it));
+  return (it: Request) => it.reject(reason, { code: status.ABORTED, failedItems });
+}
+
+describe("transact", TIMEOUT, () => {
+  test("an interrupted commit keeps its request ID, and its replay has no rows", async (t) => {
+    const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    const requests = script(nodes, interrupt, lose, succeed({ replayed: true }));
+    const builder = (await connect(t, nodes)).transact().add("k", "a", 1).read("k", "b");
+    const done = await builder.commit({ repeat: (await failure(builder.commit())).unfinished });
+    assert.ok(done.replayed && requests[0]?.requestId && nodes.every((it) => it.requests.length > 0));
+    assert.equal(new Set(requests.map(identity)).size, 1);
+    assert.throws(() => done.written(0), { reason: "REPLAYED", applied: "maybe" });
+    assert.throws(() => done.row(1), { reason: "REPLAYED", applied: "maybe" });
+  });
+
+  test("a read-only transaction has no request ID, and returns only the requested rows", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = succeed({ rows: [{}, {}] });
+    const done = await client.transact().item({ keyspace: "k", key: "a", ifFound: true }).read("k", "b").commit();
+    assert.deepEqual([node.requests[0]?.requestId, done.row(1).found], [undefined, false]);
+    assert.throws(() => done.row(0), { reason: "INVALID" });
+  });
+
+  test("only a recorded failure resolves an unknown outcome", async (t) => {
+    const [client, node] = await oneNode(t);
+    for (const reason of ["CONDITION_FAILED", "OVERFLOW", "CONTENDED"]) {
+      script([node], interrupt, abort(reason, { current: row("secret") }));
+      const applied = reason === "CONTENDED" ? "maybe" : "no";
+      const error = await failure(client.transact().add("k", "a", 1).commit(), { applied });
+      assert.doesNotMatch(inspect(error) + JSON.stringify(error), /failedItems/);
+    }
+  });
+
+  test("a locked row is not a failed condition, and an older node needs an upgrade", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = abort("CONTENDED");
+    await failure(client.cas("k", "a", "v", { ifAbsent: true }), { kind: "unavailable", temporary: true });
+    node.handle = (it) => it.reject("INVALID", { field: "body" });
+    await failure(client.transact().delete("k", "a").commit(), { reason: "NOT_SERVED", applied: "no" });
+  });
+
+  test("the residency of every item decides the region", async (t) => {
+    const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    east.hello.homes = [create(HomeSchema, { keyspace: "r", regions: ["west"] })];
+    west.handle = succeed({ written: [{}, {}] });
+    await (await connect(t, [east, west])).transact().delete("k", "a").delete("r", "a").commit();
+    assert.deepEqual([east.requests.length, west.requests.length], [0, 1]);
+  });
+
+  test("mistakes fail before anything is sent", async (t) => {
+    const [client, node] = await oneNode(t);
+    const item = { keyspace: "k", key: "a", put: "v" };
+    for (const name of ["ifFound", "ifAbsent", "ifEtag", "ifValue", "ifAtLeast", "put", "ifEtga", "ttl"]) {
+      for (const value of [undefined, null, false]) {
+        assert.throws(() => client.transact().item({ ...item, [name]: value }), { reason: "INVALID", field: name });
+      }
+    }
+    const ended = await client.transaction((tx) => tx);
+    for (const mistake of [
+      async () => await client.transact().item(item),
+      async () => client.transact(...([[item]] as unknown as [])).commit(),
+      async () =>
+        client
+          .transact()
+          .put("k", "a", "v", { ifAbsent: true } as object)
+          .commit(),
+      async () =>
+        client
+          .transact()
+          .item(item)
+          .commit({ level: "eventual" } as object),
+      async () => client.transact().items(Array(1000).fill(item)).commit(),
+      async () => client.transaction(hang, { timeout: 1 } as object),
+      async () => client.transaction((tx) => Array.from({ length: 101 }, (_, it) => tx.delete("k", `${it}`))),
+      async () => ended.get("k", "a"),
+      async () => ended.put("k", "a", "v"),
+    ]) {
+      await failure(mistake(), { reason: "INVALID", applied: "no" });
+    }
+    assert.equal(node.requests.length, 0);
+  });
+});
+
+describe("transaction", TIMEOUT, () => {
+  test("a rerun uses the values of the error and a new request ID", async (t) => {
+    const [client, node] = await oneNode(t);
+    const requests = script(
+      [node],
+      ...["1", "2", "3"].map((it) => succeed(row(it))),
+      abort("CONDITION_FAILED", { index: 0, current: row("4") }, { index: 2 }),
+      succeed(row("5")),
+      succeed({ written: [{}, {}, {}] }),
+    );
+    const result = await client.transaction(async (tx) => {
+      let text = "";
+      for (const key of "abca") text += await tx.get("k", key);
+      tx.put("k", "a", text);
+      return text;
+    });
+    assert.equal(result, "4254");
+    const [local, , , first, strong, second] = requests;
+    assert.deepEqual(
+      [local, strong].map((it) => it?.body.value.options?.level),
+      [Level.EVENTUAL, Level.STRONG],
+    );
+    assert.notEqual(identity(first), identity(second));
+    assert.ok(second?.body.case === "transact");
+    const etags = second.body.value.items.map((it) => Buffer.from(it.expect.value as Uint8Array).toString());
+    assert.deepEqual(etags, ["etag 4", "etag 2", "etag 5"]);
+  });
+
+  test("an unknown outcome does not rerun the function", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = lose;
+    const call = client.transaction((tx) => tx.put("k", "a", "v"));
+    await failure(call, { applied: "maybe", call: "transaction", unfinished: undefined });
+    assert.equal(node.requests.length, 1);
+  });
+
+  test("a timeout after a conflict is contention, and hides an error from unvalidated reads", async (t) => {
+    const [client, node] = await oneNode(t);
+    const conflict = abort("CONDITION_FAILED", { current: row("1") });
+    script([node], abort("ACCESS_DENIED"), succeed(), conflict, abort("DEADLINE_EXCEEDED"));
+    const cause = new Error("sold out");
+    const call = client.transaction((tx) => tx.get("k", "a").then(() => Promise.reject(cause)));
+    await failure(call, { reason: "CONTENDED", temporary: true, cause });
+  });
+
+  test("a function that is cancelled, or does not await a read, commits nothing", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.answersReads = true;
+    const hasty = client.transaction((tx) => {
+      tx.put("k", "a", "v");
+      tx.get("k", "b").catch(hang);
+    });
+    await failure(hasty, { reason: "INVALID" });
+    const cancelled = client.transaction((tx) => tx.put("k", "a", "v"), { signal: AbortSignal.abort() });
+    await failure(cancelled, { reason: "CANCELLED", applied: "no" });
+    assert.equal(node.requests.length, 0);
+  });
+});
