@@ -118,6 +118,13 @@ def test_manual_examples_run(run):
     run("\n".join([*blocks("docs/build/python-sdk.md", "python"), MANUAL_END]))
 
 
+def test_transaction_examples_run(run):
+    setup = "import hansa\nhansa.Client('http://127.0.0.1:7101', timeout=30).transact()"
+    setup += ".put('profiles', 'carl', '100').delete('profiles', 'dora').commit()"
+    output = run("\n".join([setup, *blocks("docs/build/transactions.md", "python")]))
+    assert output in ("left: b'70'\n3\n", "left: not reported\n3\n")
+
+
 def test_shop_prints_what_its_readme_shows(demo, run, tmp_path):
     readme = "examples/shop/README.md"
     for command in blocks(readme, "sh")[0].splitlines():

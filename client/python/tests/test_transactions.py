@@ -42,7 +42,7 @@ def test_interrupted_commit_moves_to_another_region_and_its_replay_has_no_rows(f
     done = call.result()
     assert (done.replayed, done.transaction_id) == (True, "t")
     for access in (lambda: done.written(0), lambda: done.row(1)):
-        with pytest.raises(hansa.InvalidError, match=r"REPLAYED.*applied: maybe"):
+        with pytest.raises(hansa.IndeterminateError, match=r"REPLAYED.*applied: maybe"):
             access()
 
 
@@ -78,6 +78,12 @@ def test_residency_of_every_item_decides_the_region(fakes, connect, background):
     call = background(connect().transact().delete("k", "a").delete("r", "us/1").commit)
     (sent := fakes.next()).reply(written=[{}, {}])
     assert sent.node.hello.node == call.result().receipt.served_by == "us-1"
+
+
+def test_keyspaces_with_different_regions_are_not_tried_elsewhere(fakes, client, background):
+    call = background(client.transact().delete("k", "a").delete("r", "a").commit)
+    fakes.next().reject("RESIDENCY", StatusCode.PERMISSION_DENIED)
+    assert (call.exception().reason, call.exception().attempts) == ("RESIDENCY", 1)
 
 
 def test_older_node_reports_that_it_needs_an_upgrade(fakes, connect, background):

@@ -480,6 +480,10 @@ class Call {
       const why = "this node's version does not support the request: upgrade the node";
       return new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
     }
+    // No region may combine these keyspaces.
+    if (this.body.case === "transact" && error.reason === "RESIDENCY" && error.regions.length === 0) {
+      return new FailedAttempt("permanent", error);
+    }
     const hasNewConnection = error.reason === "UNAUTHENTICATED" && endpoint.reauthenticate(pipe);
     const failure = hasNewConnection ? "unauthenticated" : failureOf(error.reason, this.#needsMajority);
     if (failure === "noQuorum") this.#cutOff.add(pipe.hello.region);

@@ -189,7 +189,10 @@ export async function send(
         ? "an earlier attempt committed the transaction, so the reply has no values: read the rows instead"
         : `the transaction has committed, but has no item ${index} with ${needed}`;
       // `applied: "no"` would tell the caller that it is safe to send the transaction again.
-      throw amend(invalid(why, undefined, replayed ? "REPLAYED" : "INVALID"), { applied: isWrite ? "maybe" : "no" });
+      throw amend(invalid(why), {
+        applied: isWrite ? "maybe" : "no",
+        ...(replayed && { kind: "indeterminate", reason: "REPLAYED" }),
+      });
     };
   };
   return {

@@ -182,7 +182,7 @@ const UNAVAILABLE = ["CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED", "CONTENDED"];
 export function error(it: pb.Error, isRead: boolean): HansaError {
   const applied = isRead || it.applied === pb.Applied.NO ? "no" : "maybe";
   return new HansaError({
-    kind: UNAVAILABLE.includes(it.reason) ? "unavailable" : kindOf(it.code, applied),
+    kind: applied === "no" && UNAVAILABLE.includes(it.reason) ? "unavailable" : kindOf(it.code, applied),
     applied,
     reason: it.reason,
     description: it.message.includes(it.field) ? it.message : `${it.message} (field \`${it.field}\`)`,

@@ -67,6 +67,8 @@ describe("transact", TIMEOUT, () => {
     west.handle = succeed({ written: [{}, {}] });
     await (await connect(t, [east, west])).transact().delete("k", "a").delete("r", "a").commit();
     assert.deepEqual([east.requests.length, west.requests.length], [0, 1]);
+    west.handle = abort("RESIDENCY");
+    await failure((await connect(t, [west])).transact().delete("k", "a").delete("r", "a").commit(), { attempts: 1 });
   });
 
   test("mistakes fail before anything is sent", async (t) => {

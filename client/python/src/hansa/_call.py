@@ -307,6 +307,9 @@ class Call:
             # A node finds no body in a request that is newer than itself.
             error = InvalidError("NOT_SERVED", "this node's version does not support the request: upgrade the node")
             failure = Failure.ENDPOINT
+        elif self._name == "transact" and error.reason == "RESIDENCY" and not error.regions:
+            # No region may combine these keyspaces.
+            failure = Failure.PERMANENT
         elif self._name == "changes" and error.reason == "QUORUM_UNREACHABLE":
             # A cursor is valid in every region, and a stream in a cut-off region would never advance.
             failure = Failure.ENDPOINT

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from . import _wire
 from ._core import Core
-from ._errors import Applied, InvalidError, invalid, naming
+from ._errors import Applied, IndeterminateError, InvalidError, invalid, naming
 from ._retry import Effect
 from ._session_state import SessionState
 from ._signatures import checked
@@ -116,7 +116,7 @@ class Committed:
         applied: Applied = "maybe" if self.replayed or self._written else "no"
         if self.replayed:
             message = "an earlier attempt committed the transaction, so the reply has no values: read the rows instead"
-            raise InvalidError("REPLAYED", message, applied)
+            raise IndeterminateError("REPLAYED", message, applied)
         raise InvalidError("INVALID", f"the transaction has committed, but has no item {index} with {needed}", applied)
 
 
