@@ -2,7 +2,7 @@
 
 use std::env;
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 
 use crate::checker::{self, Verdict};
 use crate::history::History;
+use crate::transactions;
 
 /// Runs every checker on the histories and prints one line per property. Returns `true` if all properties hold.
 ///
@@ -19,7 +20,14 @@ pub fn check(files: &[PathBuf]) -> anyhow::Result<bool> {
     let mut clean = true;
     for path in files {
         let name = path.display();
-        let history = read(path)?;
+        let history = match read(path)? {
+            Recorded::Operations(history) => history,
+            Recorded::Transactions(history) => {
+                println!("{name}: {} lines", history.transactions.len());
+                clean &= check_transactions(&history);
+                continue;
+            }
+        };
         println!("{name}: {} lines", history.records.len());
         for (property, verdict) in checker::check_all(&history) {
             clean &= verdict.is_ok();
@@ -35,10 +43,37 @@ pub fn check(files: &[PathBuf]) -> anyhow::Result<bool> {
     Ok(clean)
 }
 
-fn read(path: &Path) -> anyhow::Result<History> {
+fn check_transactions(history: &transactions::History) -> bool {
+    let anomalies = history.check();
+    for anomaly in &anomalies {
+        println!("  VIOLATED  {}", anomaly.render(history));
+    }
+    if anomalies.is_empty() {
+        println!("  ok        transactions");
+    }
+    anomalies.is_empty()
+}
+
+/// The two kinds of history file.
+enum Recorded {
+    Operations(History),
+    Transactions(transactions::History),
+}
+
+/// The first line decides the kind of history. The file is read only once, because it may be a pipe.
+fn read(path: &Path) -> anyhow::Result<Recorded> {
     let name = path.display();
     let file = File::open(path).with_context(|| format!("cannot open {name}"))?;
-    History::read(BufReader::new(file)).with_context(|| name.to_string())
+    let (mut rest, mut first) = (BufReader::new(file), String::new());
+    let context = || name.to_string();
+    while first.trim().is_empty() && rest.read_line(&mut first).with_context(context)? > 0 {}
+    let has_transactions = serde_json::from_str::<serde_json::Value>(&first)
+        .is_ok_and(|it| it.get("body").is_some() && it.get("op").is_none());
+    let lines = first.as_bytes().chain(rest);
+    Ok(match has_transactions {
+        true => Recorded::Transactions(transactions::History::read(lines).with_context(context)?),
+        false => Recorded::Operations(History::read(lines).with_context(context)?),
+    })
 }
 
 /// Writes a history as EDN (jepsen-like/history-format.md), of one key only if one is given; always `true`.
@@ -46,7 +81,18 @@ fn read(path: &Path) -> anyhow::Result<History> {
 /// # Errors
 /// When a file cannot be read or written, or the input is not a history or has no operation on the key.
 pub fn export(path: &Path, edn: &Path, key: Option<&str>) -> anyhow::Result<bool> {
-    let history = read(path)?;
+    let create = || File::create(edn).with_context(|| format!("cannot write {}", edn.display()));
+    let history = match read(path)? {
+        Recorded::Operations(history) => history,
+        Recorded::Transactions(_) if key.is_some() => bail!(
+            "{}: transactions span keys, so they cannot be exported by key; omit --key",
+            path.display()
+        ),
+        Recorded::Transactions(history) => {
+            println!("{}: {} lines", edn.display(), history.write_edn(create()?)?);
+            return Ok(true);
+        }
+    };
     let of_key = |key| history.records.iter().any(|r| r.tells_of(key));
     if let Some(key) = key.filter(|key| !of_key(*key)) {
         bail!(
@@ -54,8 +100,7 @@ pub fn export(path: &Path, edn: &Path, key: Option<&str>) -> anyhow::Result<bool
             path.display()
         );
     }
-    let out = File::create(edn).with_context(|| format!("cannot write {}", edn.display()))?;
-    let count = checker::edn::write(&history, key, out)?;
+    let count = checker::edn::write(&history, key, create()?)?;
     println!("{}: {count} lines", edn.display());
     Ok(true)
 }

@@ -10,6 +10,7 @@
 //! - [`history`]: the record of a run.
 //! - [`checker`]: the guarantees, as pure functions of a history.
 //! - [`workload`]: the operations that clients send.
+//! - `transactions`: the histories, workloads and checkers for transactions across keys.
 //! - [`nemesis`]: the kinds of fault, and their schedule.
 //! - [`network`]: the effect of each fault on a link.
 //! - [`random`] and [`parallel`]: seeded random numbers, and running independent work on all cores.
@@ -26,4 +27,6 @@ pub mod nemesis;
 pub mod network;
 pub mod parallel;
 pub mod random;
+#[doc(hidden)]
+pub mod transactions;
 pub mod workload;

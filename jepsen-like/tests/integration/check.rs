@@ -72,3 +72,38 @@ fn a_history_is_exported_as_edn() {
     );
     assert_eq!(export(Some("nothing/there")), Some(2));
 }
+
+#[test]
+fn check_shows_the_cycle_of_a_transaction_history() {
+    let output = check(&["write_skew.jsonl"]).unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(
+        text.contains("line 1 precedes line 2 (read-write on key 1)"),
+        "{text}"
+    );
+}
+
+#[test]
+fn documented_transaction_history_passes_and_gives_the_documented_export() {
+    let page = include_str!("../../history-format.md");
+    let (_, section) = page.split_once("## Transaction histories").unwrap();
+    let block = |language| {
+        section
+            .split("```")
+            .find_map(|it| it.strip_prefix(language))
+            .unwrap()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("in"), block("json\n")).unwrap();
+    let run = |arguments: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
+        command.args(arguments.split(' ')).current_dir(&folder);
+        command.output().unwrap().status.code()
+    };
+    assert_eq!(run("check in"), Some(0));
+    assert_eq!(run("export in --edn out"), Some(0));
+    assert_eq!(run("export in --edn out --key 0"), Some(2));
+    let edn = fs::read_to_string(folder.path().join("out")).unwrap();
+    assert_eq!(edn, block("clojure\n"));
+}
