@@ -66,7 +66,7 @@ impl From<&Session> for Caller {
 }
 
 impl Caller {
-    fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         match self {
             Caller::Client(client) => client,
             Caller::Session(session) => session.client(),
@@ -110,12 +110,14 @@ pub struct Call<R> {
     /// The error of an invalid argument, which is returned when the call is awaited.
     flaw: Option<Error>,
     pub(crate) body: RequestBody,
-    effect: Effect,
+    pub(crate) effect: Effect,
     decode: Decode<R>,
     level: Option<Consistency>,
     /// Ranked consistency preferences. If there are any, they replace the level.
     wishes: Vec<Wish>,
     time: Option<Duration>,
+    /// The start of `time`, if the call is a step of a longer operation.
+    pub(crate) started: Option<Instant>,
     ack_regions: u8,
     ttl: Option<Duration>,
     /// The etag of the read whose values this write replaces.
@@ -174,6 +176,7 @@ impl<R> Call<R> {
             level: None,
             wishes: Vec::new(),
             time: None,
+            started: None,
             ack_regions: 0,
             ttl: None,
             context: None,
@@ -202,6 +205,7 @@ impl<R> Call<R> {
             level: self.level,
             wishes: self.wishes,
             time: self.time,
+            started: self.started,
             ack_regions: self.ack_regions,
             ttl: self.ttl,
             context: self.context,
@@ -311,7 +315,7 @@ impl<R> Call<R> {
 
     fn plan(&self, started: Instant, time: Duration) -> CallPlan {
         let level = self.level.unwrap_or(match (&self.body, &self.caller) {
-            (RequestBody::CompareAndSet(_), _) => Consistency::Strong,
+            (RequestBody::CompareAndSet(_) | RequestBody::Transact(_), _) => Consistency::Strong,
             (_, Caller::Session(_)) => Consistency::Session,
             (_, Caller::Client(_)) => Consistency::KeyspaceDefault,
         });
@@ -385,14 +389,10 @@ impl<R> Call<R> {
         if let Some(error) = self.flaw.take() {
             return Err(error);
         }
-        let started = Instant::now();
+        let started = self.started.unwrap_or_else(Instant::now);
         let client = self.caller.client();
         let time = self.time.unwrap_or(client.deadline());
-        if time.is_zero() || time > DEADLINE_MAX {
-            return Err(Error::invalid(
-                "the deadline must be greater than 0 and at most 60 s",
-            ));
-        }
+        check_deadline(time)?;
         if !self.wishes.is_empty() && self.effect != Effect::Read {
             return Err(Error::invalid(
                 "a write cannot use ranked consistency preferences (wishes): specify one level",
@@ -538,6 +538,15 @@ impl Call<Written> {
         self.naming = RequestIdPolicy::Again(before.clone());
         self
     }
+}
+
+pub(crate) fn check_deadline(time: Duration) -> Result<(), Error> {
+    if time.is_zero() || time > DEADLINE_MAX {
+        return Err(Error::invalid(
+            "the deadline must be greater than 0 and at most 60 s",
+        ));
+    }
+    Ok(())
 }
 
 /// Executes a call, with the next request ID of `lane` if there is a lane. `issued` is the session's newest server clock value, or 0

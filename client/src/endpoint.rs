@@ -292,8 +292,10 @@ impl Endpoint {
         };
         write.is_answered = reason != Some("DEADLINE_EXCEEDED");
         // These errors are outcomes. A stalled node can still return the others.
-        if let None | Some("CONDITION_FAILED" | "QUORUM_UNREACHABLE" | "SESSION_UNAVAILABLE") =
-            reason
+        if let None
+        | Some(
+            "CONDITION_FAILED" | "CONTENDED" | "QUORUM_UNREACHABLE" | "SESSION_UNAVAILABLE",
+        ) = reason
         {
             self.lock().stalls.completed(class, Instant::now());
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::etag::Etag;
-use crate::reply::Found;
+use crate::reply::{FailedItem, Found};
 use crate::request_ids::{RequestId, Unfinished};
 
 /// The length at which an error cuts off the name of a keyspace or lock.
@@ -45,14 +45,15 @@ pub enum ErrorKind {
     /// The node is overloaded or a rate limit was reached. Retry after [`Error::retry_after`].
     Overloaded,
     /// The request cannot be served right now. A quorum was unreachable, the node could not catch
-    /// up with the session in time, or the contacted nodes have a local fault. Nothing was applied.
-    /// Retry, or choose another level or region.
+    /// up with the session in time, transactions kept a row locked (`CONTENDED`), or the contacted
+    /// nodes have a local fault. Nothing was applied. Retry, or choose another level or region.
     Unavailable,
     /// The outcome of a write is unknown: it may have been applied, or may still be applied later.
     /// Retry it with [`Call::repeat`](crate::Call::repeat), or read the row before you write again.
     Indeterminate,
     /// A condition failed, and nothing was applied. After a compare-and-set,
-    /// [`Error::current`] returns the row on which to base the next attempt.
+    /// [`Error::current`] returns the row on which to base the next attempt. After a transaction,
+    /// see [`Error::failed_items`].
     Conflict,
     /// The serving node found corrupt data in its store. Contact an operator.
     Corrupt,
@@ -83,6 +84,9 @@ impl ErrorKind {
         match reason {
             // The code is FAILED_PRECONDITION, but the fault is in the node, not in the request.
             "CLOCK_OUT_OF_BOUNDS" | "SITE_DIVERGED" => ErrorKind::Unavailable,
+            // Not a conflict: locks and compare-and-set loops take that kind for a changed row.
+            "CONTENDED" if applied == Applied::No => ErrorKind::Unavailable,
+            "CONTENDED" => ErrorKind::Indeterminate,
             _ => ErrorKind::of_code(code, applied),
         }
     }
@@ -118,6 +122,7 @@ struct Details {
     field: String,
     etag: Etag,
     current: Option<CurrentRow>,
+    failed_items: Vec<FailedItem>,
     session_token: Bytes,
     retry_after: Option<Duration>,
     endpoint: String,
@@ -161,6 +166,7 @@ impl Error {
             field: String::new(),
             etag: Etag::default(),
             current: None,
+            failed_items: Vec::new(),
             session_token: Bytes::new(),
             retry_after: None,
             endpoint: String::new(),
@@ -202,6 +208,21 @@ impl Error {
     pub(crate) fn with_current(mut self, current: Option<(u64, Found)>) -> Error {
         self.0.current = current.map(|(fence, found)| CurrentRow { found, fence });
         self
+    }
+
+    pub(crate) fn with_failed_items(mut self, items: Vec<FailedItem>) -> Error {
+        self.0.failed_items = items;
+        self
+    }
+
+    /// Whether the servers have evaluated the request against its rows and rejected it. At level
+    /// strong, they record this outcome under the request ID.
+    pub(crate) fn is_outcome(&self) -> bool {
+        match self.reason() {
+            "CONDITION_FAILED" => true,
+            "WRONG_TYPE" | "OVERFLOW" => !self.failed_items().is_empty(),
+            _ => false,
+        }
     }
 
     pub(crate) fn with_session_token(mut self, token: Bytes) -> Error {
@@ -291,6 +312,8 @@ impl Error {
     ///   write.
     /// * `UNKNOWN_OUTCOME`: an earlier attempt may have been applied.
     /// * `BAD_REPLY`: the reply does not match the request.
+    /// * `CONTENDED`: the rows of a [`transaction`](crate::Client::transaction) kept changing.
+    /// * `REPLAYED`: a transaction committed, but [its reply](crate::Committed::row) has no values.
     /// * `LOCK_LOST`: a lock was lost while [`Lock::run`](crate::Lock::run) protected some work.
     pub fn reason(&self) -> &str {
         &self.0.reason
@@ -344,6 +367,12 @@ impl Error {
     pub fn current_fence(&self) -> Option<u64> {
         let row = self.0.current.as_ref()?;
         (row.fence > 0).then_some(row.fence)
+    }
+
+    /// For a transaction, returns every item that failed or stayed locked, in order. Empty for
+    /// other errors.
+    pub fn failed_items(&self) -> &[FailedItem] {
+        &self.0.failed_items
     }
 
     /// Returns how long to wait before retrying, if the server suggested a delay.

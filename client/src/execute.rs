@@ -107,7 +107,7 @@ impl CallProgress {
     /// A failed condition is the exception. At level strong, the servers agree on that outcome and store it under the
     /// request ID, so it is the outcome of every attempt.
     fn of_call(&self, safety: RetrySafety, error: Error) -> Error {
-        let is_outcome = safety == RetrySafety::Strong && error.reason() == "CONDITION_FAILED";
+        let is_outcome = safety == RetrySafety::Strong && error.is_outcome();
         match self.unknown.load(Ordering::Relaxed) && !is_outcome {
             true => error.after_unknown(),
             false => error,
@@ -281,8 +281,13 @@ pub(crate) async fn execute(
 }
 
 /// The failure of a request that is newer than the node, which therefore finds no body in it.
-fn unsupported() -> (AttemptFailure, Error) {
-    let message = "this node's version does not support the request: upgrade the node";
+fn unsupported(body: &RequestBody) -> (AttemptFailure, Error) {
+    let message = match body {
+        RequestBody::Transact(_) => {
+            "this node does not support transactions: upgrade the cluster to version 0.3.0 or later"
+        }
+        _ => "this node's version does not support the request: upgrade the node",
+    };
     let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
     (AttemptFailure::RejectedByNode, error)
 }
@@ -494,9 +499,11 @@ impl<'a> CallExecution<'a> {
     /// Runs a read. Also returns the second endpoint if the read was hedged.
     async fn read(&self, index: usize, place: RetryTarget) -> (ReadOutcome, Option<usize>) {
         let mut first = pin!(self.read_at(index, place));
-        // These requests are not hedged: they are expected to take long, or they concern one node's consumer state.
-        use RequestBody::{Ack, Changes, Consumers, Overlap, Pull};
-        if let Changes(_) | Pull(_) | Ack(_) | Consumers(_) | Overlap(_) = self.plan.body {
+        // These requests are not hedged: they are expected to take long, may lock rows, or concern one node's consumer state.
+        use RequestBody::{Ack, Changes, Consumers, Overlap, Pull, Transact};
+        if let Changes(_) | Pull(_) | Ack(_) | Consumers(_) | Overlap(_) | Transact(_) =
+            self.plan.body
+        {
             return (first.await, None);
         }
         let second = tokio::select! {
@@ -595,7 +602,9 @@ impl<'a> CallExecution<'a> {
         match outcome {
             Err(StreamFailure::NotSent(error)) => Err((AttemptFailure::NotSent, error)),
             Err(StreamFailure::Broken(why)) => Err((AttemptFailure::Broken, self.broken(&why))),
-            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => Err(unsupported()),
+            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => {
+                Err(unsupported(&self.plan.body))
+            }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, true);
                 let ended = match self.moves_change_stream(&error) {
@@ -652,7 +661,7 @@ impl<'a> CallExecution<'a> {
                 self.progress
                     .unknown
                     .store(unknown_before, Ordering::Relaxed);
-                Err(unsupported())
+                Err(unsupported(&self.plan.body))
             }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, false);
@@ -703,8 +712,12 @@ impl<'a> CallExecution<'a> {
             );
             return refused(AttemptFailure::NotSent, elsewhere);
         }
-        residency::check(hello, &self.plan.body)
-            .map_err(|error| (AttemptFailure::RejectedByNode, error))?;
+        residency::check(hello, &self.plan.body).map_err(|error| {
+            match error.regions().is_empty() {
+                true => (AttemptFailure::RejectedPermanently, error),
+                false => (AttemptFailure::RejectedByNode, error),
+            }
+        })?;
         match (&self.first, place) {
             (Some(first), RetryTarget::SameNode) if first.node != hello.node => {
                 let other = "cannot retry: a different node has taken over this address".to_owned();

@@ -10,6 +10,7 @@
 //! * The keyspaces are fixed: `profiles` (register), `stock` and `counters` (counter), and `carts`
 //!   (set).
 //! * A node remembers request IDs at every level, even after a restart.
+//! * Transactions never lock a row. Use [`Fault::Refuse`] to test `CONTENDED`.
 //! * Only `Kv.Pipe` and `Admin` are served.
 //! * A read with [`fields`](crate::Call::fields) fails with `NOT_SERVED`.
 //! * Nothing is replicated or stored on disk.
@@ -69,7 +70,7 @@ pub struct Seen {
     /// The name of the node that received the request.
     pub node: String,
     /// The operation: `get`, `put`, `delete`, `compare_and_set`, `update`, `atomic`, `scan`,
-    /// `clear`, `batch_get` or `members`.
+    /// `clear`, `transact`, `batch_get` or `members`.
     pub command: &'static str,
     /// The requested consistency level.
     pub level: Consistency,
@@ -101,11 +102,13 @@ struct ClusterState {
 /// Behavior that only this crate's tests can select.
 #[derive(Debug, Default)]
 pub(crate) struct TestOptions {
-    /// Acts like a node that supports neither cancellation nor pings.
+    /// Acts like a node that does not support cancellation, pings or transactions.
     pub(crate) is_old_version: bool,
     /// The only token that is accepted. Without it, no token is needed.
     pub(crate) token: Option<String>,
     pub(crate) topology: Option<TopologyReply>,
+    /// The residency rules that handshakes report.
+    pub(crate) homes: Vec<hansa_proto::v1::Home>,
     /// Answers each request for changes with an empty page. The cursors count the pages.
     pub(crate) serves_changes: bool,
     /// Reports a clock that is this many milliseconds ahead in handshakes.

@@ -30,6 +30,8 @@
 //! * [`Call`] is a request that has not been sent yet. Set its level or deadline, then await it.
 //! * [`Session`] provides session guarantees such as read-your-writes. You can
 //!   [export](Session::export) a session and [resume](Client::resume) it in another process.
+//! * [`Transact`] reads, checks and writes several keys, all or nothing. [`Client::transaction`]
+//!   runs a function in the same way.
 //! * [`Changes`] streams the changes to a keyspace and fails over between regions.
 //! * [`Consumer`] pulls changes and acknowledges them. The cluster stores its position.
 //! * [`Lock`] is a lock with a renewed lease and a fencing number.
@@ -87,8 +89,9 @@
 //! ## Writes with an unknown outcome
 //!
 //! Once any attempt may have been applied, the call's error reports [`Applied::Maybe`], even if
-//! later attempts were rejected. The exception is a strong compare-and-set that fails its
-//! condition. The servers record that outcome under the request ID, so no attempt was applied.
+//! later attempts were rejected. The exception is a strong compare-and-set or a transaction that
+//! fails a condition. The servers record that outcome under the request ID, so no attempt was
+//! applied.
 //!
 //! After [`Applied::Maybe`], you can [repeat](Call::repeat) the write with its original request ID.
 //! This also works from another client or after your process restarts. A write sent
@@ -114,7 +117,7 @@
 //! This section is for contributors. A request passes through these files in order:
 //!
 //! 1. `client.rs` and `session.rs`: the handles that applications hold.
-//! 2. `operations.rs` and `atomic.rs`: build a request.
+//! 2. `operations.rs`, `atomic.rs` and `transact.rs`: build a request.
 //! 3. `call.rs`: holds the request's options, and starts it when it is awaited.
 //! 4. `execute.rs`: the loop of attempts. `route.rs` orders the endpoints, `retry.rs` decides
 //!    whether another attempt is safe, and `request_ids.rs` identifies writes for deduplication.
@@ -126,8 +129,8 @@
 //! Four small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
 //! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
 //! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
-//! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs` and `lock.rs`.
-//! `admin.rs` calls one node directly.
+//! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs`, `lock.rs` and
+//! `transaction.rs`. `admin.rs` calls one node directly.
 
 #![forbid(unsafe_code)]
 
@@ -178,6 +181,8 @@ mod stall;
 mod tests;
 mod token;
 mod token_text;
+mod transact;
+mod transaction;
 mod wire;
 mod write_time;
 
@@ -203,8 +208,12 @@ pub use pages::{Paged, Pages};
 pub use projection::{Projected, ProjectedPage, ProjectedRow};
 pub use range::{Count, Keys, RowKey};
 pub use reply::{
-    Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Contained, Cursor, Delivery, Found,
-    Got, Handle, Lost, Members, Overlap, Page, Path, Receipt, Row, Value, Written,
+    Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Committed, Contained, Cursor,
+    Delivery, FailedItem, Found, Got, Handle, ItemRow, Lost, Members, Overlap, Page, Path, Receipt,
+    Row, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
 pub use session::Session;
+pub use transact::Transact;
+pub use transact::item::Item;
+pub use transaction::{Transaction, TransactionCall};

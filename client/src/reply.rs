@@ -1,8 +1,10 @@
 //! Reply types. Every reply carries a [`Receipt`], which reports the guarantee achieved and the cost of the request.
 //!
-//! This file has the replies to reads and writes. `reply/changes.rs` has the replies for change streams and consumers.
+//! This file has the replies to reads and writes. `reply/changes.rs` has the replies for change streams and consumers,
+//! and `reply/transact.rs` those for transactions.
 
 mod changes;
+mod transact;
 
 use std::time::{Duration, SystemTime};
 
@@ -15,6 +17,7 @@ use crate::key::{Field, Key};
 use crate::request_ids::RequestId;
 
 pub use changes::{Change, ChangeKind, ChangePage, Cursor, Delivery, Handle, Lost};
+pub use transact::{Committed, FailedItem, ItemRow};
 
 /// Describes how a request was served: the guarantees of the reply and the cost of producing it.
 ///

@@ -4,8 +4,8 @@
 //! This could happen during failover from the home region. Each node's handshake lists the regions that may serve each
 //! restricted keyspace or key prefix.
 
-use hansa_proto::v1::Hello;
 use hansa_proto::v1::pipe_request::Body;
+use hansa_proto::v1::{Hello, TransactItem};
 
 use crate::error::{Applied, Error, ErrorKind};
 use crate::wire;
@@ -22,6 +22,7 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
         Body::CompareAndSet(it) => check_key(&it.key),
         Body::Update(it) => check_key(&it.key),
         Body::Atomic(it) => check_key(&it.key),
+        Body::Transact(it) => of_items(hello, &it.items),
         Body::Members(it) => check_key(&it.key),
         Body::BatchGet(batch) => batch.keys.iter().try_for_each(|it| check_key(&it.key)),
         Body::Changes(it) if it.key.is_empty() => check_key(&it.key_prefix),
@@ -46,14 +47,46 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
     }
 }
 
-fn of_key(hello: &Hello, keyspace: &str, key: &[u8]) -> Result<(), Error> {
+/// The regions that may serve a key. Empty if the key is not restricted.
+fn home_regions<'a>(hello: &'a Hello, keyspace: &str, key: &[u8]) -> &'a [String] {
     let fitting = hello
         .homes
         .iter()
         .filter(|it| it.keyspace == keyspace && key.starts_with(&it.prefix));
-    let regions = fitting
+    fitting
         .max_by_key(|it| it.prefix.len())
-        .map_or(&[][..], |it| &it.regions);
+        .map_or(&[][..], |it| &it.regions)
+}
+
+/// A transaction may go only to a region that may serve all of its items.
+fn of_items(hello: &Hello, items: &[TransactItem]) -> Result<(), Error> {
+    let homes = items
+        .iter()
+        .map(|it| home_regions(hello, &it.keyspace, &it.key));
+    let mut homes = homes.filter(|regions| !regions.is_empty());
+    let Some(mut common) = homes.next().map(<[String]>::to_vec) else {
+        return Ok(());
+    };
+    for regions in homes {
+        common.retain(|region| regions.contains(region));
+    }
+    if common.contains(&hello.region) {
+        return Ok(());
+    }
+    let message = match common.is_empty() {
+        true => {
+            "no region may serve all of these keys: use keys with the same home regions".to_owned()
+        }
+        false => format!(
+            "these keys are served only in {}: connect to a node there",
+            common.join(", ")
+        ),
+    };
+    Err(Error::new(ErrorKind::Denied, Applied::No, "RESIDENCY", message).with_regions(common))
+}
+
+fn of_key(hello: &Hello, keyspace: &str, key: &[u8]) -> Result<(), Error> {
+    let regions = home_regions(hello, keyspace, key);
     if regions.is_empty() || regions.contains(&hello.region) {
         return Ok(());
     }

@@ -16,6 +16,8 @@ mod ranges;
 mod retries;
 mod routing;
 mod sessions;
+mod transact;
+mod transaction;
 
 use std::time::Duration;
 

@@ -7,12 +7,14 @@
 //! * `consumers.rs`: replies about named consumers.
 //! * `fields.rs`: requests that are limited to some fields.
 //! * `range.rs`: the check that a node applied the range of a request.
+//! * `transact.rs`: the outcomes of transactions.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
 pub(crate) mod changes;
 pub(crate) mod consumers;
 pub(crate) mod fields;
 pub(crate) mod range;
+pub(crate) mod transact;
 pub(crate) mod unanswered;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -35,6 +37,9 @@ use crate::request_ids::RequestId;
 
 /// The maximum length of a value that nodes accept, in bytes.
 const VALUE_BYTES_MAX: usize = 1 << 20;
+
+/// The space that a message needs for the options, which are added after the size is checked.
+const OPTIONS_BYTES_MAX: usize = 1024;
 
 /// The client-side facts about a finished call.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +117,7 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         RequestBody::CompareAndSet(request) => &mut request.options,
         RequestBody::Update(request) => &mut request.options,
         RequestBody::Atomic(request) => &mut request.options,
+        RequestBody::Transact(request) => &mut request.options,
         RequestBody::Scan(request) => &mut request.options,
         RequestBody::BatchGet(request) => &mut request.options,
         RequestBody::Members(request) => &mut request.options,
@@ -129,7 +135,7 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
     *place = Some(options);
 }
 
-/// The keyspace of a request. Empty for a request that manages consumers.
+/// The keyspace of a request. Empty for a transaction, and for a request that manages consumers.
 pub(crate) fn keyspace(body: &RequestBody) -> &str {
     match body {
         RequestBody::Get(request) => &request.keyspace,
@@ -146,7 +152,7 @@ pub(crate) fn keyspace(body: &RequestBody) -> &str {
         RequestBody::Pull(request) => &request.keyspace,
         RequestBody::Ack(request) => &request.keyspace,
         RequestBody::Overlap(request) => &request.keyspace,
-        RequestBody::Consumers(_) => "",
+        RequestBody::Consumers(_) | RequestBody::Transact(_) => "",
     }
 }
 
@@ -154,7 +160,7 @@ pub(crate) fn keyspace(body: &RequestBody) -> &str {
 /// in flight on it.
 pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
     let bytes = body.encoded_len();
-    if bytes <= MESSAGE_BYTES_MAX {
+    if bytes + OPTIONS_BYTES_MAX <= MESSAGE_BYTES_MAX {
         return Ok(());
     }
     let named = |key: &Bytes, sort: &Bytes, more: [(&'static str, usize); 2]| {
@@ -179,6 +185,13 @@ pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
             named(&it.key, &it.sort, [("change", change), NOTHING])
         }
         RequestBody::Atomic(_) => "changes",
+        RequestBody::Transact(_) => {
+            let message = format!(
+                "the transaction is too large ({bytes} bytes) and was not sent: its items must \
+                 total less than 4 MiB"
+            );
+            return Err(Error::invalid(message).with_field("items"));
+        }
         RequestBody::BatchGet(_) => "keys",
         RequestBody::Pull(_) | RequestBody::Consumers(_) => "name",
         RequestBody::Ack(_) => "failed",
@@ -289,6 +302,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::CompareAndSet(reply) => reply.header.as_ref(),
         ReplyBody::Update(reply) => reply.header.as_ref(),
         ReplyBody::Atomic(reply) => reply.header.as_ref(),
+        ReplyBody::Transact(reply) => reply.header.as_ref(),
         ReplyBody::Scan(reply) => reply.header.as_ref(),
         ReplyBody::BatchGet(reply) => reply.header.as_ref(),
         ReplyBody::Members(reply) => reply.header.as_ref(),
@@ -327,11 +341,13 @@ pub(crate) fn error(refusal: v1::Error, is_read: bool) -> Error {
         field if refusal.message.contains(field) => refusal.message,
         field => format!("{} (field `{field}`)", refusal.message),
     };
+    let failed_items = refusal.failed_items.into_iter().map(transact::failed_item);
     Error::new(kind, applied, refusal.reason, message)
         .with_field(refusal.field)
         .with_regions(refusal.regions)
         .with_etag(Etag(refusal.etag))
         .with_current(refusal.current.map(|row| (row.fence, found(row))))
+        .with_failed_items(failed_items.collect())
         .with_session_token(refusal.session_token)
         .with_retry_after(hint)
 }

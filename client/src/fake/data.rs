@@ -2,6 +2,7 @@
 
 mod clear;
 mod range;
+mod transact;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -48,6 +49,7 @@ pub(super) struct Rejection {
     pub(super) etag: Bytes,
     /// For a failed compare-and-set: the row.
     pub(super) current: Option<Box<v1::BatchRow>>,
+    pub(super) failed_items: Vec<v1::FailedItem>,
 }
 
 fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection {
@@ -59,6 +61,7 @@ fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection 
         message,
         etag,
         current: None,
+        failed_items: Vec::new(),
     }
 }
 
@@ -111,8 +114,8 @@ pub(super) struct FakeStore {
     pub(super) executed: u64,
     /// The time to live of keyspaces, in milliseconds.
     pub(super) ttls_ms: BTreeMap<String, u64>,
-    /// Replies to writes, by session and number.
-    answered: BTreeMap<(u64, u32), Reply>,
+    /// Replies to writes and the errors of failed transactions, by session and number.
+    answered: BTreeMap<(u64, u32), Result<Reply, Rejection>>,
     /// The fencing numbers of strong writes to registers, by etag.
     fences: BTreeMap<Bytes, u64>,
 }
@@ -153,7 +156,7 @@ impl FakeStore {
         let strong = options.level() == v1::Level::Strong;
         let id = options.request_id.as_ref().map(|id| (id.session, id.seq));
         if let Some(known) = id.and_then(|id| self.answered.get(&id)) {
-            return Ok(known.clone());
+            return transact::recorded(known.clone());
         }
         let several = |request: &_| {
             matches!(
@@ -168,14 +171,18 @@ impl FakeStore {
         let now = now_ms();
         self.rows
             .retain(|_, stored| stored.expires_at_ms == 0 || stored.expires_at_ms > now);
-        let mut reply = self.execute(request)?;
+        let mut reply = self.execute(request).inspect_err(|rejection| {
+            if let Some(id) = id.filter(|_| !rejection.failed_items.is_empty()) {
+                self.answered.insert(id, Err(rejection.clone()));
+            }
+        })?;
         let mut header = header(self.version);
         if header.level() == v1::Level::Strong {
             header.fence = self.fence_reply(request, &mut reply);
         }
         set_header(&mut reply, header);
         if let Some(id) = id {
-            self.answered.insert(id, reply.clone());
+            self.answered.insert(id, Ok(reply.clone()));
         }
         Ok(reply)
     }
@@ -224,6 +231,7 @@ impl FakeStore {
             Request::CompareAndSet(r) => self.compare_and_set(r),
             Request::Update(r) => self.update(r),
             Request::Atomic(r) => self.atomic(r),
+            Request::Transact(r) => self.transact(r),
             Request::Clear(r) => self.clear(r),
             Request::Scan(r) => self.scan(r),
             Request::BatchGet(r) => self.batch_get(r),
@@ -301,6 +309,22 @@ impl FakeStore {
         }))
     }
 
+    /// A register as a strong read finds it.
+    fn register(&self, name: &RowKey) -> v1::BatchRow {
+        let found = self.rows.get(name);
+        let etag = found.map(|found| etag(found.version)).unwrap_or_default();
+        v1::BatchRow {
+            found: found.is_some(),
+            content: found.and_then(|found| match &found.content {
+                RowValue::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),
+                _ => None,
+            }),
+            etag: etag.clone(),
+            expires_at_ms: found.map_or(0, |found| found.expires_at_ms),
+            fence: self.fence_of(&etag),
+        }
+    }
+
     fn compare_and_set(&mut self, r: &v1::CompareAndSetRequest) -> Result<Reply, Rejection> {
         use v1::compare_and_set_request::Expect;
         check(&r.keyspace, &["register"])?;
@@ -318,16 +342,7 @@ impl FakeStore {
             let etag = found.map(|found| etag(found.version)).unwrap_or_default();
             let message = "the row does not match the condition";
             let refused = refused(10, "CONDITION_FAILED", message);
-            let current = Some(Box::new(v1::BatchRow {
-                found: found.is_some(),
-                content: found.and_then(|found| match &found.content {
-                    RowValue::Bytes(bytes) => Some(v1::batch_row::Content::Value(bytes.clone())),
-                    _ => None,
-                }),
-                etag: etag.clone(),
-                expires_at_ms: found.map_or(0, |found| found.expires_at_ms),
-                fence: self.fence_of(&etag),
-            }));
+            let current = Some(Box::new(self.register(&name)));
             return Err(Rejection {
                 etag,
                 current,
@@ -565,6 +580,7 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::CompareAndSet(reply) => &mut reply.header,
         Reply::Update(reply) => &mut reply.header,
         Reply::Atomic(reply) => &mut reply.header,
+        Reply::Transact(reply) => &mut reply.header,
         Reply::Scan(reply) => &mut reply.header,
         Reply::BatchGet(reply) => &mut reply.header,
         Reply::Members(reply) => &mut reply.header,

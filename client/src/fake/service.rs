@@ -52,7 +52,7 @@ impl Service {
         let server_hlc = HLC + lock(&self.shared.data).version;
         let options = lock(&self.shared.options);
         Reply::Hello(v1::Hello {
-            homes: Vec::new(),
+            homes: options.homes.clone(),
             cluster_id: CLUSTER.to_owned(),
             node: self.node.clone(),
             region: self.region.clone(),
@@ -178,6 +178,12 @@ impl Service {
 
     fn answer(&self, body: &Request) -> Reply {
         let options = options(body);
+        if matches!(body, Request::Transact(_)) && lock(&self.shared.options).is_old_version {
+            return Reply::Error(v1::Error {
+                field: "body".to_owned(),
+                ..v1::Error::default()
+            });
+        }
         if !options.fields.is_empty() {
             return Reply::Error(v1::Error {
                 code: 12,
@@ -252,6 +258,7 @@ impl Service {
                 message,
                 etag,
                 current,
+                failed_items,
             } = refused;
             Reply::Error(v1::Error {
                 code,
@@ -260,6 +267,7 @@ impl Service {
                 message: message.to_owned(),
                 etag,
                 current: current.map(|row| *row),
+                failed_items,
                 ..v1::Error::default()
             })
         })
@@ -306,6 +314,7 @@ fn options(body: &Request) -> v1::RequestOptions {
         Request::CompareAndSet(request) => &request.options,
         Request::Update(request) => &request.options,
         Request::Atomic(request) => &request.options,
+        Request::Transact(request) => &request.options,
         Request::Scan(request) => &request.options,
         Request::BatchGet(request) => &request.options,
         Request::Members(request) => &request.options,
@@ -327,6 +336,7 @@ fn command(body: &Request) -> &'static str {
         Request::CompareAndSet(_) => "compare_and_set",
         Request::Update(_) => "update",
         Request::Atomic(_) => "atomic",
+        Request::Transact(_) => "transact",
         Request::Scan(_) => "scan",
         Request::BatchGet(_) => "batch_get",
         Request::Members(_) => "members",
@@ -373,6 +383,7 @@ kv! {
     compare_and_set: CompareAndSetRequest -> CompareAndSetReply,
     update: UpdateRequest -> UpdateReply,
     atomic: AtomicRequest -> AtomicReply,
+    transact: TransactRequest -> TransactReply,
     scan: ScanRequest -> ScanReply,
     batch_get: BatchGetRequest -> BatchGetReply,
     members: MembersRequest -> MembersReply,

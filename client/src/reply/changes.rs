@@ -90,6 +90,9 @@ pub struct Change {
     pub written_at: SystemTime,
     /// The region in which the write was made.
     pub region: String,
+    /// The [ID](crate::Committed::transaction_id) of the transaction that made the write, or `None`
+    /// for other writes. The changes of one transaction are not adjacent in a stream.
+    pub transaction_id: Option<String>,
 }
 
 /// A period during which a region acknowledged writes that have since been lost.

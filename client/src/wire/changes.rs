@@ -86,5 +86,6 @@ pub(super) fn change(change: v1::Change) -> Option<Change> {
         expires_at: expiry(change.expires_at_ms),
         written_at: UNIX_EPOCH + Duration::from_millis(change.hlc >> COUNTER_BITS),
         region: change.region,
+        transaction_id: Some(change.transaction_id).filter(|id| !id.is_empty()),
     })
 }

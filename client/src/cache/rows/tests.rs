@@ -19,6 +19,7 @@ fn put(value: &'static str) -> Change {
         current: true,
         expires_at: None,
         written_at: UNIX_EPOCH,
+        transaction_id: None,
         region: String::new(),
     }
 }

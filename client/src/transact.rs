@@ -1,0 +1,199 @@
+//! Transactions that are sent as one request. `transaction.rs` builds on them to run a function.
+
+pub(crate) mod item;
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_request::Body;
+
+use self::item::Item;
+use crate::call::{Call, Caller, Effect};
+use crate::client::Client;
+use crate::error::Error;
+use crate::key::Key;
+use crate::reply::{Committed, Value, Written};
+use crate::request_ids::Unfinished;
+use crate::session::Session;
+use crate::wire;
+
+/// A transaction that is sent when you await it. It reads, checks and writes up to 100 registers
+/// in any keyspaces, and applies all changes or none.
+///
+/// ```no_run
+/// # async fn example(client: hansa_client::Client) -> Result<(), hansa_client::Error> {
+/// use hansa_client::Item;
+/// client
+///     .transact()
+///     .item(Item::new("accounts", "anna").if_at_least(30).add(-30))
+///     .add("accounts", "bert", 30)
+///     .await?;
+/// # Ok(()) }
+/// ```
+///
+/// Transactions are strictly serializable with each other and with strong operations. A transaction
+/// with changes has a request ID, and is [retried](crate#what-is-retried) like a strong write.
+/// Dropping the future has the same effect as dropping a [`Call`](Call#cancel-safety).
+///
+/// # Errors
+///
+/// Besides the errors of a [`Call`](Call#errors), these reasons mean that nothing was applied:
+///
+/// * `CONDITION_FAILED`: [`Error::failed_items`] lists the items with their current values.
+/// * `CONTENDED`: other transactions kept some rows locked until the deadline.
+/// * `WRONG_TYPE`, `OVERFLOW`: a row is not a register, or its value does not allow the arithmetic.
+/// * `NOT_SERVED`: the nodes are too old to run transactions.
+#[derive(Clone, Debug)]
+#[must_use = "a transaction does nothing until it is awaited"]
+pub struct Transact {
+    /// Holds the options, which are those of a write. It gets its body and reply type in `run`.
+    pub(crate) call: Call<Written>,
+    items: Vec<Item>,
+    is_repeated: bool,
+}
+
+impl Client {
+    /// Starts an empty [transaction](Transact). If the writes depend on the values that you read,
+    /// use [`transaction`](Client::transaction).
+    pub fn transact(&self) -> Transact {
+        Transact::new(self.into())
+    }
+}
+
+impl Session {
+    /// Like [`Client::transact`]. The session then sees the writes in every region.
+    pub fn transact(&self) -> Transact {
+        Transact::new(self.into())
+    }
+}
+
+impl Transact {
+    pub(crate) fn new(caller: Caller) -> Transact {
+        let body = Body::Transact(v1::TransactRequest::default());
+        Transact {
+            call: Call::new(caller, "transact", Effect::Write, body, wire::written),
+            items: Vec::new(),
+            is_repeated: false,
+        }
+    }
+
+    /// Appends an item. Each item must name a different row.
+    pub fn item(mut self, item: Item) -> Transact {
+        self.items.push(item);
+        self
+    }
+
+    /// Appends several items.
+    pub fn items(mut self, items: impl IntoIterator<Item = Item>) -> Transact {
+        self.items.extend(items);
+        self
+    }
+
+    /// Appends an item that only [reads](Item::read) a register.
+    pub fn read(self, keyspace: impl Into<String>, key: impl Into<Key>) -> Transact {
+        self.item(Item::new(keyspace, key).read())
+    }
+
+    /// Appends an item that [writes](Item::put) a register without a condition.
+    pub fn put(
+        self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        value: impl Into<Bytes>,
+    ) -> Transact {
+        self.item(Item::new(keyspace, key).put(value))
+    }
+
+    /// Appends an item that [deletes](Item::delete) a register without a condition.
+    pub fn delete(self, keyspace: impl Into<String>, key: impl Into<Key>) -> Transact {
+        self.item(Item::new(keyspace, key).delete())
+    }
+
+    /// Appends an item that [adds](Item::add) to a register without a condition.
+    pub fn add(self, keyspace: impl Into<String>, key: impl Into<Key>, by: i64) -> Transact {
+        self.item(Item::new(keyspace, key).add(by))
+    }
+
+    /// Sets the total time allowed, including waiting for locked rows. See [`Call::deadline`].
+    pub fn deadline(mut self, time: Duration) -> Transact {
+        self.call = self.call.deadline(time);
+        self
+    }
+
+    /// Attaches the transaction to a distributed trace. See [`Call::traceparent`].
+    pub fn traceparent(mut self, context: impl Into<String>) -> Transact {
+        self.call = self.call.traceparent(context);
+        self
+    }
+
+    /// Sends the transaction without a request ID. See [`Call::without_request_id`].
+    pub fn without_request_id(mut self) -> Transact {
+        (self.call, self.is_repeated) = (self.call.without_request_id(), false);
+        self
+    }
+
+    /// Retries a transaction whose outcome is unknown. Pass the same items as the first time.
+    /// Servers keep the outcome for ten minutes. See [`Call::repeat`].
+    pub fn repeat(mut self, before: &Unfinished) -> Transact {
+        (self.call, self.is_repeated) = (self.call.repeat(before), true);
+        self
+    }
+
+    async fn run(self) -> Result<Committed, Error> {
+        let mut call = self.call.decoded_by(wire::transact::committed);
+        match item::request(&self.items) {
+            Ok(request) => call.body = Body::Transact(request),
+            Err(error) => call = call.rejected(error),
+        }
+        if !self.items.iter().any(Item::has_change) {
+            call.effect = Effect::Read;
+            if self.is_repeated {
+                call = call.rejected(Error::invalid(
+                    "a transaction without changes cannot repeat a request ID: send it without one",
+                ));
+            }
+        }
+        match call.await {
+            Ok(reply) => Ok(complete_reply(reply, &self.items)),
+            Err(error) => Err(name_failed_items(error, &self.items)),
+        }
+    }
+}
+
+/// Removes the reply's placeholders, which would look like absent rows, and adds the values of
+/// puts, which the server does not send back.
+fn complete_reply(mut reply: Committed, items: &[Item]) -> Committed {
+    for (row, item) in reply.rows.iter_mut().zip(items) {
+        row.take_if(|_| !item.is_read);
+    }
+    for (row, item) in reply.written.iter_mut().zip(items) {
+        row.take_if(|_| !item.has_change());
+        if let (Some(row), Some(value)) = (row, item.new_value()) {
+            row.found.value = Some(Value::Bytes(value.clone()));
+        }
+    }
+    reply
+}
+
+fn name_failed_items(error: Error, items: &[Item]) -> Error {
+    let failed = error.failed_items().iter().cloned();
+    let failed = failed.filter_map(|mut failed| {
+        let name = items.get(failed.index)?.name.clone();
+        (failed.keyspace, failed.key, failed.field) = (name.keyspace, name.key, name.field);
+        Some(failed)
+    });
+    let failed = failed.collect();
+    error.with_failed_items(failed)
+}
+
+impl IntoFuture for Transact {
+    type Output = Result<Committed, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}

@@ -1,0 +1,230 @@
+//! One run of a transaction's function: its reads and its buffered writes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Options;
+use crate::call::Caller;
+use crate::consistency::Consistency;
+use crate::error::{Applied, Error, ErrorKind};
+use crate::key::{Field, Key};
+use crate::reply::{FailedItem, Found, Value};
+use crate::transact::item::{Item, RowName, check_count};
+
+/// The rows that a function has used.
+#[derive(Default)]
+pub(super) struct Rows {
+    /// The newest versions that earlier runs learned. `None` if the version that they read was
+    /// stale and the server did not report the current one.
+    known: BTreeMap<RowName, Option<Found>>,
+    reads: BTreeMap<RowName, Found>,
+    writes: BTreeMap<RowName, Item>,
+}
+
+impl Rows {
+    pub(super) fn discard_writes(&mut self) {
+        self.writes.clear();
+    }
+
+    /// The writes, and a condition for each read.
+    pub(super) fn items(&self) -> Vec<Item> {
+        let mut writes = self.writes.clone();
+        let mut items = Vec::new();
+        for (name, found) in &self.reads {
+            let item = writes.remove(name);
+            let item = item.unwrap_or_else(|| Item::named(name.clone()));
+            // The etag of an absent row changes when its tombstone is collected.
+            items.push(match found.value {
+                Some(_) => item.if_etag(found.etag.clone()),
+                None => item.if_absent(),
+            });
+        }
+        items.extend(writes.into_values());
+        items
+    }
+
+    /// The start of the next run. It also keeps the reads that were confirmed, because a lagging
+    /// replica could return older versions.
+    pub(super) fn after_conflict(self, failed: &[FailedItem]) -> Rows {
+        let mut known = self.known;
+        for (name, found) in self.reads {
+            let stale = failed.iter().find(|it| {
+                (&it.keyspace, &it.key, &it.field) == (&name.keyspace, &name.key, &name.field)
+            });
+            let current = match stale {
+                Some(item) => item.current.as_ref().map(|row| row.found.clone()),
+                None => (!failed.is_empty()).then_some(found),
+            };
+            known.insert(name, current);
+        }
+        Rows {
+            known,
+            ..Rows::default()
+        }
+    }
+}
+
+/// The handle through which the function of [`transaction`](crate::Client::transaction) reads and
+/// writes.
+///
+/// Reads are repeatable and see the function's own writes. Writes are buffered until the function
+/// returns. The handle and its clones must not outlive the function.
+#[derive(Clone)]
+pub struct Transaction {
+    options: Options,
+    rows: Arc<Mutex<Rows>>,
+}
+
+impl Transaction {
+    pub(super) fn new(options: Options, rows: Rows) -> Transaction {
+        let rows = Arc::new(Mutex::new(rows));
+        Transaction { options, rows }
+    }
+
+    /// Whether another handle exists, whose later writes would be lost.
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.rows) > 1
+    }
+
+    pub(super) fn into_rows(self) -> Rows {
+        std::mem::take(&mut *self.rows())
+    }
+
+    /// Nothing panics while the lock is held.
+    fn rows(&self) -> MutexGuard<'_, Rows> {
+        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads a register, or returns `None` if it is absent. The transaction commits only if the
+    /// result is still current. This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::get`](crate::Client::get), with `WRONG_TYPE` if the row is not a
+    /// register, and with `INVALID` if the function has already read 100 other rows.
+    pub async fn get(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+    ) -> Result<Option<Bytes>, Error> {
+        self.read(Item::new(keyspace, key).name).await
+    }
+
+    /// Reads a register field of a map. This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`get`](Transaction::get).
+    pub async fn get_field(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        field: impl AsRef<[u8]>,
+    ) -> Result<Option<Bytes>, Error> {
+        self.read(Item::new(keyspace, key).field(field).name).await
+    }
+
+    /// Writes a register. The last write to a row replaces the earlier ones.
+    pub fn put(&self, keyspace: impl Into<String>, key: impl Into<Key>, value: impl Into<Bytes>) {
+        self.write(Item::new(keyspace, key).put(value));
+    }
+
+    /// Writes a register with a [time to live](crate::Call::ttl).
+    pub fn put_with_ttl(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) {
+        self.write(Item::new(keyspace, key).put(value).ttl(ttl));
+    }
+
+    /// Writes a register field of a map.
+    pub fn put_field(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        field: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+    ) {
+        self.write(Item::new(keyspace, key).field(field).put(value));
+    }
+
+    /// Deletes a register.
+    pub fn delete(&self, keyspace: impl Into<String>, key: impl Into<Key>) {
+        self.write(Item::new(keyspace, key).delete());
+    }
+
+    /// Deletes a register field of a map.
+    pub fn delete_field(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        field: impl AsRef<[u8]>,
+    ) {
+        self.write(Item::new(keyspace, key).field(field).delete());
+    }
+
+    fn write(&self, item: Item) {
+        self.rows().writes.insert(item.name.clone(), item);
+    }
+
+    async fn read(&self, name: RowName) -> Result<Option<Bytes>, Error> {
+        let known = {
+            let rows = self.rows();
+            if let Some(item) = rows.writes.get(&name) {
+                return Ok(item.new_value().cloned());
+            }
+            if let Some(found) = rows.reads.get(&name) {
+                return Ok(found.bytes().cloned());
+            }
+            rows.known.get(&name).cloned()
+        };
+        let found = match known {
+            Some(Some(found)) => found,
+            Some(None) => self.fetch(&name, Consistency::Strong).await?,
+            None => match self.fetch(&name, self.options.read_level).await {
+                // A grant can be limited to level strong.
+                Err(error) if error.reason() == "ACCESS_DENIED" => {
+                    self.fetch(&name, Consistency::Strong).await?
+                }
+                read => read?,
+            },
+        };
+        let mut rows = self.rows();
+        if !rows.reads.contains_key(&name) {
+            check_count(rows.reads.len() + 1)?;
+        }
+        // Of two concurrent reads of a row, both return the result that arrived first.
+        Ok(rows.reads.entry(name).or_insert(found).bytes().cloned())
+    }
+
+    async fn fetch(&self, name: &RowName, level: Consistency) -> Result<Found, Error> {
+        let mut call = match &self.options.caller {
+            Caller::Client(client) => client.get(&name.keyspace, name.key.clone()),
+            Caller::Session(session) => session.get(&name.keyspace, name.key.clone()),
+        };
+        if let Some(field) = &name.field {
+            call = call.field(Field::Register(field.clone()));
+        }
+        let found = self.options.apply(call).level(level).await?.found;
+        if let None | Some(Value::Bytes(_)) = found.value {
+            return Ok(found);
+        }
+        let message = "a transaction supports only registers and register fields of maps";
+        let error = Error::new(ErrorKind::Invalid, Applied::No, "WRONG_TYPE", message);
+        Err(error.in_call("get", &name.keyspace))
+    }
+}
+
+impl fmt::Debug for Transaction {
+    /// Omits the rows, to keep them out of logs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
+    }
+}
