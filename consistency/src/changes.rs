@@ -43,6 +43,7 @@
 //! | `gather.rs` | Combining the pages of several nodes |
 //! | `tail.rs` | Reading once for all readers at a node |
 //! | `replay.rs` | Raw log entries for continuous backups, and their replay |
+//! | `replay/transactions.rs` | Detecting partial transactions in a replay |
 //! | `unsent.rs` | The writes that an edge site uploads |
 
 mod chosen;
@@ -67,7 +68,7 @@ use crate::key::{RegionId, Row, ShardId};
 use crate::limits::ENDS_MAX;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::record::{Change, Record};
+use crate::record::{Change, Entry, Record};
 use crate::replica::{Resolved, damaged, found};
 use crate::request::Found;
 use crate::session::Context;
@@ -78,6 +79,8 @@ use crate::version::{Ballot, Stamp};
 pub use cursor::{Cursor, CursorError};
 pub use ends::Ends;
 pub use gather::{join, meet};
+#[doc(hidden)]
+pub use replay::transactions::{TransactionCount, TransactionCounter};
 pub use replay::{LoggedChange, RowState};
 pub use tail::{CachedPages, Tail};
 #[doc(hidden)]
@@ -415,10 +418,10 @@ impl ChangeReader<'_> {
                         self.report_logged(change, region, &entry)?
                     }
                     true if self.purpose == Purpose::Upload => {
-                        self.report_unsent(change, region, hlc)?
+                        self.report_unsent(change, region, &entry)?
                     }
-                    true if self.resolved.is_strong => self.report_chosen(change, region, hlc),
-                    true => self.report(change, region, hlc)?,
+                    true if self.resolved.is_strong => self.report_chosen(change, region, &entry),
+                    true => self.report(change, region, &entry)?,
                     false => {}
                 }
             }
@@ -442,7 +445,7 @@ impl ChangeReader<'_> {
     }
 
     /// Reports one change of an entry, unless the reader has already received it.
-    fn report(&mut self, change: &Change, region: RegionId, hlc: Hlc) -> Result<(), Damaged> {
+    fn report(&mut self, change: &Change, region: RegionId, entry: &Entry) -> Result<(), Damaged> {
         let (row, stamp) = (&change.row, change.state.stamp().copied());
         let repeats = self.resolved.rules.broken(Mutant::ToldAtEachEntry);
         if !self.reported.insert((row.clone(), stamp)) && !repeats {
@@ -455,7 +458,7 @@ impl ChangeReader<'_> {
             return Ok(());
         }
         let state = shown.map_or(&change.state, |it| &it.state);
-        let mut reported = self.version(row, state, Some(region), hlc, self.ended_by);
+        let mut reported = self.version(row, state, Some(region), entry.hlc, self.ended_by);
         if stamp.is_none() {
             match shown {
                 Some(record) => self.seen.join(&record.context()),
@@ -479,7 +482,7 @@ impl ChangeReader<'_> {
         // garbage-collected after this version was written. In that case, assume that there was one.
         let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired)
             && !rules.broken(Mutant::RewrittenRowRepeats);
-        let is_strong = change.chosen > Ballot::ZERO
+        let is_strong = chosen::is_chosen(change, entry)
             || may_be_collected
             || record.is_none_or(|it| it.chosen > Ballot::ZERO);
         if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_repeat(it) && !repeats) {

@@ -62,11 +62,13 @@ macro_rules! released_enum {
 
 pub mod clear;
 mod message;
+pub(crate) mod register;
 mod replica;
 mod request;
 
 pub use crate::unstable::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use message::{Envelope, Message};
+pub use register::{Delegate, Delegated};
 pub use replica::Effect;
 pub use request::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 

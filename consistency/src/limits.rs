@@ -25,6 +25,7 @@
 
 pub(crate) mod batches;
 pub(crate) mod caps;
+pub(crate) mod transactions;
 
 /// Longest partition key plus sort key, bytes. The limit bounds memory, because every operation in progress holds its key.
 pub const KEY_BYTES_MAX: usize = 4096;

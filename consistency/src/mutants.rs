@@ -14,6 +14,12 @@
 //! - A *shard epoch* changes when a replica recovers lost votes.
 //! - A *watermark* is an upper bound that replaces discarded ballots, request IDs or tombstones.
 //!
+//! Transactions:
+//!
+//! - A transaction *prepares* each row, which adds a lock called an *intent*. A *check* is an intent without a write.
+//! - It then *publishes* its values in the logs, stores the decision in its *record*, and *finishes* the intents, which removes them.
+//! - Recovery *inspects* a row to learn whether it was prepared. A *claim* is the place of a waiting request in the queue for a row.
+//!
 //! Logs and sessions:
 //!
 //! - Each replica is a *writer*: it appends to its own log for each shard. An entry is *committed* once a majority of its region has it.
@@ -825,6 +831,68 @@ rules! {
     ReplayKeepsTombstone: Simulator, Script("a_replay_shows_a_write_after_a_collected_tombstone");
     /// A node that returns from an eviction reports no gap, although only its old store has some of its writes.
     RenewalHidesLoss: Simulator, Script("an_eviction_reports_a_loss_only_if_writes_are_missing");
+    /// A strong write outside a transaction ignores intents.
+    WriteIgnoresIntent: Script("strong_operations_wait_for_an_intent");
+    /// A strong read ignores intents.
+    ReadIgnoresIntent: Script("strong_operations_wait_for_an_intent");
+    /// A check lets reads pass although the row has changed since the prepare.
+    ChangedRowPassesCheck: Script("a_check_blocks_reads_of_a_row_that_has_changed");
+    /// A check does not block writes.
+    CheckDoesNotLock: Script("a_check_blocks_writes_but_not_reads");
+    /// An intent does not reserve a strong version.
+    VersionNotReserved: Script("an_eventual_write_loses_to_a_prepared_transaction");
+    /// A row drops an intent as soon as it has absorbed the published value.
+    SupersededIntentDropped: Script("a_superseded_intent_still_proves_its_prepare");
+    /// A row does not remember that it rejected a prepare, so a duplicate can succeed.
+    RejectionNotRemembered: Script("a_rejected_prepare_stays_rejected");
+    /// An inspection does not prevent a prepare that arrives later.
+    InspectDoesNotFence: Script("an_inspection_prevents_a_late_prepare");
+    /// Tombstone collection ignores intents.
+    CollectsLockedRow: Script("a_locked_tombstone_is_not_collected");
+    /// A node publishes a value although its slot no longer has the intent.
+    PublishWithoutIntent: Script("a_late_publish_does_not_revive_a_collected_row");
+    /// A node publishes the intent in its slot, although another execution of the prepare was chosen.
+    UnchosenIntentPublished: Stories("transactions");
+    /// A transaction's coordinator replies before it has published the values.
+    ReplyBeforePublish: Script("a_transaction_prepares_publishes_decides_and_finishes");
+    /// A transaction commits although the prepare of its record did not succeed.
+    CommitWithoutRecord: Script("a_retried_transaction_is_replayed_in_another_region");
+    /// A transaction's coordinator treats an unknown outcome of a prepare as a rejection.
+    UnknownCountsAsRejected: Script("a_prepare_with_an_unknown_outcome_is_inspected");
+    /// Recovery aborts a transaction although all of its rows are prepared.
+    RecoveryAlwaysAborts: Script("recovery_commits_a_transaction_that_is_fully_prepared");
+    /// A transaction's rows are finished before its record has the decision.
+    FinishBeforeDecide: Script("rows_are_finished_after_the_decision_and_before_the_record");
+    /// A decision to abort a transaction overrides an earlier decision to commit it.
+    DecisionNotFinal: Script("the_first_decision_of_a_transaction_is_final");
+    /// A transaction's record is finished before its rows.
+    RecordFinishedEarly: Script("rows_are_finished_after_the_decision_and_before_the_record");
+    /// Finishing a committed intent relies on the published entry, and does not merge the value.
+    FinishDoesNotMerge: Script("finishing_an_intent_restores_a_lost_published_value");
+    /// A read-only transaction returns its strong reads without comparing them with its local reads.
+    ReadsNotValidated: Script("a_read_only_transaction_returns_a_snapshot");
+    /// One round of strong reads confirms a transaction's read of an eventual write or an expired value.
+    WeakValueTrusted: Script("a_read_only_transaction_confirms_an_eventual_write_twice");
+    /// The retry of a transaction reports a failed condition without writing it to the record.
+    FailureNotRecorded: Script("a_retry_that_fails_its_condition_stops_the_first_call");
+    /// The retry of a transaction treats an expired record as if it had never been written.
+    ExpiredRecordReused: Script("a_retry_after_the_record_has_expired_is_not_applied");
+    /// The prepare of a transaction's record carries the attempt's time instead of the client's.
+    RecordUsesAttemptTime: Script("a_retry_after_the_record_has_expired_is_not_applied");
+    /// Recovery finishes a transaction's rows without publishing them, so their entries have no tag.
+    RecoveryDoesNotPublish: Script("recovery_commits_a_transaction_that_is_fully_prepared");
+    /// A restore dates a transaction's writes by their log entries instead of by their tag.
+    RestoreByLogTime: Stories("transaction_logs");
+    /// A restore does not count the rows of a transaction.
+    RestoreDoesNotCount: Stories("transaction_logs");
+    /// A request that meets a lock leaves no claim, so a distant region starves.
+    NoClaims: Script("a_claim_lets_the_older_request_go_first");
+    /// An acceptor never starts the recovery of an abandoned intent.
+    IntentsNotRecovered: Script("recovery_aborts_a_transaction_that_is_not_fully_prepared");
+    /// The slot of an absent row is collected although one voter has never accepted it, so that voter's watermark is too low.
+    EmptySlotNotAcceptedByAll: Script("every_voter_remembers_the_requests_of_a_collected_empty_slot");
+    /// A voter that has never voted on an internal row agrees to collect it, but does not raise its watermark.
+    MissingVoteNotCovered: Stories("transactions");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

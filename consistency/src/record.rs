@@ -7,6 +7,7 @@
 
 #[cfg(feature = "mutants")]
 mod mutants;
+pub(crate) mod transaction;
 
 use bytes::Bytes;
 
@@ -57,7 +58,7 @@ pub struct Entry {
     /// The changes, which are applied atomically.
     pub changes: Vec<Change>,
     /// Fields that older versions do not know, but preserve and forward. From stored format 4 on, the first field is the time at which the
-    /// changes took effect, if that was before they were logged.
+    /// changes took effect, if that was before they were logged. The tag of a transaction can follow.
     pub extension: Bytes,
 }
 

@@ -66,40 +66,47 @@
 //!
 //! 1. [`acceptor`]: the slot, and the rules for promising and accepting.
 //! 2. [`proposer`]: computes the base from promises, and the proposal from the base.
-//! 3. [`strong_value`]: the value, the operations on it, and the detection of repeated batches and requests.
+//! 3. `operation` and [`strong_value`]: the operations, the value, and the detection of repeated batches and requests.
 //! 4. [`reader`]: decides whether the responses to a read prove a value.
-//! 5. [`batch`]: the form in which a batch travels to another node, which can combine it with other batches.
+//! 5. `batches`: the form in which a batch travels to another node, which can combine it with other batches.
 //! 6. [`kept`]: reserved ballots, which save a round trip when the same proposer writes the row again.
-//! 7. [`delegation`]: lets a replica in another region execute a batch, which saves a round trip when two regions are a quorum.
+//! 7. `route`: lets a replica in another region execute a batch, which saves a round trip when two regions are a quorum.
 //! 8. [`watermark`]: the upper bounds that replace the slots of rows that were garbage-collected.
 //! 9. [`bundle`]: several registers in one strong value.
 //! 10. [`fence`]: fencing numbers, and the value that a failed compare-and-set reports.
 //! 11. `paged`: the stored form of a value that has many request IDs.
+//! 12. `intent`: the steps with which transactions lock a row.
 
 pub mod acceptor;
-pub mod batch;
+pub(crate) mod batches;
 pub mod bundle;
-pub mod delegation;
 pub mod fence;
+pub(crate) mod intent;
 pub mod kept;
+pub(crate) mod operation;
 pub(crate) mod paged;
 pub mod proposer;
 pub mod reader;
+pub(crate) mod route;
 pub mod strong_value;
 pub mod watermark;
 
 pub use acceptor::Slot;
-pub use batch::{Batch, Combined, Executed};
 pub use bundle::{Alteration, Bundle};
-pub use delegation::Promises;
 pub use kept::{Along, Kept};
 pub use proposer::{Attempt, Base, Promise};
 pub use reader::{Decision, ReadAnswer, Reading};
-pub use strong_value::{Action, Expect, Operation, Outcome, StrongValue};
+pub use route::Promises;
+pub use strong_value::{Expect, StrongValue};
 pub use watermark::Watermark;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::register::{
+    Action, Batch, Batch as Errand, Combined, Executed, Operation, Outcome, batch, batch as errand,
+    delegation,
+};
 
 // The names that these items had in version 0.1.0.
 #[doc(hidden)]
-pub use {
-    batch as errand, batch::Batch as Errand, watermark as floor, watermark::Watermark as Floor,
-};
+pub use {watermark as floor, watermark::Watermark as Floor};

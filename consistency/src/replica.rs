@@ -181,6 +181,10 @@ enum Timer {
     Retry(Row),
     /// A round of a strong read has timed out.
     Read(u64),
+    /// The pause of a request that met the lock of a transaction has ended.
+    Locked(JobId),
+    /// Searches for intents whose transactions need recovery.
+    Intents,
     /// Checks whether the logs of any writer in this region need a seal, which is a decision about where those logs end.
     Seals,
     /// Retries the consensus on the next configuration.

@@ -4,18 +4,20 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `request.rs`, `refusal.rs` | Client requests, replies and errors |
-//! | `message.rs`, `history.rs` | Messages between nodes |
+//! | `message.rs`, `delegation.rs`, `history.rs` | Messages between nodes |
 //! | `event.rs`, `effect.rs`, `task.rs` | The inputs and outputs of a step |
 //! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
+//! | `transaction.rs` | Transactions across rows |
 //! | `site.rs` | Edge sites |
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
 
 mod claim;
 pub mod clear;
+mod delegation;
 mod durability;
 mod effect;
 mod event;
@@ -27,7 +29,12 @@ mod request;
 mod request_ids;
 pub mod site;
 mod task;
+pub mod transaction;
 
+pub use crate::register::batches::{Batch, Batches, Combined, Executed};
+pub use crate::register::operation::{Action, Operation, Outcome};
+pub use crate::register::route::{Taken, take_delegated};
+pub use delegation::{Delegate, Delegated};
 pub use durability::{BatchSequence, DiskProgress, EarlyRelease};
 pub use effect::Effect;
 pub use event::Event;

@@ -3,18 +3,26 @@
 //! A value is *chosen* once a quorum has accepted it. A node that answers a strong operation writes the chosen value to its replication
 //! log, unless its region already has a log entry for that value. Entries from two regions can arrive in either order, so a version is
 //! skipped if the reader has already received a newer version.
+//!
+//! The entry that publishes a write of a committed transaction also counts as chosen. If the next transaction follows at once, it is the only
+//! entry of that version.
 
 use super::ChangeReader;
 use crate::clock::Hlc;
 use crate::key::RegionId;
 use crate::mutants::{Mutant, Rules};
-use crate::record::Change;
+use crate::record::{Change, Entry};
 use crate::version::{Ballot, Stamp};
 
+/// Whether a change of this entry comes from a strong operation or a transaction.
+pub(super) fn is_chosen(change: &Change, entry: &Entry) -> bool {
+    change.chosen > Ballot::ZERO || entry.transaction().is_some()
+}
+
 /// Returns the version that a change writes, or `None` if the change is not marked as chosen.
-pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
-    let is_chosen = change.chosen > Ballot::ZERO || rules.broken(Mutant::UnchosenTold);
-    change.state.stamp().copied().filter(|_| is_chosen)
+pub(super) fn chosen(change: &Change, entry: &Entry, rules: Rules) -> Option<Stamp> {
+    let counts = is_chosen(change, entry) || rules.broken(Mutant::UnchosenTold);
+    change.state.stamp().copied().filter(|_| counts)
 }
 
 /// Whether the chosen version `reported`, from an entry with the timestamp `logged`, supersedes `version`.
@@ -31,13 +39,13 @@ pub(super) fn supersedes(reported: Stamp, logged: Hlc, version: &Stamp, rules: R
 
 impl ChangeReader<'_> {
     /// Reports one change of an entry, if it is chosen and newer than the versions already reported.
-    pub(super) fn report_chosen(&mut self, change: &Change, region: RegionId, hlc: Hlc) {
-        let (row, rules) = (&change.row, self.resolved.rules);
+    pub(super) fn report_chosen(&mut self, change: &Change, region: RegionId, entry: &Entry) {
+        let (row, hlc, rules) = (&change.row, entry.hlc, self.resolved.rules);
         let is_new = |it: &Stamp| {
             let newest = self.newest.get(row);
             !newest.is_some_and(|(reported, logged)| supersedes(*reported, *logged, it, rules))
         };
-        let Some(stamp) = chosen(change, rules).filter(is_new) else {
+        let Some(stamp) = chosen(change, entry, rules).filter(is_new) else {
             return;
         };
         self.newest.insert(row.clone(), (stamp, hlc));

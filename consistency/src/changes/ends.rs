@@ -68,7 +68,9 @@ impl Ends {
             .state
             .expires_at();
         let row = (ends > Hlc::ZERO).then(|| Row::from_bytes(Bytes::copy_from_slice(key)));
-        row.flatten().map_or(Ok(()), |row| self.set(&row, ends))
+        // Streams never report internal rows, and the expiring records of transactions would fill the index.
+        let row = row.flatten().filter(|it| !it.is_internal());
+        row.map_or(Ok(()), |row| self.set(&row, ends))
     }
 
     /// Updates the index with the keyspace's latest changes, which must be complete up to the timestamps in `resolved`. Also drops the rows

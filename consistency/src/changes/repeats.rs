@@ -1,7 +1,8 @@
 //! Keeps a change stream from reporting a version of a row twice if the version appears in several replication logs.
 //!
 //! A strong write is logged in each region that returned it to a client. An eventual write is logged again if a strong operation merges it
-//! into the row's strong value. The stream reports such a version at the first of these entries that the cursor passes.
+//! into the row's strong value. A transaction's write is logged by each node that publishes it, and again when its lock is removed.
+//! The stream reports such a version at the first of these entries that the cursor passes.
 //!
 //! To detect a repeat, the reader searches the logs up to the cursor, so the result is the same on every replica. It is not enough that the
 //! version's own timestamp is below the cursor: its original entry may have been discarded because it was never committed, or lost with a
@@ -14,7 +15,7 @@ use super::{ChangeReader, ChangesError};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
 use crate::mutants::Mutant;
-use crate::record::Change;
+use crate::record::{Change, Entry};
 use crate::version::Stamp;
 
 /// The possibly repeated versions of each row of one shard, each with its index in `ChangeReader::changes`.
@@ -31,12 +32,12 @@ impl ChangeReader<'_> {
         version.hlc <= newest
     }
 
-    /// Whether reporting `version` would be a repeat for a reader that has already received `change`. `logged` is the timestamp of the
-    /// entry that contains `change`.
-    fn makes_repeat(&self, change: &Change, logged: Hlc, version: &Stamp) -> bool {
+    /// Whether reporting `version` would be a repeat for a reader that has already received this change of `entry`.
+    fn makes_repeat(&self, change: &Change, entry: &Entry, version: &Stamp) -> bool {
         let rules = self.resolved.rules;
         match self.resolved.is_strong {
-            true => chosen(change, rules).is_some_and(|it| supersedes(it, logged, version, rules)),
+            true => chosen(change, entry, rules)
+                .is_some_and(|it| supersedes(it, entry.hlc, version, rules)),
             false => change.state.stamp() == Some(version),
         }
     }
@@ -72,7 +73,7 @@ impl ChangeReader<'_> {
                         continue;
                     };
                     let repeats =
-                        of_row.extract_if(.., |it| self.makes_repeat(change, entry.hlc, &it.0));
+                        of_row.extract_if(.., |it| self.makes_repeat(change, &entry, &it.0));
                     repeats.for_each(|(_, place)| is_repeat[place] = true);
                     if of_row.is_empty() {
                         versions.remove(&change.row);

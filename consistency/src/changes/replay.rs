@@ -9,19 +9,26 @@
 //! later writes. Collection is not logged. Each [`LoggedChange`] therefore says up to when tombstones were collected before the write, and
 //! [`RowState`] drops such a tombstone.
 
+pub(super) mod transactions;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{ChangeReader, Kind, RowChange};
 use crate::clock::Hlc;
-use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{RegionId, RowParts};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
 use crate::request::Found;
+use crate::unstable::transaction::TransactionTag;
 use crate::value::State;
+
+/// The flags for the optional fields of an encoded [`LoggedChange`]. Version 0.2.0 rejects the second flag.
+const HAS_ELEMENT: u8 = 1;
+const HAS_TRANSACTION: u8 = 2;
 
 /// The change of one row in a log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,11 +38,15 @@ pub struct LoggedChange {
     pub row: RowParts,
     /// The delta to merge into the row.
     pub state: State,
-    /// The time of the change. It is the timestamp of the log entry, except for a strong write that was logged late.
+    /// The time of the change. It is the timestamp of the log entry, except for a strong write that was logged late, and for a
+    /// transaction's write, which counts at the start of the transaction.
     pub logged: Hlc,
     /// If the row was deleted or had expired by this time, its tombstone was collected before this change. [`Hlc::ZERO`] if no
     /// tombstone of the row was collected.
     pub forgotten: Hlc,
+    /// The tag, if the entry published a transaction's write.
+    #[doc(hidden)]
+    pub transaction: Option<TransactionTag>,
 }
 
 impl LoggedChange {
@@ -46,6 +57,7 @@ impl LoggedChange {
             state,
             logged,
             forgotten,
+            transaction: None,
         }
     }
 }
@@ -54,21 +66,38 @@ impl Encode for LoggedChange {
     fn encode(&self, out: &mut Encoder) {
         out.bytes(&self.row.partition);
         out.bytes(&self.row.sort);
-        out.option(self.row.element.as_ref());
+        let element = self.row.element.as_ref();
+        out.u8(element.map_or(0, |_| HAS_ELEMENT) | self.transaction.map_or(0, |_| HAS_TRANSACTION));
+        if let Some(element) = element {
+            out.put(element);
+        }
         out.put(&self.state);
         out.put(&self.logged);
         out.put(&self.forgotten);
+        if let Some(tag) = &self.transaction {
+            out.put(tag);
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<LoggedChange> {
+        let (partition, sort) = (input.bytes("key")?, input.bytes("sort key")?);
+        let flags = input.u8("flags")?;
+        if flags & !(HAS_ELEMENT | HAS_TRANSACTION) != 0 {
+            return Err(DecodeError::Malformed { what: "flags" });
+        }
         Ok(LoggedChange {
             row: RowParts {
-                partition: input.bytes("key")?,
-                sort: input.bytes("sort key")?,
-                element: input.option()?,
+                partition,
+                sort,
+                element: (flags & HAS_ELEMENT != 0)
+                    .then(|| input.get())
+                    .transpose()?,
             },
             state: input.get()?,
             logged: input.get()?,
             forgotten: input.get()?,
+            transaction: (flags & HAS_TRANSACTION != 0)
+                .then(|| input.get())
+                .transpose()?,
         })
     }
 }
@@ -106,7 +135,15 @@ impl ChangeReader<'_> {
         region: RegionId,
         entry: &Entry,
     ) -> Result<(), Damaged> {
-        let (hlc, rules) = (entry.took_effect(), self.resolved.rules);
+        let (transaction, rules) = (entry.transaction(), self.resolved.rules);
+        debug_assert!(
+            transaction.is_none_or(|it| it.id.started <= entry.hlc) || rules.has_mutant(),
+            "a transaction must start before its entries"
+        );
+        let hlc = match transaction {
+            Some(_) if rules.broken(Mutant::RestoreByLogTime) => entry.hlc,
+            _ => entry.took_effect(),
+        };
         let row = change.row.parts().ok_or_else(|| Damaged {
             family: Family::Log,
             key: change.row.as_bytes().clone(),
@@ -119,7 +156,10 @@ impl ChangeReader<'_> {
         } else {
             forgotten
         };
-        let logged = LoggedChange::new(row, change.state.clone(), hlc, forgotten);
+        let logged = LoggedChange {
+            transaction,
+            ..LoggedChange::new(row, change.state.clone(), hlc, forgotten)
+        };
         self.changes.push(RowChange {
             kind: Kind::Put,
             row: change.row.clone(),

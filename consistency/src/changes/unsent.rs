@@ -9,7 +9,7 @@ use super::{ChangeReader, ChangesError, Cursor, Filter, Purpose, RowChange, read
 use crate::clock::Hlc;
 use crate::key::RegionId;
 use crate::port::{Damaged, Reader};
-use crate::record::Change;
+use crate::record::{Change, Entry};
 use crate::replica::Resolved;
 use crate::request::Found;
 use crate::unstable::site::{SiteWrite, Unsent, Written, is_hub};
@@ -74,9 +74,9 @@ impl ChangeReader<'_> {
         &mut self,
         change: &Change,
         region: RegionId,
-        hlc: Hlc,
+        entry: &Entry,
     ) -> Result<(), Damaged> {
-        let state = &change.state;
+        let (state, hlc) = (&change.state, entry.hlc);
         match state {
             State::Register(register) if !is_hub(register.marker.writer()) => {
                 // A strong operation logs the row's version again, and an eventual write can lose to a concurrent strong write. The hub
@@ -88,7 +88,7 @@ impl ChangeReader<'_> {
                     .is_some_and(|it| it.touched.newest() < hlc);
                 match is_repeat || had_no_effect {
                     true => Ok(()),
-                    false => self.report(change, region, hlc),
+                    false => self.report(change, region, entry),
                 }
             }
             // Only a copy deletes a counter, and its change repeats the site's totals. A strong write logs the whole state.

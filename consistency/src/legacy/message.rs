@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::register::{Batch, Combined, Delegate, Delegated};
 use super::{DetachedRequestIds, Refusal, Reply, Request, RequestIdDecoder};
 use crate::clock::Hlc;
 use crate::codec::Decoded;
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
-    Append, Delegate, Delegated, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run,
-    Sealing, Snapshot, Statement, Transfer, Vote,
+    Append, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run, Sealing, Snapshot,
+    Statement, Transfer, Vote,
 };
-use crate::register::{Batch, Combined, Promise, ReadAnswer, StrongValue};
+use crate::register::{Promise, ReadAnswer, StrongValue};
 use crate::roster::{Decree, Version};
 use crate::tombstone::{Collect, Collected};
 use crate::unstable as new;
@@ -86,10 +87,6 @@ released_enum! {
         Promised { vote: Vote, ballot: Ballot, promise: Promise },
         Accept { vote: Vote, ballot: Ballot, value: Arc<StrongValue>, next: Option<Ballot> },
         Accepted { vote: Vote, ballot: Ballot, along: bool },
-        Delegate(a: Delegate),
-        Delegated(a: Delegated),
-        Combine { vote: Vote, errand: Batch },
-        Combined { vote: Vote, ballot: Ballot, combined: Combined },
         Nack { vote: Vote, ballot: Ballot, promised: Ballot },
         Read { vote: Vote, have: Ballot },
         ReadAnswer { vote: Vote, answer: ReadAnswer },
@@ -107,18 +104,30 @@ released_enum! {
         ClockRefused { ahead_ms: u64 },
     }
     other {
+        Delegate(Delegate),
+        Delegated(Delegated),
+        Combine { vote: Vote, errand: Batch },
+        Combined { vote: Vote, ballot: Ballot, combined: Combined },
         Forward { id: u64, start: u64, request: Request },
         Forwarded { id: u64, result: Result<Reply, Refusal> },
         Transfer(Transfer),
         Relayed(Box<Envelope>),
     }
     to_successor {
+        Message::Delegate(it) => new::Message::Delegate(it.into()),
+        Message::Delegated(it) => new::Message::Delegated(it.into()),
+        Message::Combine { vote, errand } => new::Message::Combine { vote, errand: errand.into() },
+        Message::Combined { vote, ballot, combined } => new::Message::Combined { vote, ballot, combined: combined.into() },
         Message::Forward { id, start, request } => new::Message::Forward { id, start, request: request.into() },
         Message::Forwarded { id, result } => new::Message::Forwarded { id, result: Reply::outcome_to_successor(result) },
         Message::Transfer(it) => new::Message::from_transfer(it.clone()).unwrap_or(new::Message::Transfer(it)),
         Message::Relayed(it) => new::Message::Relayed(Box::new((*it).into())),
     }
     to_released {
+        new::Message::Delegate(it) => Message::Delegate(it.try_into()?),
+        new::Message::Delegated(it) => Message::Delegated(it.try_into()?),
+        new::Message::Combine { vote, errand } => Message::Combine { vote, errand: errand.try_into()? },
+        new::Message::Combined { vote, ballot, combined } => Message::Combined { vote, ballot, combined: combined.try_into()? },
         new::Message::Forward { id, start, request } => Message::Forward { id, start, request: request.try_into()? },
         new::Message::Forwarded { id, result } => Message::Forwarded { id, result: Reply::outcome_from_successor(result) },
         new::Message::Transfer(it) => Message::Transfer(it),

@@ -1,7 +1,7 @@
 //! The proposer's rules: computing a base from promises, and a proposal from the base.
 //!
 //! An [`Attempt`] collects promises for one ballot. A quorum of promises yields a [`Base`]: the accepted value with the highest ballot,
-//! merged with the reported eventual states. [`Base::propose`] applies *batches*, which are lists of operations on the row, to that value.
+//! merged with the reported eventual states. `Base::apply_batches` applies *batches*, which are lists of operations on the row, to that value.
 //!
 //! A replica's *eventual state* is the row that results from its applied log entries. To *absorb* that state is to merge it into the value
 //! that will be proposed.
@@ -11,8 +11,9 @@ use std::sync::Arc;
 use crate::key::NodeId;
 use crate::mutants::{Mutant, Rules};
 use crate::quorum::{Tally, Voters};
-use crate::register::batch::Batch;
-use crate::register::strong_value::{Outcome, Place, StrongValue};
+use crate::register::batches::Batch;
+use crate::register::operation::Outcome;
+use crate::register::strong_value::{Place, StrongValue};
 use crate::session::Context;
 use crate::value::State;
 use crate::version::Ballot;
@@ -137,7 +138,8 @@ impl Base {
     }
 
     /// Absorbs the eventual states that the proposers sent with these batches.
-    pub fn absorb_all(&mut self, batches: &[Batch], rules: Rules) {
+    #[doc(hidden)]
+    pub fn absorb_batches(&mut self, batches: &[Batch], rules: Rules) {
         let told = batches.iter().filter_map(|batch| batch.eventual.as_ref());
         for eventual in told.filter(|_| !rules.broken(Mutant::CombinedWithoutView)) {
             self.absorb(eventual, rules);
@@ -146,7 +148,12 @@ impl Base {
 
     /// Applies batches in order. Returns the value to propose under the attempt's ballot, and the outcomes of all
     /// operations, which are valid once the value is chosen.
-    pub fn propose(mut self, batches: &[Batch], place: Place) -> (Arc<StrongValue>, Vec<Outcome>) {
+    #[doc(hidden)]
+    pub fn apply_batches(
+        mut self,
+        batches: &[Batch],
+        place: Place,
+    ) -> (Arc<StrongValue>, Vec<Outcome>) {
         if self.accepted == Ballot::ZERO {
             let mut floor = place.floor;
             if place.rules.broken(Mutant::FenceRestarts) {
@@ -158,7 +165,7 @@ impl Base {
         for batch in batches {
             // A proposal has at most 257 batches of 32 operations, so the count fits into a `u16`.
             let first = u16::try_from(outcomes.len()).unwrap_or(u16::MAX);
-            outcomes.extend(self.value.apply_group(batch, first, place));
+            outcomes.extend(self.value.apply_batch(batch, first, place));
         }
         (Arc::new(self.value), outcomes)
     }

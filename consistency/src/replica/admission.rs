@@ -86,6 +86,10 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
             Reason::LevelNotSupported,
             "compare-and-set requires level strong",
         ),
+        (Command::Intent(..), Level::Eventual | Level::Session) => refuse(
+            Reason::LevelNotSupported,
+            "transactions require level strong",
+        ),
         (Command::Alter(..), Level::Eventual | Level::Session) => {
             refuse(Reason::LevelNotSupported, BUNDLE_LEVEL)
         }
@@ -121,14 +125,16 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
 fn check_bounds(request: &Request) -> Result<(), Refusal> {
     let invalid = |message: String| Err(Refusal::not_applied(Reason::Invalid, message));
     let command = &request.command;
-    let writes = matches!(
-        command,
-        Command::Put(..) | Command::CompareAndSet(_, _, Some(_))
-    );
+    let value = match command {
+        Command::Put(_, value) | Command::CompareAndSet(_, _, Some(value)) => Some(value),
+        Command::Intent(_, step) => step.value(),
+        _ => None,
+    };
+    let bytes = value.map_or(0, Bytes::len);
     let lives = request.ttl.map(|ttl| ttl.as_millis());
     let bounds = u128::from(TTL_MS_MIN)..=u128::from(TTL_MS_MAX);
     match command {
-        _ if lives.is_some() && !writes => {
+        _ if lives.is_some() && value.is_none() => {
             invalid("a time to live applies only to requests that write a value".into())
         }
         _ if lives.is_some_and(|ms| !bounds.contains(&ms)) => invalid(format!(
@@ -136,14 +142,9 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
              keyspace's default",
             lives.unwrap_or_default()
         )),
-        Command::Put(_, value) | Command::CompareAndSet(_, _, Some(value))
-            if value.len() > VALUE_BYTES_MAX =>
-        {
-            let bytes = value.len();
-            invalid(format!(
-                "the value is {bytes} bytes long, but the limit is {VALUE_BYTES_MAX} bytes"
-            ))
-        }
+        _ if bytes > VALUE_BYTES_MAX => invalid(format!(
+            "the value is {bytes} bytes long, but the limit is {VALUE_BYTES_MAX} bytes"
+        )),
         Command::AddItem(_, item) if item.len() > ELEMENT_BYTES_MAX => {
             let bytes = item.len();
             invalid(format!(

@@ -323,6 +323,8 @@ impl Replica {
             Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
             Timer::Retry(row) => self.on_retry_timer(turn, &row),
             Timer::Read(round) => self.on_read_timer(turn, round),
+            Timer::Locked(id) => self.serve(turn, id),
+            Timer::Intents => self.report_abandoned_intents(turn),
             Timer::Seals => self.on_seal_timer(turn),
             Timer::Chain => self.advance_chain(turn),
             Timer::Task(TaskKind::Move) => self.on_move_timer(turn),

@@ -18,11 +18,15 @@
 //! | --- | --- |
 //! | `tombstones.rs` | The protocol of tombstone collection |
 //! | `deleted.rs` | The search for tombstones that are old enough to collect |
+//! | `empty_slots.rs` | The search for acceptor state of absent rows |
+//! | `missing_votes.rs` | Collecting internal rows that not every voter has accepted |
 //! | `repair.rs` | Comparing and repairing rows |
 //! | `conflicts.rs` | The conflict log |
 
 pub(super) mod conflicts;
 pub(super) mod deleted;
+mod empty_slots;
+mod missing_votes;
 pub(super) mod repair;
 pub(super) mod tombstones;
 

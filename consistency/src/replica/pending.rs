@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::key::{NodeId, OpId, ShardId};
+use crate::register::intent::Priority;
 use crate::request::Applied;
 use crate::unstable::{Reason, Refusal, Reply, Request};
 
@@ -67,6 +68,8 @@ pub(crate) struct Job {
     /// From the request's session token: the end of the newest time range of lost writes against which the session has already been checked
     /// (`sessions/losses.rs`).
     pub(crate) loss_mark: Option<Hlc>,
+    /// The rank of a strong request that has met the lock of a transaction.
+    pub(crate) priority: Option<Priority>,
     /// Whether the job's deadline timer is set, and its client can cancel it.
     is_watched: bool,
 }
@@ -99,6 +102,7 @@ impl Replica {
             may_forward,
             entry: None,
             forward_at: None,
+            priority: None,
             is_watched: false,
         };
         self.jobs.insert(id, Box::new(job));

@@ -214,6 +214,7 @@ impl Fixture {
                 Effect::StoreSequence { .. }
                 | Effect::Dispensable { .. }
                 | Effect::Outdated(_)
+                | Effect::Recover(_)
                 | Effect::Wake(_)
                 | Effect::Note(_) => {}
                 Effect::Task(task) => tasks.push(task),

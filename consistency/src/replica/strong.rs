@@ -73,6 +73,7 @@
 //! 10. `reach.rs`: quorum reachability, timeouts and early errors.
 //! 11. `stored.rs`: the stored records of accepted values and their request IDs.
 //! 12. `dependencies.rs`: the writes that each message waits for, and the restart promise.
+//! 13. `intents.rs`: the locks of transactions.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
@@ -81,6 +82,7 @@ pub(super) mod coordinator;
 pub(super) mod delegation;
 pub(super) mod dependencies;
 pub(super) mod group;
+mod intents;
 pub(super) mod kept;
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -106,6 +108,7 @@ pub(super) struct StrongState {
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, read::StrongRead>,
     unsettled: recovery::Unsettled,
+    intents: intents::HeldIntents,
     /// Tracks the writes that must be durable before each Paxos message may be sent.
     dependencies: dependencies::Dependencies,
     tables: stored::StoredTables,
@@ -134,6 +137,7 @@ impl StrongState {
     /// Cancels the recovery of a shard's accepted values, because the shard's votes have been deleted from the store.
     pub(super) fn forget_accepted(&mut self, shard: ShardId) {
         self.unsettled.forget(shard);
+        self.intents.forget(shard);
     }
 
     /// The number of rows with an accepted value that is not known to be chosen.

@@ -155,7 +155,7 @@ impl Clear {
             Answer::Read { found, .. } if *found != Found::Nothing => {
                 (vec![Command::Delete(self.key.clone())], None)
             }
-            Answer::Read { .. } | Answer::Written { .. } => (Vec::new(), None),
+            Answer::Read { .. } | Answer::Written { .. } | Answer::Intent(_) => (Vec::new(), None),
         };
         self.next = next.filter(|_| !self.rules.broken(Mutant::ClearEndsAfterPage));
         self.summarize(listing);

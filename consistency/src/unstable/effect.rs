@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::BackgroundTask;
+use super::transaction::Abandoned;
 use crate::effect::Note;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, OpId, ShardId};
@@ -69,6 +70,9 @@ pub enum Effect {
     /// Send [`Event::Task`](super::Event::Task) soon. The task is background work that is due and that scans the store. Running it within
     /// this step would delay the step.
     Task(BackgroundTask),
+    /// Run [`recover`](super::transaction::recover) for a transaction whose intents have timed out. The effect is repeated for as long as
+    /// they remain, so the driver may drop it.
+    Recover(Abandoned),
     /// Count a rare event under this name. A note never contains keys or values.
     Note(Note),
 }

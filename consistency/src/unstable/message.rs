@@ -19,15 +19,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{History, Refusal, Reply, Request};
+use super::{Batch, Combined, Delegate, Delegated, History, Refusal, Reply, Request};
 use crate::clock::Hlc;
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
-    Append, Delegate, Delegated, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run,
-    Sealing, Snapshot, Statement, Transfer, Vote,
+    Append, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run, Sealing, Snapshot,
+    Statement, Transfer, Vote,
 };
-use crate::register::{Batch, Combined, Promise, ReadAnswer, StrongValue};
+use crate::register::{Promise, ReadAnswer, StrongValue};
 use crate::roster::{Decree, Version};
 use crate::tombstone::{Collect, Collected};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};

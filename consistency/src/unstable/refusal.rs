@@ -34,6 +34,8 @@ pub enum Reason {
     BundleFull,
     /// The compare-and-set's condition did not hold.
     ConditionFailed,
+    /// Transactions kept a row locked, or kept changing it, until the deadline.
+    Contended,
     /// No quorum is reachable from here.
     QuorumUnreachable,
     /// The writes that the session has seen did not reach the replica in time.
@@ -69,7 +71,7 @@ pub enum Reason {
 
 impl Reason {
     /// One variant for each name that clients see. The error reference documents them.
-    pub const ALL: [Reason; 25] = [
+    pub const ALL: [Reason; 26] = [
         Reason::UnknownKeyspace,
         Reason::WrongType,
         Reason::LevelNotSupported,
@@ -81,6 +83,7 @@ impl Reason {
         Reason::TooManySiblings,
         Reason::BundleFull,
         Reason::ConditionFailed,
+        Reason::Contended,
         Reason::QuorumUnreachable,
         Reason::SessionUnavailable,
         Reason::TooStale,
@@ -135,6 +138,7 @@ impl Reason {
             Reason::TooManySiblings => "TOO_MANY_SIBLINGS",
             Reason::BundleFull => "BUNDLE_FULL",
             Reason::ConditionFailed => "CONDITION_FAILED",
+            Reason::Contended => "CONTENDED",
             Reason::QuorumUnreachable => "QUORUM_UNREACHABLE",
             Reason::SessionUnavailable => "SESSION_UNAVAILABLE",
             Reason::TooStale => "TOO_STALE",

@@ -12,6 +12,7 @@ use super::site::RowCopy;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
 use crate::record::RequestId;
+use crate::register::intent::{IntentAnswer, IntentStep};
 use crate::register::{Alteration, Expect};
 use crate::request::{Found, Level, Receipt, ScannedRow};
 use crate::session::Context;
@@ -53,6 +54,8 @@ pub enum Command {
     GetState(Row),
     /// Replaces a row at an edge site with the hub's row. Level eventual only.
     Copy(Row, RowCopy),
+    /// A step of a transaction on a register. Level strong only, and from stored format 4 on.
+    Intent(Row, IntentStep),
     /// Reads rows in order. Level eventual or session only.
     Scan(Scan),
 }
@@ -83,6 +86,7 @@ impl Command {
             | Command::Atomic(row, _)
             | Command::GetState(row)
             | Command::Copy(row, _)
+            | Command::Intent(row, _)
             | Command::Merge(row, ..) => Ok(row),
             Command::Scan(scan) => Err(scan),
         }
@@ -92,7 +96,11 @@ impl Command {
     pub fn fits(&self, holds: Option<ValueType>) -> bool {
         let one_of = |types: &[ValueType]| holds.is_some_and(|holds| types.contains(&holds));
         match self {
-            Command::Scan(_) => true,
+            Command::Intent(_, IntentStep::Read | IntentStep::Prepare(_)) => {
+                one_of(&[ValueType::Register])
+            }
+            // Recovery must get an answer even if another keyspace has taken the number of a purged one.
+            Command::Scan(_) | Command::Intent(..) => true,
             Command::Get(_) | Command::GetState(_) => holds.is_some(),
             Command::Copy(_, copy) => holds.is_some_and(|holds| copy.fits(holds)),
             Command::Put(..) | Command::CompareAndSet(..) => {
@@ -118,7 +126,10 @@ impl Command {
     pub fn is_read(&self) -> bool {
         matches!(
             self,
-            Command::Get(_) | Command::GetState(_) | Command::Scan(_)
+            Command::Get(_)
+                | Command::GetState(_)
+                | Command::Scan(_)
+                | Command::Intent(_, IntentStep::Read)
         )
     }
 
@@ -139,6 +150,7 @@ impl Command {
             Command::Merge(..) => "merge",
             Command::GetState(_) => "get_state",
             Command::Copy(..) => "copy",
+            Command::Intent(_, step) => step.name(),
             Command::Scan(_) => "scan",
         }
     }
@@ -259,6 +271,8 @@ pub enum Answer {
         /// write changed several rows.
         total: i64,
     },
+    /// The result of a step of a transaction.
+    Intent(IntentAnswer),
     /// The result of a scan.
     Page {
         /// The rows, in order.

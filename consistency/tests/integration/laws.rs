@@ -21,9 +21,10 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::{Change, Entry, Record, RequestId};
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{Action, Batch, Operation, StrongValue, Watermark};
+use hansa_consistency::register::{StrongValue, Watermark};
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Action, Batch, Operation};
 use hansa_consistency::value::{Actor, Counter, Distinct, Element, Quota, Seen, Siblings, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
@@ -286,10 +287,9 @@ fn strong_values() -> impl Strategy<Value = StrongValue> {
             let operations: Vec<Operation> = group
                 .into_iter()
                 .map(|(amount, request, deps)| Operation {
-                    action: Action::Increment(i64::from(amount)),
                     request,
                     deps,
-                    ttl: None,
+                    ..Operation::new(Action::Increment(i64::from(amount)))
                 })
                 .collect();
             let place = Place {
@@ -307,7 +307,7 @@ fn strong_values() -> impl Strategy<Value = StrongValue> {
                 operations,
                 eventual: None,
             };
-            value.apply_group(&batch, 0, place);
+            value.apply_batch(&batch, 0, place);
         }
         value
     })

@@ -21,11 +21,12 @@ use hansa_consistency::record::RequestId;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{Action, Batch, Expect, Operation, StrongValue, Watermark};
+use hansa_consistency::register::{Expect, StrongValue, Watermark};
 use hansa_consistency::request::Level;
-use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Message, Reason, Refusal, Request};
+use hansa_consistency::unstable::{
+    Action, Answer, Batch, Command, Message, Operation, Reason, Refusal, Request,
+};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 
@@ -275,12 +276,7 @@ fn replaces_a_later_timestamp(rules: Rules) -> bool {
         dedup_sessions: 1,
         rules,
     };
-    let operation = Operation {
-        action: Action::Put("new".into()),
-        request: None,
-        deps: Context::new(),
-        ttl: None,
-    };
+    let operation = Operation::new(Action::Put("new".into()));
     let batch = Batch {
         proposer: Ballot::ZERO.origin,
         group: 1,
@@ -288,7 +284,7 @@ fn replaces_a_later_timestamp(rules: Rules) -> bool {
         operations: vec![operation],
         eventual: None,
     };
-    value.apply_group(&batch, 0, place);
+    value.apply_batch(&batch, 0, place);
     value.meets(&Expect::Value("new".into()), place.hlc)
 }
 

@@ -14,20 +14,22 @@ use hansa_consistency::configuration::Chain;
 use hansa_consistency::eviction::{Eviction, Renewed};
 use hansa_consistency::key::{ClusterId, KeyRange, Order, RegionId, ShardId};
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Echo, End, Fetch, Handover, HandoverRest, Heartbeat, Need, Place,
-    Prefix, Readmit, Receiver, Repair, Run, SealStep, Sealing, Snapshot, Statement, Transfer, Vote,
-    Votes, secret,
+    Append, Echo, End, Fetch, Handover, HandoverRest, Heartbeat, Need, Place, Prefix, Readmit,
+    Receiver, Repair, Run, SealStep, Sealing, Snapshot, Statement, Transfer, Vote, Votes, secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
-    Action, Alteration, Batch, Combined, Executed, Expect, Operation, Outcome, Promise, Promises,
-    ReadAnswer, StrongValue, Watermark,
+    Alteration, Expect, Promise, Promises, ReadAnswer, StrongValue, Watermark,
 };
 use hansa_consistency::request::{Applied, Found, ScannedRow};
 use hansa_consistency::roster::{Acceptor, Decree, Roster, Tail};
 use hansa_consistency::sketch::Symbols;
 use hansa_consistency::tombstone::{Collect, Collected, Finding, Step, Tombstone};
-use hansa_consistency::unstable::{Answer, Envelope, Message, Reason, Refusal, Reply, Scan};
+use hansa_consistency::unstable::transaction::{IntentAnswer, IntentStep};
+use hansa_consistency::unstable::{
+    Action, Answer, Batch, Combined, Delegate, Delegated, Envelope, Executed, Message, Operation,
+    Outcome, Reason, Refusal, Reply, Scan,
+};
 use hansa_consistency::value::{Counter, Seen, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 use prost::Message as _;
@@ -151,6 +153,7 @@ fn commands() -> Vec<Command> {
         Command::CompareAndSet(a_row(), Expect::Etag(bytes.clone()), Some(Bytes::new())),
         Command::CompareAndSet(a_row(), Expect::Value(bytes.clone()), Some(bytes.clone())),
         Command::Alter(a_row(), alteration),
+        Command::Intent(a_row(), IntentStep::Read),
         Command::Increment(a_row(), i64::MIN),
         Command::AddElement(a_row()),
         Command::RemoveElement(a_row()),
@@ -215,6 +218,7 @@ fn results() -> Vec<Result<Reply, Refusal>> {
         expires_at: Hlc(7),
     });
     let mut answers = answers.to_vec();
+    answers.push(Answer::Intent(IntentAnswer::Prepared("e".into())));
     answers.push(Answer::Written {
         etag: Bytes::new(),
         total: i64::MAX,
@@ -477,10 +481,8 @@ fn log_messages() -> Vec<Message> {
 
 fn batch() -> Batch {
     let put = Operation {
-        action: Action::Put(Bytes::from_static(b"value")),
-        request: None,
-        deps: Context::new(),
         ttl: Some(Duration::from_secs(30)),
+        ..Operation::new(Action::Put(Bytes::from_static(b"value")))
     };
     Batch {
         proposer: origin(),

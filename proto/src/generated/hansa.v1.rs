@@ -809,6 +809,116 @@ pub mod batch_row {
         Siblings(super::Siblings),
     }
 }
+/// A transaction. It is strictly serializable with other transactions and with strong operations.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactRequest {
+    /// 1 to 100 items, each for a different row. Their keys and values can total at most 4 MiB.
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<TransactItem>,
+    /// The level must be strong or unspecified. With a `request_id`, the transaction applies at most once, and a
+    /// retry in any region gets its outcome for ten minutes.
+    #[prost(message, optional, tag = "2")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// One row of a transaction. It needs a condition, a change or `read`, and can have all three.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactItem {
+    /// The name of a register or map keyspace, 1 to 64 bytes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The partition key, 1 to 4096 bytes. The partition key and sort key can total at most 4096 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key. May be empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sort: ::prost::bytes::Bytes,
+    /// A register field. Required for map keyspaces and not allowed otherwise.
+    #[prost(message, optional, tag = "4")]
+    pub field: ::core::option::Option<Field>,
+    /// The time to live of the value that `put` or `add` writes, as in PutRequest. 0 means the keyspace's default.
+    #[prost(uint64, tag = "12")]
+    pub ttl_ms: u64,
+    /// Whether to return the row as it was before the transaction.
+    #[prost(bool, tag = "13")]
+    pub read: bool,
+    /// A condition on the row before the transaction. If any condition fails, no row is changed.
+    #[prost(oneof = "transact_item::Expect", tags = "5, 6, 7, 8")]
+    pub expect: ::core::option::Option<transact_item::Expect>,
+    #[prost(oneof = "transact_item::Change", tags = "9, 10, 11")]
+    pub change: ::core::option::Option<transact_item::Change>,
+}
+/// Nested message and enum types in `TransactItem`.
+pub mod transact_item {
+    /// A condition on the row before the transaction. If any condition fails, no row is changed.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expect {
+        /// The row has a value (true), or does not have one (false).
+        #[prost(bool, tag = "5")]
+        Found(bool),
+        /// The row has this version.
+        #[prost(bytes, tag = "6")]
+        Etag(::prost::bytes::Bytes),
+        /// The row has exactly this value.
+        #[prost(bytes, tag = "7")]
+        Value(::prost::bytes::Bytes),
+        /// The value is a decimal integer that is not below this number. An absent value counts as 0.
+        #[prost(sint64, tag = "8")]
+        AtLeast(i64),
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// The new value, at most 1 MiB.
+        #[prost(bytes, tag = "9")]
+        Put(::prost::bytes::Bytes),
+        /// Deletes the value. Must be true.
+        #[prost(bool, tag = "10")]
+        Delete(bool),
+        /// Adds this number to the value, which must be a decimal integer. An absent value counts as 0.
+        #[prost(sint64, tag = "11")]
+        Add(i64),
+    }
+}
+/// The result of a committed transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// One entry for each item, in order: the row before the transaction. The entry of an item without `read` is
+    /// empty.
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<BatchRow>,
+    /// Whether an earlier call with the same request ID committed the transaction. If so, `rows` and `written` have
+    /// no entries.
+    #[prost(bool, tag = "3")]
+    pub replayed: bool,
+    /// One entry for each item, in order: `found`, `etag` and `fence` of the version that the item wrote. For `add`,
+    /// it also has the new value. The entry of an item without a change is empty.
+    #[prost(message, repeated, tag = "4")]
+    pub written: ::prost::alloc::vec::Vec<BatchRow>,
+    /// The ID that change streams report for the writes. Empty if the transaction has no changes.
+    #[prost(string, tag = "5")]
+    pub transaction_id: ::prost::alloc::string::String,
+}
+/// An item that made a transaction fail.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailedItem {
+    /// The item's position in the request, starting at 0.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    /// CONDITION_FAILED, CONTENDED, WRONG_TYPE if the value is not a decimal integer, or OVERFLOW.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// The row as the transaction found it. Absent for CONTENDED, if a retry got the recorded outcome of an earlier
+    /// call, or if the error would be too large.
+    #[prost(message, optional, tag = "3")]
+    pub current: ::core::option::Option<BatchRow>,
+}
+/// The value of the metadata key `failed_items` in the error of a unary call.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FailedItems {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<FailedItem>,
+}
 /// A request for one page of a set's elements.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MembersRequest {
@@ -992,6 +1102,10 @@ pub struct Change {
     /// Whether the value is left out, because the reply is limited to some fields and the value is not a JSON object.
     #[prost(bool, tag = "16")]
     pub withheld: bool,
+    /// The ID of the transaction that made this write, as in TransactReply. Empty for other writes. The changes of
+    /// one transaction are not adjacent in a stream.
+    #[prost(string, tag = "17")]
+    pub transaction_id: ::prost::alloc::string::String,
     #[prost(oneof = "change::Content", tags = "6, 7, 8, 15")]
     pub content: ::core::option::Option<change::Content>,
 }
@@ -1323,7 +1437,7 @@ pub struct PipeRequest {
     /// The operation. Required, unless `cancel` or `ping` is set.
     #[prost(
         oneof = "pipe_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22"
     )]
     pub body: ::core::option::Option<pipe_request::Body>,
 }
@@ -1362,6 +1476,8 @@ pub mod pipe_request {
         Atomic(super::AtomicRequest),
         #[prost(message, tag = "21")]
         Clear(super::ClearRequest),
+        #[prost(message, tag = "22")]
+        Transact(super::TransactRequest),
     }
 }
 /// One reply on a Pipe.
@@ -1372,7 +1488,7 @@ pub struct PipeReply {
     pub id: u64,
     #[prost(
         oneof = "pipe_reply::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22"
     )]
     pub body: ::core::option::Option<pipe_reply::Body>,
 }
@@ -1416,6 +1532,8 @@ pub mod pipe_reply {
         Atomic(super::AtomicReply),
         #[prost(message, tag = "21")]
         Clear(super::ClearReply),
+        #[prost(message, tag = "22")]
+        Transact(super::TransactReply),
     }
 }
 /// The handshake of a Pipe, which identifies the node.
@@ -1474,7 +1592,7 @@ pub struct Home {
 /// Unary calls return the same information in the gRPC status and its ErrorInfo and RetryInfo details.
 /// ErrorInfo has the reason, the domain `hansa`, and the metadata keys `applied`, `field`, `etag`
 /// (hexadecimal), `session_token` (hexadecimal) and `server_hlc` (decimal). Empty metadata is omitted.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Error {
     /// The numeric gRPC status code.
     #[prost(int32, tag = "1")]
@@ -1513,6 +1631,10 @@ pub struct Error {
     /// returns the encoded message in hexadecimal in the metadata key `current`, if it has at most 2048 bytes.
     #[prost(message, optional, tag = "11")]
     pub current: ::core::option::Option<BatchRow>,
+    /// For Transact, every item that failed or stayed locked, in order. A unary call returns an encoded FailedItems
+    /// message in hexadecimal in the metadata key `failed_items`, without the values that do not fit.
+    #[prost(message, repeated, tag = "12")]
+    pub failed_items: ::prost::alloc::vec::Vec<FailedItem>,
 }
 /// The protocol path that decided a strong operation. A reply that covers several operations reports the path
 /// that comes last in this list.
@@ -1962,6 +2084,26 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Atomic"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Always runs at level strong.
+        /// See `docs/build/transactions.md`.
+        pub async fn transact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransactRequest>,
+        ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Transact");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Transact"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Scans a keyspace or one partition key, page by page. Requires level eventual or session.
         pub async fn scan(
             &mut self,
@@ -2230,6 +2372,14 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::AtomicRequest>,
         ) -> std::result::Result<tonic::Response<super::AtomicReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Always runs at level strong.
+        /// See `docs/build/transactions.md`.
+        async fn transact(
+            &self,
+            request: tonic::Request<super::TransactRequest>,
+        ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Scans a keyspace or one partition key, page by page. Requires level eventual or session.
@@ -2685,6 +2835,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AtomicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Transact" => {
+                    #[allow(non_camel_case_types)]
+                    struct TransactSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::TransactRequest>
+                    for TransactSvc<T> {
+                        type Response = super::TransactReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::transact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TransactSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -3925,6 +4118,7 @@ pub struct ReadLogRequest {
     pub cursor: ::prost::alloc::string::String,
     /// Returns each change as soon as this region has it, instead of when every replica has stored it. The changes of the
     /// other regions then continue while one region is away, and pages are no longer in timestamp order across regions.
+    /// The changes also identify their transactions, in an encoding that version 0.2.0 cannot read.
     /// A node before version 0.3.0 ignores this field, and leaves `regions` empty.
     #[prost(bool, tag = "3")]
     pub by_region: bool,
@@ -3956,13 +4150,17 @@ pub struct ReadLogReply {
     #[prost(message, repeated, tag = "7")]
     pub regions: ::prost::alloc::vec::Vec<RegionProgress>,
     /// The earliest time of the changes in this page, in Unix milliseconds, or 0 if there are none. It can precede the
-    /// `through_ms` of an earlier reply, because a strong write whose coordinator failed is logged late.
+    /// `through_ms` of an earlier reply, because a strong write whose coordinator failed is logged late, and because the
+    /// changes of a transaction count at its start.
     #[prost(uint64, tag = "8")]
     pub earliest_ms: u64,
     /// With `by_region`, whether this node has every change that the request's cursor has passed. A shard that is read from
     /// it afterwards contains those changes.
     #[prost(bool, tag = "9")]
     pub has_cursor: bool,
+    /// With `by_region`, the latest start of a transaction that has changes in this page, in Unix milliseconds, or 0.
+    #[prost(uint64, tag = "10")]
+    pub last_transaction_ms: u64,
 }
 /// How far ReadLog has returned the writes of one region.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6512,6 +6710,25 @@ pub mod cluster_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Announces the purge of some keyspaces.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerQuiesceRequest {
+    /// The caller's cluster ID. It and `node` identify the caller, as in PeerHello.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// The numbers of the keyspaces.
+    #[prost(uint32, repeated, tag = "3")]
+    pub keyspaces: ::prost::alloc::vec::Vec<u32>,
+}
+/// The reply to a PeerQuiesceRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerQuiesceReply {
+    /// Whether the node still coordinates a transaction or holds an intent in one of the keyspaces.
+    #[prost(bool, tag = "1")]
+    pub busy: bool,
+}
 /// A request for a peer's report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerReportRequest {
@@ -7666,7 +7883,7 @@ pub struct ForwardedRequest {
     pub max_staleness_us: ::core::option::Option<u64>,
     #[prost(
         oneof = "forwarded_request::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41, 42"
     )]
     pub command: ::core::option::Option<forwarded_request::Command>,
 }
@@ -7710,6 +7927,9 @@ pub mod forwarded_request {
         /// Reads the encoded state of the row with this storage key. Requires format 4.
         #[prost(bytes, tag = "41")]
         GetState(::prost::bytes::Bytes),
+        /// Requires format 4.
+        #[prost(message, tag = "42")]
+        Intent(super::ForwardedIntent),
     }
 }
 /// Writes a register.
@@ -7772,6 +7992,15 @@ pub struct ForwardedAlter {
     /// The encoded conditions and writes.
     #[prost(bytes = "bytes", tag = "2")]
     pub alteration: ::prost::bytes::Bytes,
+}
+/// Runs one step of a transaction on one row.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedIntent {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The encoded step.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub step: ::prost::bytes::Bytes,
 }
 /// Counts an item in a distinct keyspace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7880,7 +8109,7 @@ pub struct ForwardedReply {
     pub hlc: u64,
     #[prost(message, optional, tag = "7")]
     pub receipt: ::core::option::Option<ForwardedReceipt>,
-    #[prost(oneof = "forwarded_reply::Answer", tags = "1, 2, 3")]
+    #[prost(oneof = "forwarded_reply::Answer", tags = "1, 2, 3, 8")]
     pub answer: ::core::option::Option<forwarded_reply::Answer>,
 }
 /// Nested message and enum types in `ForwardedReply`.
@@ -7893,6 +8122,9 @@ pub mod forwarded_reply {
         Written(super::ForwardedWritten),
         #[prost(message, tag = "3")]
         Page(super::ForwardedPage),
+        /// The encoded answer to a ForwardedIntent.
+        #[prost(bytes, tag = "8")]
+        Intent(::prost::bytes::Bytes),
     }
 }
 /// The result of reading one row.
@@ -8191,6 +8423,28 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Report"));
             self.inner.unary(req, path, codec).await
         }
+        /// Briefly stops new transactions in keyspaces that the caller is about to purge.
+        pub async fn quiesce(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerQuiesceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerQuiesceReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Quiesce");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Quiesce"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8238,6 +8492,16 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::PeerReportRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Briefly stops new transactions in keyspaces that the caller is about to purge.
+        async fn quiesce(
+            &self,
+            request: tonic::Request<super::PeerQuiesceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerQuiesceReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -8433,6 +8697,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Peer/Quiesce" => {
+                    #[allow(non_camel_case_types)]
+                    struct QuiesceSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerQuiesceRequest>
+                    for QuiesceSvc<T> {
+                        type Response = super::PeerQuiesceReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerQuiesceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::quiesce(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = QuiesceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,6 +1,7 @@
 //! Strong writes to counters and set elements that have a time to live (`value/expiring.rs`).
 
-use super::{Action, Operation, Place};
+use super::Place;
+use crate::register::operation::{Action, Operation};
 use crate::topology::ValueType;
 use crate::value::{Actor, Element, Overflow, State, Update, Writer};
 

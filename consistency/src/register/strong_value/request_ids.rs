@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Outcome;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::Row;
 use crate::record::RequestId;
+use crate::register::operation::Outcome;
 
 /// The encoded size of a typical entry, in bytes.
 const ENTRY_BYTES: usize = 64;
@@ -39,6 +39,7 @@ impl Remembered {
             Outcome::Overflow => (4, None, 0),
             Outcome::TooManySiblings => (5, None, 0),
             Outcome::BundleFull => (6, None, 0),
+            Outcome::Locked => (7, None, 0),
         };
         let numbers = [
             self.id.session,

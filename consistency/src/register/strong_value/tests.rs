@@ -4,9 +4,16 @@
 //! value records a limited number of request IDs, and its *watermark* is the issue time below which a request's record may have been
 //! evicted.
 
+use std::time::Duration;
+
+use super::apply::PROPOSERS_MAX;
 use super::*;
 use crate::key::NodeId;
-use crate::limits::DEDUP_SESSIONS_MAX;
+use crate::limits::{DEDUP_SESSIONS_MAX, GROUPS_KEPT_MAX};
+use crate::record::RequestId;
+use crate::register::batches::Batch;
+use crate::register::operation::{Action, Operation, Outcome};
+use crate::value::{Actor, Counter, Element};
 use crate::version::Dot;
 
 fn origin(node: u16) -> Origin {
@@ -32,10 +39,8 @@ fn place(n: u64, value_type: ValueType) -> Place {
 
 fn operation(action: Action, request: Option<RequestId>) -> Operation {
     Operation {
-        action,
         request,
-        deps: Context::new(),
-        ttl: None,
+        ..Operation::new(action)
     }
 }
 
@@ -48,7 +53,7 @@ fn id(session: u64, seq: u32, issued: u64) -> Option<RequestId> {
 }
 
 fn apply(value: &mut StrongValue, group: &[Operation], place: Place) -> Vec<Outcome> {
-    value.apply_group(&batch(group, place.ballot), 0, place)
+    value.apply_batch(&batch(group, place.ballot), 0, place)
 }
 
 fn batch(group: &[Operation], ballot: Ballot) -> Batch {
@@ -154,7 +159,7 @@ fn batch_that_is_proposed_again_takes_effect_once() {
         ..place
     };
     let batch = batch(&group, place.ballot);
-    assert_eq!(value.apply_group(&batch, 0, again), first);
+    assert_eq!(value.apply_batch(&batch, 0, again), first);
     assert_eq!(value, chosen);
 }
 
@@ -172,7 +177,7 @@ fn abandoned_batch_is_not_applied_after_its_successor() {
     apply(&mut value, &[put("next")], at(6));
     let before = value.clone();
     // Another node proposes the delayed batch under a higher ballot.
-    let outcomes = value.apply_group(&late, 0, place(7, ValueType::Register));
+    let outcomes = value.apply_batch(&late, 0, place(7, ValueType::Register));
     assert_eq!(outcomes, [Outcome::Unknown, Outcome::Unknown]);
     assert_eq!(value, before);
 }
@@ -187,14 +192,14 @@ fn concurrent_batches_take_effect_once_in_any_order() {
         ..batch(&[operation(Action::Increment(1), None)], place.ballot)
     };
     for number in [3, 1, 2, 1, 3, 2] {
-        value.apply_group(&group(number, 1), 0, place);
+        value.apply_batch(&group(number, 1), 0, place);
     }
     assert_eq!(total(&value), 3);
     // The next batch declares two batches finished. Their outcomes are discarded, and they are not applied again.
-    value.apply_group(&group(4, 3), 0, place);
-    let late = value.apply_group(&group(2, 1), 0, place);
+    value.apply_batch(&group(4, 3), 0, place);
+    let late = value.apply_batch(&group(2, 1), 0, place);
     assert_eq!((late, total(&value)), (vec![Outcome::Unknown], 4));
-    value.apply_group(&group(3, 3), 0, place);
+    value.apply_batch(&group(3, 3), 0, place);
     assert_eq!(total(&value), 4);
     let recalled = StrongValue::from_record(&value.to_record()).unwrap();
     assert_eq!(recalled, value);
@@ -215,7 +220,7 @@ fn apply_from(
         operations: operations.to_vec(),
         eventual: None,
     };
-    value.apply_group(&batch, 0, place(at, ValueType::Counter))
+    value.apply_batch(&batch, 0, place(at, ValueType::Counter))
 }
 
 /// Lets `count` other proposers add 1 each, at the clock values 100 and above.
@@ -302,9 +307,9 @@ fn set_adds_of_two_batches_under_one_ballot_get_distinct_ids() {
         proposer: origin(9),
         ..batch(&add, place.ballot)
     };
-    value.apply_group(&batch(&add, place.ballot), 0, place);
+    value.apply_batch(&batch(&add, place.ballot), 0, place);
     let once = value.clone();
-    value.apply_group(&other, 1, place);
+    value.apply_batch(&other, 1, place);
     assert_ne!(value.state, once.state);
     assert_eq!(value.strong_version, 2);
 }

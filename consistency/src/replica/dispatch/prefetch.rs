@@ -22,6 +22,7 @@ use crate::message::{Fetch, Prefix, Repair, Run, Snapshot, Transfer, Votes};
 use crate::mutants::Mutant;
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
+use crate::register::acceptor::Accepted;
 use crate::request::Level;
 use crate::unstable::{BackgroundTask, Command, History, Message, Request, Scan, TaskKind};
 use crate::version::{Origin, Seq};
@@ -122,7 +123,7 @@ impl Replica {
                     self.prefetch_register(&tombstone.row, reads);
                 }
             }
-            Message::Collected(_) => self.prefetch_collection(reads),
+            Message::Collected(it) => self.prefetch_collection(Some(it.round), reads),
             Message::Repair(Repair::Rows { rows, .. }) => {
                 for (row, _) in rows {
                     prefetch_row(row, reads);
@@ -147,10 +148,12 @@ impl Replica {
     #[doc(hidden)]
     pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
         match &task.0 {
-            TaskKind::Collect if self.awaits_collection_replies(now.monotonic) => {}
             TaskKind::Collect => {
-                self.prefetch_collection(reads);
-                self.prefetch_tombstone_search(now, reads);
+                if !self.awaits_collection_replies(now.monotonic) {
+                    self.prefetch_collection(None, reads);
+                    self.prefetch_tombstone_search(now, reads);
+                }
+                self.prefetch_empty_slot_search(now, reads);
             }
             TaskKind::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);
@@ -305,10 +308,27 @@ impl Replica {
         }
     }
 
-    /// The rows of the tombstone collection that this replica leads.
-    fn prefetch_collection(&self, reads: &mut dyn Prefetcher) {
-        for row in self.collected_rows() {
+    /// The rows of a tombstone collection that this replica leads. See `collected_rows`.
+    fn prefetch_collection(&self, round: Option<u64>, reads: &mut dyn Prefetcher) {
+        for row in self.collected_rows(round) {
             self.prefetch_register(row, reads);
+        }
+    }
+
+    /// The next slots that the search for empty slots passes, and the rows of those that have no state.
+    fn prefetch_empty_slot_search(&self, now: Now, reads: &mut dyn Prefetcher) {
+        let bytes = self.batches.tombstone_search_bytes;
+        let records = bytes.div_ceil(COLLECT_ROW_BYTES);
+        let next = self.next_empty_slot_search(now);
+        let Some(range) = next
+            .and_then(|(shard, after)| shard_range(Family::Slot, shard, &after, records, bytes))
+        else {
+            return;
+        };
+        for (row, record) in accepted_rows(range, reads) {
+            if Accepted::from_slot_record(&record).is_ok_and(|it| it.value.state.is_none()) {
+                self.prefetch_register(&row, reads);
+            }
         }
     }
 

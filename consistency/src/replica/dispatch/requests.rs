@@ -88,6 +88,12 @@ impl Replica {
             _ => admission::check(&self.topology, request),
         }?;
         self.check_expiry_format(&request.command)?;
+        if matches!(request.command, Command::Intent(..)) && !self.writes_format_4() {
+            return Err(Refusal::not_applied(
+                Reason::Invalid,
+                "transactions require stored format 4, so nothing was applied; upgrade and start every node of this cluster",
+            ));
+        }
         self.admit_if_recoverable(request)?;
         let shard = request.command.shard();
         let local_read = request.command.is_read() && request.level != Level::Strong;

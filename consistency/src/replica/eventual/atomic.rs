@@ -95,6 +95,7 @@ fn is_change(command: &Command) -> bool {
         | Command::Copy(..) => true,
         Command::Get(_)
         | Command::GetState(_)
+        | Command::Intent(..)
         | Command::Scan(_)
         | Command::CompareAndSet(..)
         | Command::Alter(..)

@@ -371,6 +371,7 @@ impl Replica {
             }
             Command::Get(_)
             | Command::GetState(_)
+            | Command::Intent(..)
             | Command::Scan(_)
             | Command::CompareAndSet(..)
             | Command::Alter(..)

@@ -3,8 +3,9 @@
 //! A shard is scanned only when it may have a tombstone that is old enough. The scan runs in small steps, so a
 //! concurrent read waits for at most one step.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -35,6 +36,16 @@ pub(crate) struct TombstoneSearch {
     /// Whether a retry of the last batch is worthwhile. A tombstone is collected only if all Paxos acceptors have accepted the same
     /// deletion. This flag is set when this node resends or proposes the deletion for a row on which they differed.
     pub(crate) votes_fixed: bool,
+    /// The shard whose internal rows each peer is collecting, and until when this node leaves that shard to the peer.
+    other_leaders: BTreeMap<NodeId, (ShardId, Duration)>,
+}
+
+impl TombstoneSearch {
+    /// Whether the search has stopped among this shard's internal rows, which precede all its other rows.
+    pub(super) fn is_at_internal_rows(&self, shard: ShardId) -> bool {
+        let last = self.seen.clone().and_then(|(_, key)| Row::from_bytes(key));
+        last.is_some_and(|row| row.is_internal() && row.shard() == shard)
+    }
 }
 
 pub(crate) type DeletedRows = Vec<(Row, Record)>;
@@ -208,15 +219,28 @@ impl Replica {
         }
     }
 
+    /// Leaves a shard to a peer that is collecting its internal rows. The overlapping rounds of two leaders would overtake each other. If
+    /// both have begun, the node with the lower ID continues.
+    pub(super) fn yield_collection(&mut self, now: Duration, leader: NodeId, shard: ShardId) {
+        let search = &mut self.maintenance.collection.search;
+        let until = now + Duration::from_millis(COLLECT_TURN_MS / 2);
+        search.other_leaders.insert(leader, (shard, until));
+        if leader < self.me.node && search.is_at_internal_rows(shard) {
+            search.seen = None;
+            self.note_deleted(shard, Hlc::ZERO);
+        }
+    }
+
     /// Whether it is this replica's turn to lead tombstone collection in a shard. Replicas take turns by wall time.
     /// With clock skew, two replicas can lead at once, which is safe but slower.
-    fn leads(&self, now: Now, shard: ShardId) -> bool {
+    pub(super) fn leads(&self, now: Now, shard: ShardId) -> bool {
         let nodes = self.shards.get(&shard).into_iter();
         let nodes = nodes.flat_map(|held| held.holders().nodes());
         let nodes: Vec<NodeId> = nodes.filter(|node| !self.is_outdated(*node)).collect();
         let turns = now.wall_ms / COLLECT_TURN_MS + u64::from(shard.index);
         let next = nodes.get((turns % nodes.len().max(1) as u64) as usize);
-        next == Some(&self.me.node)
+        let mut others = self.maintenance.collection.search.other_leaders.values();
+        next == Some(&self.me.node) && !others.any(|it| it.0 == shard && now.monotonic < it.1)
     }
 }
 

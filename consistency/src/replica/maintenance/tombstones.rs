@@ -17,6 +17,9 @@
 //! stop at any point: a later collection finds the rows that only some replicas have retired or removed. Two replicas
 //! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
+//! A row is also skipped while a voter's slot has an *intent*, a transaction's lock. The same three phases remove the *empty slots* of
+//! absent rows (`empty_slots.rs`).
+//!
 //! A shard's `retired` watermark on a replica is the start time of the newest collection whose retire phase it has run. An interrupted
 //! collection can leave the replicas with different watermarks. If no tombstone remains, no later collection aligns them. A replica rejects
 //! old rows from a peer with a lower watermark, which would block repair. Repair therefore starts a collection without rows, which only
@@ -35,8 +38,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
@@ -47,29 +48,50 @@ use crate::limits::{
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
-use crate::register::{Slot, Watermark};
+use crate::register::{Slot, StrongValue, Watermark};
 use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use crate::unstable::{Message, TaskKind};
-use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::maintenance::deleted::{DeletedRows, TombstoneSearch};
+use crate::replica::maintenance::empty_slots::EmptySlotSearch;
 use crate::replica::shard::{Shard, Watermarks};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Timer};
 
-/// The collection that this replica leads, and the search for more tombstones.
+/// The digest by which a collection names an empty slot, whose row has no state.
+pub(super) const NO_STATE: u128 = 0;
+
+/// The number of collections that a replica leads at once. The search starts one every `COLLECT_STEP_MS`, and should not have to wait
+/// while a request is repeated.
+const ROUNDS_MAX: usize = 64;
+
+/// The collections that this replica leads, and the searches for more rows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Collection {
     /// When the collection timer fires.
     due: Duration,
     pub(crate) search: TombstoneSearch,
-    round: Option<CollectionRound>,
+    pub(super) empty_slots: EmptySlotSearch,
+    /// The collections by their round numbers.
+    rounds: BTreeMap<u64, CollectionRound>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RoundKind {
+    /// The search for tombstones waits for the round, and returns to its rows if their votes had to be fixed.
+    Tombstones,
+    /// The search continues at once, because transactions create internal rows faster than consecutive rounds can remove them. The next
+    /// scan of the shard finds the rows that remain.
+    InternalRows,
+    /// The search for empty slots waits for the round.
+    EmptySlots,
 }
 
 #[derive(Clone, Debug)]
 struct CollectionRound {
+    kind: RoundKind,
     ask: Collect,
     /// The replicas that have not responded in this phase.
     awaited: BTreeSet<NodeId>,
@@ -86,9 +108,23 @@ struct CollectionRound {
 }
 
 impl Collection {
-    /// Abandons the collection that this replica leads, because the set of replicas that must agree has changed.
+    /// Abandons the collections that this replica leads, because the set of replicas that must agree has changed.
     pub(crate) fn abandon(&mut self) {
-        self.round = None;
+        self.rounds.clear();
+    }
+
+    pub(super) fn has(&self, kind: RoundKind) -> bool {
+        self.rounds.values().any(|it| it.kind == kind)
+    }
+
+    fn may_search(&self) -> bool {
+        !self.has(RoundKind::Tombstones) && self.rounds.len() < ROUNDS_MAX
+    }
+
+    /// Whether a search is in the middle of a shard, and does not wait for a round.
+    fn is_searching(&self) -> bool {
+        (self.may_search() && self.search.seen.is_some())
+            || (self.empty_slots.is_running() && !self.has(RoundKind::EmptySlots))
     }
 }
 
@@ -110,30 +146,32 @@ impl CollectionRound {
 
 /// The leader's side.
 impl Replica {
-    /// Continues the current collection. If there is none, scans more rows for tombstones to collect.
+    /// Continues the collections and the searches.
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
-        self.advance_collection(turn);
-        let pause = match (
-            &self.maintenance.collection.round,
-            &self.maintenance.collection.search.seen,
-        ) {
-            (None, Some(_)) => COLLECT_STEP_MS,
-            _ => COLLECT_LOOK_MS,
+        if let Err(damage) = self.advance_collection(turn) {
+            self.handle_damage(turn, damage);
+        }
+        let pause = match self.maintenance.collection.is_searching() {
+            true => COLLECT_STEP_MS,
+            false => COLLECT_LOOK_MS,
         };
         self.schedule_collection(turn.now.monotonic + Duration::from_millis(pause));
     }
 
-    /// The rows of the collection that this replica leads.
-    pub(crate) fn collected_rows(&self) -> impl Iterator<Item = &Row> {
-        let round = self.maintenance.collection.round.iter();
-        round.flat_map(|it| &it.ask.rows).map(|it| &it.row)
+    /// The rows of the collection with this round number, or with `None`, of those that the timer can complete.
+    pub(crate) fn collected_rows(&self, number: Option<u64>) -> impl Iterator<Item = &Row> {
+        let rounds = self.maintenance.collection.rounds.values();
+        let rounds =
+            rounds.filter(move |it| number.map_or(it.awaited.is_empty(), |n| n == it.ask.round));
+        rounds.flat_map(|it| &it.ask.rows).map(|it| &it.row)
     }
 
-    /// Whether the collection timer has nothing to do now or at its next tick, because a round is waiting for replies.
+    /// Whether the search for tombstones has nothing to do now or at the timer's next tick, because a round is waiting for replies.
     pub(crate) fn awaits_collection_replies(&self, now: Duration) -> bool {
         let next_tick = now + Duration::from_millis(COLLECT_LOOK_MS);
-        let round = self.maintenance.collection.round.as_ref();
-        round.is_some_and(|it| next_tick < it.again_at.min(it.until))
+        let collection = &self.maintenance.collection;
+        let mut rounds = collection.rounds.values();
+        !collection.may_search() && rounds.all(|it| next_tick < it.again_at.min(it.until))
     }
 
     /// Sets the collection timer.
@@ -144,29 +182,29 @@ impl Replica {
         self.set_timer(at, Timer::Task(TaskKind::Collect));
     }
 
-    fn advance_collection(&mut self, turn: &mut Turn<'_>) {
+    fn advance_collection(&mut self, turn: &mut Turn<'_>) -> Result<(), Damaged> {
         let now = turn.now.monotonic;
         if !self.votes() {
-            self.maintenance.collection.round = None;
-            return;
+            self.maintenance.collection.abandon();
+            return Ok(());
         }
-        match &self.maintenance.collection.round {
-            Some(round) if now >= round.until => self.maintenance.collection.round = None,
-            Some(round) if now >= round.again_at => return self.send_collect_requests(turn),
-            Some(_) => return,
-            None => {}
+        let collection = &mut self.maintenance.collection;
+        collection.rounds.retain(|_, it| now < it.until);
+        let may_search = collection.may_search();
+        let due = collection.rounds.values().filter(|it| now >= it.again_at);
+        for number in due.map(|it| it.ask.round).collect::<Vec<_>>() {
+            self.send_collect_requests(turn, number);
         }
-        self.retry_tombstone_batch();
-        let found = match self.find_tombstones(turn) {
-            Ok(found) => found,
-            Err(damage) => {
-                self.handle_damage(turn, damage);
-                return;
+        if may_search {
+            self.retry_tombstone_batch();
+            if let Some((shard, rows)) = self.find_tombstones(turn)? {
+                self.begin_collection(turn, shard, rows);
             }
-        };
-        if let Some((shard, rows)) = found {
-            self.begin_collection(turn, shard, rows);
         }
+        if !self.maintenance.collection.has(RoundKind::EmptySlots) {
+            self.collect_empty_slots(turn)?;
+        }
+        Ok(())
     }
 
     fn begin_collection(&mut self, turn: &mut Turn<'_>, shard: ShardId, rows: DeletedRows) {
@@ -180,20 +218,33 @@ impl Replica {
             let Ok(slot) = self.load_slot(turn, &row) else {
                 continue;
             };
+            // An empty slot is collected first, in a round of its own.
+            let is_empty = record.retired
+                && self.writes_format_4()
+                && slot.value.as_ref().is_some_and(|it| it.state.is_none());
+            if serves && (self.has_locks(&slot) || is_empty) {
+                continue;
+            }
             if !holds_deletion(&slot, Some(&record)) {
                 unsettled.push(row);
                 continue;
             }
             promised = promised.max(slot.promised);
+            let missing = self.missing_vote(turn, &row, &record);
             tombstones.push(Tombstone {
                 row,
                 state: record.state.digest(),
-                accepted: slot.accepted,
+                accepted: missing.unwrap_or(slot.accepted),
             });
         }
-        self.absorb_deletions(turn, unsettled);
+        let search = &self.maintenance.collection.search;
+        let kind = match search.is_at_internal_rows(shard) {
+            true => RoundKind::InternalRows,
+            false => RoundKind::Tombstones,
+        };
+        self.absorb_deletions(turn, kind, unsettled);
         if !tombstones.is_empty() {
-            self.begin_round(turn, shard, tombstones, promised);
+            self.begin_round(turn, kind, shard, tombstones, promised);
         }
     }
 
@@ -201,25 +252,28 @@ impl Replica {
     /// recent collection may still raise the peer's watermark. The caller tries again as long as the difference lasts.
     pub(crate) fn align_watermarks(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let ends_ms = self.retired_in(shard).ms().saturating_add(COLLECT_ROUND_MS);
-        if self.maintenance.collection.round.is_none()
+        if !self.maintenance.collection.has(RoundKind::Tombstones)
             && self.votes()
             && self.may_collect(turn.now, shard)
             && !self.rules.broken(Mutant::WatermarksNotAligned)
             && ends_ms < self.clock.moment(turn.now).ms()
         {
-            self.begin_round(turn, shard, Vec::new(), Ballot::ZERO);
+            self.begin_round(turn, RoundKind::Tombstones, shard, Vec::new(), Ballot::ZERO);
         }
     }
 
-    fn begin_round(
+    pub(super) fn begin_round(
         &mut self,
         turn: &mut Turn<'_>,
+        kind: RoundKind,
         shard: ShardId,
         tombstones: Vec<Tombstone>,
         promised: Ballot,
     ) {
         let now = turn.now.monotonic;
+        let number = self.fresh_round();
         let mut round = CollectionRound {
+            kind,
             awaited: self.others_of(shard),
             same: vec![true; tombstones.len()],
             began_empty: tombstones.is_empty(),
@@ -229,7 +283,7 @@ impl Replica {
             until: now + Duration::from_millis(COLLECT_ROUND_MS),
             ask: Collect {
                 shard,
-                round: self.fresh_round(),
+                round: number,
                 step: Step::Agree,
                 moment: self.clock.read(turn.now),
                 rows: tombstones,
@@ -239,8 +293,9 @@ impl Replica {
             },
         };
         round.learn_logged(&self.logged_in(shard));
-        self.maintenance.collection.round = Some(round);
-        self.send_collect_requests(turn);
+        self.cover_missing_votes(turn, &round.ask);
+        self.maintenance.collection.rounds.insert(number, round);
+        self.send_collect_requests(turn, number);
     }
 
     fn starts_in(&self, shard: ShardId) -> Vec<u64> {
@@ -275,28 +330,46 @@ impl Replica {
 
     /// Runs a Paxos round for rows that were deleted at the `eventual` level. The accepted value in a row's slot must include such a
     /// deletion before the tombstone can be collected.
-    fn absorb_deletions(&mut self, turn: &mut Turn<'_>, rows: Vec<Row>) {
-        for row in rows.into_iter().take(self.batches.absorbed_rows) {
+    fn absorb_deletions(&mut self, turn: &mut Turn<'_>, kind: RoundKind, rows: Vec<Row>) {
+        // The proposal of an empty value is cheap, because it needs no log entry.
+        let is_empty = kind == RoundKind::EmptySlots;
+        let limit = if is_empty {
+            rows.len()
+        } else {
+            self.batches.absorbed_rows
+        };
+        for row in rows.into_iter().take(limit) {
             let retired = |record: Record| record.retired;
-            let is_retired = self
-                .record(turn, &row)
-                .is_ok_and(|it| it.is_none_or(retired));
+            let is_retired = !is_empty
+                && self
+                    .record(turn, &row)
+                    .is_ok_and(|it| it.is_none_or(retired));
             if !is_retired && !self.strong.coordinates(&row) && self.serves(row.shard()) {
-                self.maintenance.collection.search.votes_fixed = true;
+                self.note_votes_fixed(turn, kind);
                 self.propose_row(turn, row);
             }
         }
     }
 
+    /// Records that another round for the same rows may succeed soon.
+    fn note_votes_fixed(&mut self, turn: &Turn<'_>, kind: RoundKind) {
+        let collection = &mut self.maintenance.collection;
+        match kind {
+            RoundKind::Tombstones => collection.search.votes_fixed = true,
+            RoundKind::EmptySlots => collection.empty_slots.delay_retry(turn.now.monotonic),
+            RoundKind::InternalRows => {}
+        }
+    }
+
     /// Sends this phase's request to the replicas that have not responded. Advances to the next phase once all have.
-    fn send_collect_requests(&mut self, turn: &mut Turn<'_>) {
+    fn send_collect_requests(&mut self, turn: &mut Turn<'_>, number: u64) {
         let now = turn.now.monotonic;
-        let Some(round) = &mut self.maintenance.collection.round else {
+        let Some(round) = self.maintenance.collection.rounds.get_mut(&number) else {
             return;
         };
         round.again_at = now + Duration::from_millis(COLLECT_AGAIN_MS);
         if round.awaited.is_empty() {
-            return self.next_step(turn);
+            return self.next_step(turn, number);
         }
         let (awaited, ask) = (round.awaited.clone(), round.ask.clone());
         for node in awaited {
@@ -306,7 +379,7 @@ impl Replica {
 
     /// Handles a replica's response in the current phase.
     pub(crate) fn on_collected(&mut self, turn: &mut Turn<'_>, from: NodeId, answer: Collected) {
-        let Some(round) = &mut self.maintenance.collection.round else {
+        let Some(round) = self.maintenance.collection.rounds.get_mut(&answer.round) else {
             return;
         };
         let asked = (round.ask.shard, round.ask.round, round.ask.step);
@@ -334,33 +407,42 @@ impl Replica {
                 Finding::Ahead => ahead.push(row.clone()),
             }
         }
-        let done = round.awaited.is_empty();
+        let (done, kind) = (round.awaited.is_empty(), round.kind);
         let mut room = PULL_BYTES_MAX;
-        for row in behind.into_iter().take(self.batches.absorbed_rows) {
-            self.send_accepted(turn, from, row, &mut room);
+        for row in behind {
+            self.send_accepted(turn, kind, from, row, &mut room);
         }
-        self.propose_again(turn, ahead);
+        self.propose_again(turn, kind, ahead);
         if done {
-            self.next_step(turn);
+            self.next_step(turn, answer.round);
         }
     }
 
     /// Starts a new proposal for each row for which a voter has a higher ballot than the leader sent in its request. If the leader
     /// has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could answer each other's proposals
     /// with new proposals, and never agree.
-    fn propose_again(&mut self, turn: &mut Turn<'_>, asked: Vec<Tombstone>) {
+    fn propose_again(&mut self, turn: &mut Turn<'_>, kind: RoundKind, asked: Vec<Tombstone>) {
         let duels = self.rules.broken(Mutant::LeadersDuel);
         let has_moved = |asked: &Tombstone| {
             let slot = self.load_slot(turn, &asked.row);
             slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
         };
         let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
-        self.maintenance.collection.search.votes_fixed |= !moved.is_empty();
-        self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
+        if !moved.is_empty() {
+            self.note_votes_fixed(turn, kind);
+        }
+        self.absorb_deletions(turn, kind, same.into_iter().map(|it| it.row).collect());
     }
 
     /// Sends a deletion that other voters have accepted to a voter that missed it. This repeats the original proposer's accept request.
-    fn send_accepted(&mut self, turn: &mut Turn<'_>, to: NodeId, row: Row, room: &mut usize) {
+    fn send_accepted(
+        &mut self,
+        turn: &mut Turn<'_>,
+        kind: RoundKind,
+        to: NodeId,
+        row: Row,
+        room: &mut usize,
+    ) {
         let Ok(Slot {
             accepted,
             value: Some(value),
@@ -372,21 +454,20 @@ impl Replica {
         if *room == 0 {
             return;
         }
-        let bytes = value.state.as_ref().and_then(State::bytes);
-        *room = room.saturating_sub(bytes.map_or(0, Bytes::len));
+        *room = room.saturating_sub(value.estimated_bytes());
         let accept = Message::Accept {
             vote: self.vote(&row, 0),
             ballot: accepted,
             value,
             next: None,
         };
-        self.maintenance.collection.search.votes_fixed = true;
+        self.note_votes_fixed(turn, kind);
         self.send(turn, to, accept);
     }
 
     /// Advances to the next phase, after all replicas have responded.
-    fn next_step(&mut self, turn: &mut Turn<'_>) {
-        let Some(mut round) = self.maintenance.collection.round.take() else {
+    fn next_step(&mut self, turn: &mut Turn<'_>, number: u64) {
+        let Some(mut round) = self.maintenance.collection.rounds.remove(&number) else {
             return;
         };
         let shard = round.ask.shard;
@@ -403,13 +484,13 @@ impl Replica {
             round.ask.logged = std::mem::take(&mut round.logged).into_iter().collect();
             round.awaited = self.others_of(shard);
             if round.ask.step == Step::Retire && !round.awaited.is_empty() {
-                self.maintenance.collection.round = Some(round);
-                return self.send_collect_requests(turn);
+                self.maintenance.collection.rounds.insert(number, round);
+                return self.send_collect_requests(turn, number);
             }
         }
         if !self.has_all(&round.ask) {
             // All other replicas have responded, but this replica still lacks log entries. Keep the round, so that the timer retries it.
-            self.maintenance.collection.round = Some(round);
+            self.maintenance.collection.rounds.insert(number, round);
             return;
         }
         let Some(findings) = self.inspect_all(turn, &round.ask) else {
@@ -424,8 +505,10 @@ impl Replica {
             self.send(turn, node, Message::Collect(round.ask.clone()));
         }
         // There may be more tombstones, so resume the search soon.
-        let soon = Duration::from_millis(COLLECT_STEP_MS);
-        self.schedule_collection(turn.now.monotonic + soon);
+        if round.kind != RoundKind::InternalRows {
+            let soon = Duration::from_millis(COLLECT_STEP_MS);
+            self.schedule_collection(turn.now.monotonic + soon);
+        }
     }
 }
 
@@ -454,6 +537,13 @@ impl Replica {
         }
         if ask.step == Step::Forget {
             return self.forget(turn, &ask);
+        }
+        if ask.step == Step::Agree {
+            self.cover_missing_votes(turn, &ask);
+            let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
+            if ask.rows.last().is_some_and(is_internal) {
+                self.yield_collection(turn.now.monotonic, from, ask.shard);
+            }
         }
         let Some(findings) = self.inspect_all(turn, &ask) else {
             return;
@@ -543,14 +633,21 @@ impl Replica {
         let record = self.record(turn, &tombstone.row)?;
         let slot = self.load_slot(turn, &tombstone.row)?;
         let moment = self.clock.moment(turn.now);
-        let other = |it: &Record| it.state.is_found(moment) || it.state.digest() != tombstone.state;
+        let has_state = tombstone.state != NO_STATE;
+        let other = |it: &Record| match has_state {
+            true => it.state.is_found(moment) || it.state.digest() != tombstone.state,
+            false => !it.retired,
+        };
         // `unlogged` means that the slot has accepted a value whose log entry this replica has not applied. That entry may be in flight, or
         // may have been lost together with the row. The leader then proposes the row again.
         let chosen = record.as_ref().map_or(Ballot::ZERO, |it| it.chosen);
         let unlogged =
             slot.value.as_ref().is_some_and(|it| it.state.is_some()) && chosen < slot.accepted;
         // Dropping the slot would discard the recorded outcomes of requests, so keep a slot that has recent ones.
-        let remembered = turn.now.oldest_kept(self.retention.deleted);
+        let mut remembered = turn.now.oldest_kept(self.retention.deleted);
+        if tombstone.row.is_internal() {
+            remembered = remembered.min(self.request_time_bound(ask));
+        }
         let young = slot
             .value
             .as_ref()
@@ -558,22 +655,32 @@ impl Replica {
         // A proposer whose ballot was promised after the agree phase may still propose the deleted value, so such a row must
         // not be retired.
         let late = ask.step > Step::Agree && slot.promised > ask.promised;
-        // A slot counts as empty even if it has an accepted value without a state, which a failed conditional write to an
-        // absent row leaves behind.
-        let is_empty = slot.value.as_ref().is_none_or(|it| it.state.is_none());
-        let gone = record.as_ref().is_none_or(|it| it.retired) && is_empty && !young;
+        // Before stored format 4, an empty slot is dropped together with a retired row. From then on, it needs a round of its own.
+        let is_ignored =
+            |it: &StrongValue| it.state.is_none() && !it.has_intents() && !self.writes_format_4();
+        let is_absent = record.as_ref().is_none_or(|it| it.retired)
+            && slot.value.as_deref().is_none_or(is_ignored);
+        // An empty slot leaves no retired row. A voter without that slot may never have had it, and must accept it to raise its watermark.
+        let gone = is_absent
+            && !young
+            && (has_state || self.rules.broken(Mutant::EmptySlotNotAcceptedByAll));
+        let missing = record
+            .as_ref()
+            .and_then(|it| self.missing_vote(turn, &tombstone.row, it));
         let is_read_only =
             !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
         let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(ask)) {
             Finding::Other
-        } else if gone || is_read_only {
-            // The row is already retired, or this replica is read-only. In both cases, this replica cannot have reported the deleted value
-            // to a proposer since the agree phase.
+        } else if gone || is_read_only || missing == Some(tombstone.accepted) {
+            // The row is already retired, or this replica is read-only or has never voted on the row. In each case, this replica cannot
+            // have reported the deleted value to a proposer since the agree phase.
             Finding::Same
         } else if late || young {
             Finding::Other
         } else if slot.accepted < tombstone.accepted && slot.promised <= tombstone.accepted {
             Finding::Behind
+        } else if self.has_locks(&slot) {
+            Finding::Other
         } else if unlogged
             || slot.accepted != tombstone.accepted
             || !holds_deletion(&slot, record.as_ref())
@@ -583,6 +690,12 @@ impl Replica {
             Finding::Same
         };
         Ok((finding, slot.promised))
+    }
+
+    /// Whether a slot has intents. Their transaction may be committed, and only the slot records that.
+    fn has_locks(&self, slot: &Slot) -> bool {
+        slot.value.as_ref().is_some_and(|it| it.has_intents())
+            && !self.rules.broken(Mutant::CollectsLockedRow)
     }
 
     /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may hold values

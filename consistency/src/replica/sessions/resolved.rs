@@ -107,6 +107,12 @@ impl Resolved {
         &self.without_quorum
     }
 
+    /// The timestamp of each region's newest applied entry, which can be later than its resolved timestamp.
+    #[doc(hidden)]
+    pub fn applied(&self) -> &Context {
+        &self.applied
+    }
+
     /// Whether there may be an entry between `since` and the resolved timestamps.
     pub fn has_news(&self, since: &Context) -> bool {
         let told = |region| {

@@ -22,13 +22,13 @@ use std::sync::Arc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
-use crate::message::{Delegated, Vote};
+use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::register::proposer::Eventual;
 use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
-use crate::unstable::Message;
+use crate::unstable::{Delegated, Message};
 use crate::version::{Ballot, ShardEpoch};
 
 use crate::replica::Replica;
@@ -398,6 +398,8 @@ impl Replica {
         value: &Arc<StrongValue>,
     ) {
         self.write_accepted(turn, row, ballot, value);
+        self.maintenance.note_accepted(row, value);
+        self.note_intents(turn.now.monotonic, row, value);
         if value.state.is_some() {
             self.strong
                 .unsettled

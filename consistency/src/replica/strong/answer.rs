@@ -2,7 +2,7 @@
 //!
 //! A reply is sent only when a log entry with the chosen value is durable in this region, and the reply's session token
 //! covers that entry. A session that continues at level `session`, on any node, therefore waits for the value that it
-//! has seen. A row that was never written needs no entry.
+//! has seen. A row that was never written needs no entry, and neither does a reply that only takes or reports a lock.
 //!
 //! A session token *covers* an entry if it makes the session's later requests wait for that entry. A *receipt* is the part of a reply that
 //! reports the guarantee achieved and the cost of the request.
@@ -13,56 +13,98 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::configuration::Stage;
-use crate::key::Row;
+use crate::key::{Row, ShardId};
 use crate::limits::LOGGED_LATE_MS;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
-use crate::register::{Outcome, StrongValue};
+use crate::register::StrongValue;
+use crate::register::intent::{IntentAnswer, IntentStep};
 use crate::request::{Level, Path, Receipt};
 use crate::session::Context;
-use crate::unstable::{Answer, Reason, Refusal, Reply};
+use crate::unstable::{Action, Answer, Outcome, Reason, Refusal, Reply};
 use crate::value::Unwritable;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::pending::JobId;
+use crate::replica::pending::{Job, JobId, Requester};
 use crate::replica::replies::{answer_at, bundle_full, overflow, raise, unwritable};
 use crate::replica::shard::{PendingReply, Shard};
 use crate::replica::step::Turn;
 use crate::replica::strong::group::{Group, GroupProposal};
+use crate::replica::strong::intents::{step_answer, step_of};
 
 impl Replica {
-    /// Builds the result of each operation in a chosen batch.
-    pub(crate) fn results(
+    /// Answers the local operations in a chosen batch, and logs the value if one of them has changed or read it.
+    pub(crate) fn answer_batch(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &mut Turn<'_>,
         row: &Row,
         group: &Group,
         proposal: &GroupProposal,
-    ) -> Vec<(JobId, Result<Reply, Refusal>)> {
-        let hlc = self.reply_hlc(turn);
-        let mut results = Vec::new();
-        for (id, outcome) in group.jobs.iter().zip(&proposal.outcomes) {
-            let Some(job) = self.jobs.get(id) else {
+    ) {
+        let (hlc, value) = (self.reply_hlc(turn), &*proposal.value);
+        let (mut results, mut needs_entry) = (Vec::new(), false);
+        for (&id, outcome) in group.jobs.iter().zip(&proposal.outcomes) {
+            let Some(job) = self.jobs.get(&id) else {
+                needs_entry = true;
                 continue;
             };
-            let mut context = job.request.context.clone();
-            context.join(&proposal.value.deps);
-            self.add_expiry_to_token(&mut context, proposal.value.state.as_ref(), proposal.moment);
+            let step = step_of(&job.request.command);
+            let is_locked =
+                *outcome == Outcome::Locked || self.is_locked_read(job, value, proposal.moment);
             let trips = group.round_trips.saturating_add(job.round_trips);
+            if is_locked && step.is_none() {
+                self.wait_for_lock(turn, id, trips);
+                continue;
+            }
+            let mut context = job.request.context.clone();
+            context.join(&value.deps);
+            self.add_expiry_to_token(&mut context, value.state.as_ref(), proposal.moment);
             let mut receipt = self.strong_receipt(row, &proposal.votes, trips, proposal.path);
             (receipt.absorbed, receipt.merged) = (proposal.absorbed, proposal.absorbed);
-            let result = answer(outcome, proposal, &context).map(|answer| Reply {
+            let outcome = if is_locked { &Outcome::Locked } else { outcome };
+            let result = answer(step, outcome, proposal, &context).map(|answer| Reply {
                 answer,
                 level: Level::Strong,
                 context,
                 hlc,
                 receipt,
             });
-            results.push((*id, result));
+            let published = match step {
+                Some(IntentStep::Publish(attempt, _)) => value.intent(*attempt),
+                _ => None,
+            };
+            let is_prepared = step.is_some() && matches!(outcome, Outcome::Done { .. });
+            match (published, result) {
+                (Some(intent), Ok(reply)) => self.publish(turn, id, row, value, intent, reply),
+                (_, result) => {
+                    needs_entry |= !is_locked && !is_prepared;
+                    results.push((id, result));
+                }
+            }
         }
-        results
+        let has_steps = group
+            .operations
+            .iter()
+            .any(|it| matches!(it.action, Action::Intent(_)));
+        if !group.jobs.is_empty() && (!needs_entry || (has_steps && value.state.is_none())) {
+            // A transaction relies on these votes although no entry follows, so this node must notice if a voter loses them.
+            self.store_all_seen(turn);
+        }
+        if needs_entry {
+            return self.answer_with_entry(turn, row, proposal.ballot, value, results);
+        }
+        for (id, result) in results {
+            self.finish(turn, id, result);
+        }
+    }
+
+    /// Whether a job is a client's read that must not return this value, because a transaction may have replaced it.
+    pub(crate) fn is_locked_read(&self, job: &Job, value: &StrongValue, at: Hlc) -> bool {
+        job.request.command.is_read()
+            && job.requester != Requester::Recovery
+            && value.blocks_reads(at, self.rules)
     }
 
     /// Builds the receipt of a strong operation that these votes decided.
@@ -112,6 +154,16 @@ impl Replica {
         is_new.then_some(time)
     }
 
+    /// A replica logs strong values if it serves the shard. In the last rebalancing stage, `moved`, the previous replicas also log values,
+    /// to finish the operations that they have started.
+    pub(crate) fn logs_strong_values(&self, shard: ShardId) -> bool {
+        let writes = |it: &Shard| {
+            it.placement.servers().contains(self.me.node)
+                || it.placement.stage() == Some(Stage::Moved)
+        };
+        self.shards.get(&shard).is_none_or(writes) || self.rules.broken(Mutant::LogsBeforeServing)
+    }
+
     /// Appends a chosen value to the local log, and replies once the entry is durable. The session token of every reply covers the entry.
     pub(crate) fn answer_with_entry(
         &mut self,
@@ -125,14 +177,7 @@ impl Replica {
         if self.mutant_skips_entry(&results) {
             return self.answer_without_entry(turn, value, results);
         }
-        // A replica logs the value if it serves the shard. In the last rebalancing stage, `moved`, the previous replicas also log values,
-        // to finish the operations that they have started.
-        let writes = |it: &Shard| {
-            it.placement.servers().contains(self.me.node)
-                || it.placement.stage() == Some(Stage::Moved)
-        };
-        let logs = self.shards.get(&row.shard()).is_none_or(writes)
-            || self.rules.broken(Mutant::LogsBeforeServing);
+        let logs = self.logs_strong_values(row.shard());
         let Some(state) = value.state.clone().filter(|_| logs) else {
             // A row that was never written needs no entry. A new replica that does not serve the shard yet also logs
             // nothing, and leaves the entry to the voters. It has no clients, and if the rebalancing were rolled back,
@@ -159,6 +204,18 @@ impl Replica {
         };
         #[cfg(feature = "mutants")]
         let hlc = self.mutate_token_time(hlc, value);
+        self.append_and_answer(turn, row, entry, hlc, results);
+    }
+
+    /// Appends an entry, and sends the results with `hlc` in their session tokens once the entry is durable.
+    pub(crate) fn append_and_answer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        entry: Entry,
+        hlc: Hlc,
+        results: Vec<(JobId, Result<Reply, Refusal>)>,
+    ) {
         let waiting = results
             .into_iter()
             .map(|(job, mut result)| {
@@ -188,12 +245,25 @@ pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
 }
 
 fn answer(
+    step: Option<&IntentStep>,
     outcome: &Outcome,
     proposal: &GroupProposal,
     context: &Context,
 ) -> Result<Answer, Refusal> {
     match outcome {
-        Outcome::Read => answer_at(proposal.value.state.as_ref(), proposal.moment),
+        Outcome::Read => match step {
+            None | Some(IntentStep::Read) => {
+                answer_at(proposal.value.state.as_ref(), proposal.moment)
+            }
+            Some(step) => Ok(step_answer(step, &proposal.value)),
+        },
+        Outcome::Locked => Ok(Answer::Intent(IntentAnswer::Locked)),
+        Outcome::Done { etag, .. } if step.is_some() => {
+            Ok(Answer::Intent(IntentAnswer::Prepared(etag.clone())))
+        }
+        Outcome::ConditionFailed { .. } if step.is_some() => {
+            Ok(Answer::Intent(IntentAnswer::Stale))
+        }
         Outcome::Done { etag, total } => Ok(Answer::Written {
             etag: etag.clone(),
             total: *total,

@@ -7,7 +7,7 @@
 //! each ballot serves all waiting batches, and no coordinator starves.
 //!
 //! This file decides only which node proposes, so a wrong decision costs time but not safety. A batch keeps its ID, and
-//! takes effect once regardless of its proposer ([`crate::register::batch`]). If the owner does not respond in time,
+//! takes effect once regardless of its proposer (`register/batches.rs`). If the owner does not respond in time,
 //! the coordinator proposes the batch itself.
 //!
 //! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. A coordinator
@@ -29,9 +29,8 @@ use crate::limits::{
     OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS,
 };
 use crate::message::Vote;
-use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
-use crate::unstable::Message;
+use crate::unstable::{Batch, Combined, Executed, Message};
 use crate::version::Ballot;
 
 use crate::replica::step::Turn;
@@ -444,6 +443,7 @@ impl Replica {
         let Some(mut group) = coordinator.remove_forwarded(asked) else {
             return;
         };
+        self.accept_chosen_intents(turn, row, ballot, &executed.value);
         group.round_trips = group.round_trips.saturating_add(round_trips);
         group.phase = GroupPhase::Accept(GroupProposal {
             ballot,

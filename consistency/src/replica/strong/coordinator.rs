@@ -24,13 +24,14 @@ use crate::message::{Receiver, Vote};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::quorum::Tally;
-use crate::register::batch::recalls_any;
+use crate::register::batches::recalls_any;
+use crate::register::intent::IntentStep;
 use crate::register::proposer::Eventual;
 use crate::register::strong_value::Place;
-use crate::register::{Action, Along, Attempt, Batch, Operation, Promise, StrongValue};
+use crate::register::{Along, Attempt, Promise, StrongValue};
 use crate::request::{Level, Path};
 use crate::topology::{Topology, ValueType};
-use crate::unstable::{Command, Message, Reason, Request};
+use crate::unstable::{Action, Batch, Command, Message, Operation, Reason, Request};
 use crate::version::Ballot;
 
 use crate::replica::admission::ttl_of;
@@ -58,7 +59,9 @@ impl Replica {
         let Some(row) = job.request.command.row().cloned() else {
             return;
         };
-        let (shard, seen) = (row.shard(), job.request.context.newest());
+        let (shard, mut seen) = (row.shard(), job.request.context.newest());
+        // A read that has met a lock is proposed, because it must store a claim.
+        let only_queries = job.request.command.is_read() && job.priority.is_none();
         if job
             .request
             .retry_of
@@ -67,6 +70,18 @@ impl Replica {
             let why = "a retry must use the same consistency level as the first attempt";
             self.refuse(turn, id, Reason::Invalid, why);
             return;
+        }
+        match &job.request.command {
+            Command::Intent(_, IntentStep::Decide { published, .. }) => {
+                seen = seen.max(published.newest())
+            }
+            Command::Intent(_, IntentStep::Publish(attempt, etag)) => {
+                let is_served = self.publish_from_slot(turn, id, &row, *attempt, etag.clone());
+                if is_served {
+                    return;
+                }
+            }
+            _ => {}
         }
         if !self.voters_reachable(turn.now.monotonic, shard) {
             self.refuse(turn, id, Reason::QuorumUnreachable, UNREACHABLE);
@@ -85,10 +100,7 @@ impl Replica {
         {
             return;
         }
-        if matches!(
-            self.jobs.get(&id).map(|j| &j.request.command),
-            Some(Command::Get(_))
-        ) {
+        if only_queries {
             self.begin_read(turn, id, row);
         } else {
             self.enqueue(turn, id, row);
@@ -185,7 +197,13 @@ impl Replica {
         let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
         if let Some(group) = self.strong.group_mut(row).filter(|g| !g.proposed) {
             group.jobs.retain(|id| jobs.contains_key(id));
-            let operation = |id: &JobId| operation_of(topology, &jobs.get(id)?.request, resets);
+            let operation = |id: &JobId| {
+                let job = jobs.get(id)?;
+                Some(Operation {
+                    priority: job.priority,
+                    ..operation_of(topology, &job.request, resets)?
+                })
+            };
             group.operations = group.jobs.iter().filter_map(operation).collect();
         }
     }
@@ -429,7 +447,7 @@ impl Replica {
             self.end_group(turn, row);
             return;
         }
-        base.absorb_all(&batches, self.rules);
+        base.absorb_batches(&batches, self.rules);
         let place = self.place(turn, row, ballot);
         #[cfg(feature = "mutants")]
         let mutation = self.proposal_mutation(row, &base, place);
@@ -438,7 +456,7 @@ impl Replica {
         };
         note_group(turn, &base.value, &batches);
         let absorbed = base.absorbed;
-        let (value, outcomes) = base.propose(&batches, place);
+        let (value, outcomes) = base.apply_batches(&batches, place);
         group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
             value: value.clone(),
@@ -614,10 +632,7 @@ impl Replica {
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
         self.end_attempt(row, group.round, group.round_ends);
         if let GroupPhase::Accept(proposal) = &group.phase {
-            let results = self.results(turn, row, group, proposal);
-            if !group.jobs.is_empty() {
-                self.answer_with_entry(turn, row, proposal.ballot, &proposal.value, results);
-            }
+            self.answer_batch(turn, row, group, proposal);
             self.answer_forwarded_batches(turn, row, group, proposal);
             #[cfg(feature = "mutants")]
             if self.rules.broken(Mutant::ViewJoinedAtCommit) {
@@ -737,6 +752,7 @@ fn payload(command: &Command) -> usize {
         | Command::CompareAndSet(_, _, Some(value))
         | Command::Replace(_, _, Some(value)) => value.len(),
         Command::Alter(_, alteration) => alteration.size(),
+        Command::Intent(_, step) => step.size(),
         _ => 0,
     }
 }
@@ -749,7 +765,8 @@ pub(super) fn operation_of(
     resets: bool,
 ) -> Option<Operation> {
     let action = match &request.command {
-        Command::Get(_) => Action::Read,
+        Command::Get(_) | Command::Intent(_, IntentStep::Read) => Action::Read,
+        Command::Intent(_, step) => Action::Intent(step.clone()),
         Command::Put(_, value) => Action::Put(value.clone()),
         Command::Delete(row) if resets && topology.holds(row) == Some(ValueType::Counter) => {
             Action::RemoveElement
@@ -771,10 +788,10 @@ pub(super) fn operation_of(
         | Command::Scan(_) => return None,
     };
     Some(Operation {
-        action,
         request: request.request_id,
         deps: request.context.clone(),
         ttl: ttl_of(topology, request),
+        ..Operation::new(action)
     })
 }
 

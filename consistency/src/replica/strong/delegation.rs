@@ -1,7 +1,7 @@
 //! Routes and messages for delegation: a strong write in one round trip between regions.
 //!
 //! The coordinator sends a batch of operations along a route of replicas, each of which promises its ballot. The last replica, the
-//! *delegate*, executes the batch, and the replicas accept the result on the way back. [`crate::register::delegation`] explains the
+//! *delegate*, executes the batch, and the replicas accept the result on the way back. `register/route.rs` explains the
 //! protocol. Delegation applies when two regions are a majority, that is, with two or three voting regions. The coordinator picks a route
 //! (a *way* in the code) through its own region and the nearest other region that responds. Only one request and one response cross the
 //! region boundary.
@@ -23,15 +23,14 @@ use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
-use crate::message::{Delegate, Delegated, Vote};
+use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::Voters;
 use crate::register::acceptor::Nack;
-use crate::register::delegation::{Taken, take};
-use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue};
+use crate::register::{Along, Promise, Promises, Slot, StrongValue};
 use crate::request::Path;
-use crate::unstable::Message;
+use crate::unstable::{Batch, Delegate, Delegated, Message, Taken, take_delegated};
 use crate::version::Ballot;
 
 use crate::replica::Replica;
@@ -229,7 +228,7 @@ impl Replica {
         let place = self.place(turn, &group.vote.row, group.ballot);
         let own = (self.me.node, promise_of(slot.clone(), record));
         let back = group.promises.by.clone();
-        match take(
+        match take_delegated(
             &mut slot,
             group.promises,
             own,

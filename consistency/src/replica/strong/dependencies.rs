@@ -231,6 +231,7 @@ impl StrongState {
             proposals: Default::default(),
             reads: Default::default(),
             unsettled: Default::default(),
+            intents: Default::default(),
             dependencies: Dependencies::new(clock_bound, sequence),
             tables: Default::default(),
             #[cfg(feature = "mutants")]

@@ -13,9 +13,9 @@ use crate::port::Family;
 use crate::quorum::{Tally, Voters};
 use crate::record::{Change, Entry, Record};
 use crate::register::strong_value::Place;
-use crate::register::{Base, Batch, Outcome, StrongValue};
+use crate::register::{Base, StrongValue};
 use crate::session::Context;
-use crate::unstable::{Command, Message, Refusal, Reply};
+use crate::unstable::{Batch, Command, Message, Outcome, Refusal, Reply};
 use crate::value::State;
 use crate::version::Ballot;
 
@@ -92,7 +92,7 @@ impl Replica {
             operations: vec![operation],
             eventual: None,
         };
-        let (value, mut outcomes) = base.clone().propose(&[batch], place);
+        let (value, mut outcomes) = base.clone().apply_batches(&[batch], place);
         Some((value, id, outcomes.pop()?))
     }
 

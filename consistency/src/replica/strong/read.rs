@@ -17,14 +17,16 @@ use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::Record;
+use crate::register::intent::IntentAnswer;
 use crate::register::{Decision, ReadAnswer, Reading, StrongValue};
 use crate::request::{Level, Path};
-use crate::unstable::{Message, Reason, Reply};
+use crate::unstable::{Answer, Message, Reason, Reply};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;
 use crate::replica::replies::answer_at;
 use crate::replica::step::Turn;
+use crate::replica::strong::intents::step_of;
 use crate::replica::strong::reach::REGION_GONE;
 use crate::replica::{Replica, Timer};
 
@@ -301,8 +303,13 @@ impl Replica {
         let mut context = job.request.context.clone();
         context.join(&value.deps);
         let trips = read.round_trips.saturating_add(job.round_trips);
+        let is_locked = self.is_locked_read(job, value, read.moment);
+        if is_locked && step_of(&job.request.command).is_none() {
+            return self.wait_for_lock(turn, read.job, trips);
+        }
         self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
         let answer = match answer_at(value.state.as_ref(), read.moment) {
+            _ if is_locked => Answer::Intent(IntentAnswer::Locked),
             Ok(answer) => answer,
             Err(refusal) => {
                 self.finish(turn, read.job, Err(refusal));
@@ -329,6 +336,7 @@ impl Replica {
                 reply.context.join(&self.context_of(&record));
                 self.finish(turn, read.job, Ok(reply));
             }
+            None if is_locked => self.finish(turn, read.job, Ok(reply)),
             None if !self.region_reachable(turn.now.monotonic, read.row.shard()) => {
                 self.refuse(turn, read.job, Reason::QuorumUnreachable, REGION_GONE);
             }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::effect::Note;
-use crate::key::{Row, ShardId};
+use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_SLOTS_MS};
 use crate::mutants::Mutant;
@@ -60,6 +60,11 @@ impl Unsettled {
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
+}
+
+/// Whether a node is a read-only replica of a shard that is not moving.
+pub(super) fn only_reads(shard: &Shard, node: NodeId) -> bool {
+    shard.placement.stage().is_none() && !shard.voters().contains(node)
 }
 
 impl Replica {
@@ -109,10 +114,14 @@ impl Replica {
         value: &Bytes,
     ) -> Result<(), Damaged> {
         let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
+        let is_held = self.shards.contains_key(&row.shard());
+        if is_held && accepted.value.has_intents() {
+            self.note_intents(turn.now.monotonic, &row, &accepted.value);
+        }
+        self.maintenance.note_accepted(&row, &accepted.value);
         // Treat a damaged row as having no chosen value instead of reporting the damage, so that it does not stop this node from voting.
         // The row stays unsettled until it is repaired.
         let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
-        let is_held = self.shards.contains_key(&row.shard());
         if is_held
             && accepted.value.state.is_some()
             && chosen().is_none_or(|it| it < accepted.ballot)
@@ -131,10 +140,13 @@ impl Replica {
         // Stop tracking the rows of shards in which this replica has become read-only. The voters recover the values that it accepted
         // before.
         let (me, shards) = (self.me.node, &self.shards);
-        let only_reads = |it: &Shard| it.placement.stage().is_none() && !it.voters().contains(me);
         if !self.topology.read_only.is_empty() {
             let unsettled = &mut self.strong.unsettled.rows;
-            unsettled.retain(|row, _| !shards.get(&row.shard()).is_some_and(only_reads));
+            unsettled.retain(|row, _| {
+                !shards
+                    .get(&row.shard())
+                    .is_some_and(|it| only_reads(it, me))
+            });
         }
         let now = turn.now.monotonic;
         // Each replica waits for a different time, so that usually only one of them does the work.

@@ -8,14 +8,17 @@ use crate::clock::Hlc;
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
-    Append, Delegate, Delegated, Handover, Heartbeat, Page, Readmit, Repair, Run, SealStep,
-    Sealing, Snapshot, Transfer, Vote,
+    Append, Handover, Heartbeat, Page, Readmit, Repair, Run, SealStep, Sealing, Snapshot, Transfer,
+    Vote,
 };
-use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
+use crate::register::{Promise, Promises, ReadAnswer};
 use crate::request::Level;
 use crate::roster::Decree;
 use crate::tombstone::{Collect, Collected, Step};
-use crate::unstable::{Command, Envelope, History, HistoryPage, Message, Reason, Refusal, Request};
+use crate::unstable::{
+    Batch, Combined, Command, Delegate, Delegated, Envelope, Executed, History, HistoryPage,
+    Message, Reason, Refusal, Request,
+};
 use crate::version::{Ballot, Origin, ShardEpoch};
 use bytes::Bytes;
 

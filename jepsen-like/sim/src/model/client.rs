@@ -3,9 +3,10 @@
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::record::RequestId;
-use hansa_consistency::register::{Action as Does, Expect, Operation, Outcome, StrongValue};
+use hansa_consistency::register::{Expect, StrongValue};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Action as Does, Operation, Outcome};
 
 use super::calls::{Action, Call, Condition, EVENTUAL_MAX, NEVER, ObservedRow, Reply, Version};
 use super::logs::bytes_of;
@@ -132,10 +133,9 @@ impl World {
             issued,
         };
         let operation = Operation {
-            action: does(action, index as Version + 1, &session.seen.1),
             request: (action != Action::Read).then_some(request),
             deps: session.context.clone(),
-            ttl: None,
+            ..Operation::new(does(action, index as Version + 1, &session.seen.1))
         };
         self.history.calls.push(Call {
             client,
@@ -222,6 +222,7 @@ impl World {
             Outcome::Read => value.etag(),
             Outcome::Done { etag, .. } | Outcome::ConditionFailed { etag } => etag.clone(),
             Outcome::Unknown
+            | Outcome::Locked
             | Outcome::Overflow
             | Outcome::TooManySiblings
             | Outcome::BundleFull => return None,

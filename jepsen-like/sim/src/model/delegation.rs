@@ -5,10 +5,10 @@
 //! through five regions.
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Delegate, Delegated, Vote};
+use hansa_consistency::message::Vote;
 use hansa_consistency::mutants::Mutant;
-use hansa_consistency::register::delegation::{Taken, take};
 use hansa_consistency::register::{Along, Promise, Promises};
+use hansa_consistency::unstable::{Delegate, Delegated, Taken, take_delegated};
 use hansa_consistency::version::Ballot;
 
 use super::combining::Batches;
@@ -116,7 +116,7 @@ impl World {
         let mut slot = self.nodes[at].slot.clone();
         let own = (NodeId(at as u16), own);
         let back = group.promises.by.clone();
-        match take(
+        match take_delegated(
             &mut slot,
             group.promises,
             own,

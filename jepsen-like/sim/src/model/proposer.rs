@@ -9,11 +9,10 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Mutant;
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{
-    Action, Along, Attempt, Base, Batch, Kept, Outcome, Promise, StrongValue, Watermark,
-};
+use hansa_consistency::register::{Along, Attempt, Base, Kept, Promise, StrongValue, Watermark};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Action, Batch, Outcome};
 use hansa_consistency::version::Ballot;
 
 use super::calls::Version;
@@ -299,7 +298,7 @@ impl World {
         group.proposed = true;
         let calls = group.calls.clone();
         let all = self.batches(at);
-        base.absorb_all(&all.batches, self.rules);
+        base.absorb_batches(&all.batches, self.rules);
         let answers_early = self.rules.broken(Mutant::CasFalseAfterPrepare) && !base.settled;
         let second = self.second_proposal(at, ballot, &base);
         let mut proposal = self.apply(at, ballot, base, all);
@@ -332,7 +331,7 @@ impl World {
         let Batches { batches, calls } = all;
         let place = self.place(at, ballot);
         let parent = base.accepted;
-        let (value, outcomes) = base.propose(&batches, place);
+        let (value, outcomes) = base.apply_batches(&batches, place);
         self.trace.note(self.now, (b'P', at, ballot, &calls), || {
             let (ballot, parent) = (short(ballot), short(parent));
             let value = describe_value(Some(&value));

@@ -2,10 +2,11 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
+use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{Action as Does, Batch, Operation, Outcome, StrongValue};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Action as Does, Batch, Operation, Outcome};
 use hansa_consistency::version::{Ballot, Dot, Origin};
 
 use super::calls::{Action, Call, EventualWrite, History, ObservedRow, Reply};
@@ -112,14 +113,12 @@ fn search_accepts_only_linearizable_histories() {
 
 fn operation(session: u64, seq: u32, issued: u64) -> Operation {
     Operation {
-        action: Does::Increment(1),
         request: Some(RequestId {
             session,
             seq,
             issued: Hlc(issued),
         }),
-        deps: Context::new(),
-        ttl: None,
+        ..Operation::new(Does::Increment(1))
     }
 }
 
@@ -149,7 +148,7 @@ fn earlier_request_of_an_evicted_session_stays_unknown() {
             operations: vec![operation],
             eventual: None,
         };
-        value.apply_group(&batch, 0, place).pop()
+        value.apply_batch(&batch, 0, place).pop()
     };
     apply(1, operation(1, 1, 9));
     apply(2, operation(1, 2, 3));

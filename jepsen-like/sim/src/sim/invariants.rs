@@ -1,7 +1,8 @@
 //! Protocol invariants that clients cannot observe, checked on every outgoing message and every durable vote.
 //!
 //! - S1: the cluster has at most one value per row and ballot.
-//! - S7: an eventual or session read never shows a strong write that was not chosen.
+//! - S7: an eventual or session read never shows a strong write that was not chosen. For the write of a transaction, invariant T1 of
+//!   `transactions.rs` applies instead.
 //! - H1: a hybrid clock never exceeds, by more than the bound, the furthest that its own wall clock or a majority of
 //!   wall clocks has been ahead. One wrong clock therefore cannot advance the others. Clocks that were ahead within two
 //!   seconds of each other count as ahead at the same time.
@@ -18,13 +19,14 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{NodeId, Row, ShardId};
-use hansa_consistency::message::Delegated;
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Envelope, Message};
+use hansa_consistency::unstable::{Delegated, Envelope, Message};
 use hansa_consistency::version::{Ballot, Origin, Seq};
+
+use super::transactions::Ledger;
 
 /// The observed value and votes of one ballot. A vote may become durable before its proposal is observed.
 #[derive(Debug, Default)]
@@ -43,6 +45,7 @@ pub struct Invariants {
     configurations: BTreeMap<u64, Arc<Configuration>>,
     /// The earlier topologies. A value that a quorum of any of them accepted may also be chosen.
     earlier: Vec<Arc<Topology>>,
+    pub(super) transactions: Ledger,
     violations: Vec<String>,
 }
 
@@ -109,6 +112,9 @@ impl Invariants {
         value.encode_without_request_ids(&mut out);
         let digest = xxhash_rust::xxh3::xxh3_128(&out.finish());
         let proposal = self.proposals.entry((row.clone(), ballot)).or_default();
+        if proposal.value.is_none() {
+            self.transactions.proposed(row, ballot, value);
+        }
         let known = proposal.value.get_or_insert_with(|| (digest, value.etag()));
         if known.0 != digest {
             self.violations.push(format!(
@@ -152,6 +158,7 @@ impl Invariants {
         };
         let is_quorum = self.is_quorum(topology, row.shard(), &proposal.votes);
         if let Some((_, etag)) = proposal.value.as_ref().filter(|_| is_quorum) {
+            self.transactions.chosen(row, ballot);
             self.chosen
                 .entry(row.clone())
                 .or_default()
@@ -178,6 +185,10 @@ impl Invariants {
         // Byte 12 of a register's etag is 0 for a strong write and 1 for an eventual write.
         let strong = etag.len() > 12 && etag[12] == 0;
         if strong
+            && self
+                .transactions
+                .check_version(row, etag, "shown")
+                .is_none()
             && !self
                 .chosen
                 .get(row)

@@ -16,7 +16,7 @@ use crate::key::NodeId;
 use crate::mutants::Mutant;
 use crate::quorum::Voters;
 use crate::register::acceptor::{Nack, Slot};
-use crate::register::batch::{Batch, Executed, recalls_any};
+use crate::register::batches::{Batch, Executed, recalls_any};
 use crate::register::proposer::{Base, Promise};
 use crate::register::strong_value::Place;
 use crate::version::Ballot;
@@ -55,7 +55,7 @@ impl Promises {
 ///
 /// # Errors
 /// [`Nack`] if an equal or higher ballot was promised. The slot is then unchanged.
-pub fn take(
+pub fn take_delegated(
     slot: &mut Slot,
     mut promises: Promises,
     own: (NodeId, Promise),
@@ -81,9 +81,9 @@ pub fn take(
         return Ok(Taken::Promised(promises));
     }
     let mut base = Base::of(promises.joined, false, rules);
-    base.absorb_all(batches, rules);
+    base.absorb_batches(batches, rules);
     let (absorbed, recalled) = (base.absorbed, recalls_any(&base.value, batches));
-    let (value, outcomes) = base.propose(batches, place);
+    let (value, outcomes) = base.apply_batches(batches, place);
     promised.accept(place.ballot, &value, rules)?;
     debug_assert!(
         (slot.promised < place.ballot && promised.accepted == place.ballot) || rules.has_mutant(),
@@ -107,8 +107,8 @@ mod tests {
     use crate::clock::Hlc;
     use crate::key::RegionId;
     use crate::mutants::Rules;
-    use crate::register::{Action, Expect, Operation, Outcome, Watermark};
-    use crate::session::Context;
+    use crate::register::operation::{Action, Operation, Outcome};
+    use crate::register::{Expect, Watermark};
     use crate::topology::ValueType;
     use crate::version::Origin;
 
@@ -137,12 +137,7 @@ mod tests {
     }
 
     fn put(value: &'static str) -> Operation {
-        Operation {
-            action: Action::Put(Bytes::from_static(value.as_bytes())),
-            request: None,
-            deps: Context::new(),
-            ttl: None,
-        }
+        Operation::new(Action::Put(Bytes::from_static(value.as_bytes())))
     }
 
     fn batch(n: u64, what: &[Operation]) -> Batch {
@@ -171,7 +166,7 @@ mod tests {
     ) -> Result<Executed, Nack> {
         let requester = Promises::of(NodeId(0), promise(requester));
         let own = (NodeId(1), promise(slot));
-        match take(
+        match take_delegated(
             slot,
             requester,
             own,
@@ -227,7 +222,7 @@ mod tests {
         for node in [1, 3] {
             let own = (NodeId(node), promise(&slots[usize::from(node)]));
             let slot = &mut slots[usize::from(node)];
-            let taken = take(slot, promises, own, &voters, &batches, place(5)).unwrap();
+            let taken = take_delegated(slot, promises, own, &voters, &batches, place(5)).unwrap();
             let Taken::Promised(more) = taken else {
                 panic!("node {node} executed it");
             };
@@ -237,7 +232,7 @@ mod tests {
         assert_eq!(promises.by, [NodeId(0), NodeId(1), NodeId(3)]);
         assert_eq!(promises.joined.accepted, ballot(3));
         let own = (NodeId(4), promise(&slots[4]));
-        let taken = take(&mut slots[4], promises, own, &voters, &batches, place(5));
+        let taken = take_delegated(&mut slots[4], promises, own, &voters, &batches, place(5));
         let Ok(Taken::Executed(executed)) = taken else {
             panic!("{taken:?}");
         };

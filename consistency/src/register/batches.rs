@@ -3,7 +3,7 @@
 //! A *batch* is a list of strong operations on one row that are proposed together. The node that received the operations from clients is
 //! the batch's *coordinator*, or proposer. It can send the batch to two kinds of node:
 //!
-//! * A *delegate* applies the batch under the sender's ballot. See [`super::delegation`].
+//! * A *delegate* applies the batch under the sender's ballot. See `route.rs`.
 //! * The coordinator whose ballots win a contended row *combines* the batch with others under its own next ballot (flat
 //!   combining, Hendler et al. 2010).
 //!
@@ -18,8 +18,9 @@ use std::sync::Arc;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::NodeId;
+use crate::register::operation::{Operation, Outcome};
 use crate::register::proposer::Eventual;
-use crate::register::strong_value::{Operation, Outcome, StrongValue, put_each};
+use crate::register::strong_value::{StrongValue, put_each};
 use crate::version::Origin;
 
 /// A batch as its coordinator sends it to another node.
@@ -74,8 +75,8 @@ pub struct Combined {
 }
 
 /// Whether any of these batches contains a retried request whose outcome is recorded in `value`.
-pub fn recalls_any(value: &StrongValue, batches: &[Batch]) -> bool {
-    let recalls = |batch: &Batch| value.recalls_any(&batch.operations);
+pub(crate) fn recalls_any(value: &StrongValue, batches: &[Batch]) -> bool {
+    let recalls = |batch: &Batch| value.has_outcome_of_any(&batch.operations);
     batches.iter().any(recalls)
 }
 
@@ -97,9 +98,6 @@ impl Encode for Batch {
         })
     }
 }
-
-#[doc(hidden)]
-pub use {Batch as Errand, Batches as Errands};
 
 impl Encode for Batches {
     fn encode(&self, out: &mut Encoder) {
@@ -177,7 +175,8 @@ mod tests {
 
     use super::*;
     use crate::record::RequestId;
-    use crate::register::{Action, Expect};
+    use crate::register::Expect;
+    use crate::register::operation::Action;
     use crate::session::Context;
     use crate::value::State;
     use crate::version::{Ballot, Stamp, Tag};
@@ -185,14 +184,13 @@ mod tests {
     #[test]
     fn batches_and_their_results_round_trip() {
         let operation = |action| Operation {
-            action,
             request: Some(RequestId {
                 session: 7,
                 seq: 2,
                 issued: Hlc(3),
             }),
-            deps: Context::new(),
             ttl: Some(Duration::from_secs(30)),
+            ..Operation::new(action)
         };
         let bytes = Bytes::from_static;
         let actions = [

@@ -1,0 +1,39 @@
+//! The limits of transactions (`unstable/transaction.rs`).
+
+/// Items in one transaction. Each item costs two strong operations. DynamoDB has the same limit.
+pub const TRANSACTION_ITEMS_MAX: usize = 100;
+
+/// Bytes of all keys and values in one transaction, as in DynamoDB.
+pub const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+
+/// Milliseconds for which a transaction's record answers retries. It is far longer than any call.
+pub const RECORD_TTL_MS: u64 = 600_000;
+
+/// Intents on one row. Every message about the row contains all of them.
+pub(crate) const INTENTS_MAX: usize = 32;
+
+/// Bytes of the values in one row's intents. Intents thus add at most one value of the maximum size to a message.
+pub(crate) const INTENT_BYTES_MAX: usize = super::VALUE_BYTES_MAX;
+
+/// Claims on one row. The oldest are kept, because only they can be next.
+pub(crate) const CLAIMS_MAX: usize = 32;
+
+/// Milliseconds for which a claim lasts. A waiting request renews its claim sooner, and a crashed one delays others by this long.
+pub(crate) const CLAIM_MS: u64 = 2000;
+
+/// Milliseconds for which an acceptor holds the intent of a small transaction before it starts recovery. A live coordinator removes its
+/// intents within about five round trips.
+pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
+
+/// The upper limit of that timeout, in milliseconds, for large transactions and slow links.
+pub(crate) const INTENT_TIMEOUT_MS_MAX: u64 = 20_000;
+
+/// Written bytes that add one millisecond to that timeout. This allows for a link of 4 Mbit/s.
+pub(crate) const INTENT_BYTES_PER_MS: u64 = 512;
+
+/// Milliseconds between two searches for intents that have timed out. Acceptors also wait for different multiples of this time, so that
+/// they do not all start the same recovery at once.
+pub(crate) const INTENT_SEARCH_MS: u64 = 100;
+
+/// Milliseconds by which the pause of a request can grow while it keeps meeting locks. A released row is thus noticed soon.
+pub(crate) const LOCK_BACKOFF_MS_MAX: u64 = 100;

@@ -1,0 +1,360 @@
+//! The steps of a transaction on one row, their answers, and the *intent* with which an attempt locks the row.
+//!
+//! `unstable/transaction.rs` explains the protocol, and `strong_value/locks.rs` applies the steps.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::key::Row;
+use crate::limits::transactions::LOCK_BACKOFF_MS_MAX;
+use crate::record::transaction::{TransactionId, TransactionTag};
+use crate::session::Context;
+use crate::value::State;
+
+/// The rank of a request among those that wait for a row. The lowest goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Priority {
+    /// When the request started.
+    pub since: Hlc,
+    /// A random number that breaks ties.
+    pub number: u64,
+}
+
+/// The mean pause before a request tries a locked row again, after it has waited for `waited` in total.
+pub(crate) fn lock_backoff(round_trip: Duration, waited: Duration) -> Duration {
+    let (least, most) = (
+        Duration::from_millis(1),
+        Duration::from_millis(LOCK_BACKOFF_MS_MAX),
+    );
+    (round_trip / 4).min(most) + (waited / 16).clamp(least, most)
+}
+
+/// Describes the attempt that owns an intent, so that any node can complete the attempt.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Owner {
+    /// The attempt's ID, and the number of rows that it writes in this row's keyspace.
+    pub tag: TransactionTag,
+    /// The row of the transaction's record.
+    pub record: Row,
+    /// The time after which an acceptor that still has the intent starts recovery.
+    pub timeout_ms: u32,
+    /// In the record, all other rows of the attempt. Empty in those rows.
+    pub rows: Vec<Row>,
+}
+
+/// An attempt's lock on a row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Intent {
+    /// The attempt.
+    pub owner: Owner,
+    /// The row's etag when it was prepared.
+    pub found: Bytes,
+    /// The complete new state, or `None` for a *check*, which only keeps the row from changing.
+    pub write: Option<State>,
+    /// Whether the attempt is decided as committed. Only the intent in a record uses this field.
+    pub committed: bool,
+}
+
+impl Intent {
+    /// The etag of the new value, or empty for a check.
+    pub fn etag(&self) -> Bytes {
+        self.write.as_ref().map_or_else(Bytes::new, State::etag)
+    }
+}
+
+/// A request to add an intent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Prepare {
+    /// The attempt.
+    pub owner: Owner,
+    /// The transaction's rank. A rejected prepare leaves a claim with it.
+    pub priority: Priority,
+    /// The etag that the row must have, or `None` if the transaction has not read the row.
+    pub expect: Option<Bytes>,
+    /// The new value, `Some(None)` for a delete, or `None` for a check.
+    pub write: Option<Option<Bytes>>,
+}
+
+/// A strong operation of a transaction on one row. Every step except a prepare can safely be repeated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IntentStep {
+    /// A strong read that reports a lock instead of waiting for it.
+    Read,
+    /// Adds an intent, unless the row is locked or lacks the expected etag. It needs the attempt's request ID.
+    Prepare(Box<Prepare>),
+    /// Reports the attempt's intent, and ensures that a late prepare of the attempt is never applied.
+    Inspect(TransactionId),
+    /// Logs the value of a committed attempt. This needs no other region if the replica's own slot has the intent with this etag. The
+    /// etag is that of the chosen intent, or empty if it is unknown.
+    Publish(TransactionId, Bytes),
+    /// Commits or removes the intent in a record. The first decision is final.
+    Decide {
+        /// The attempt.
+        id: TransactionId,
+        /// The proposed decision.
+        commit: bool,
+        /// The published writes. The session token of a replayed reply includes them.
+        published: Context,
+    },
+    /// Removes an intent.
+    Finish {
+        /// The attempt.
+        id: TransactionId,
+        /// Whether to merge the intent's value into the row.
+        commit: bool,
+        /// The claim that replaces the intent, if the transaction will try again.
+        claim: Option<Priority>,
+    },
+    /// Removes the claim of a transaction that has stopped waiting.
+    Withdraw(Priority),
+}
+
+impl IntentStep {
+    /// The word used in metrics and logs.
+    pub fn name(&self) -> &'static str {
+        match self {
+            IntentStep::Read => "validate",
+            IntentStep::Prepare(_) => "prepare",
+            IntentStep::Inspect(_) => "inspect",
+            IntentStep::Publish(..) => "publish",
+            IntentStep::Decide { .. } => "decide",
+            IntentStep::Finish { .. } => "finish",
+            IntentStep::Withdraw(_) => "withdraw",
+        }
+    }
+
+    /// The value that a prepare writes.
+    pub fn value(&self) -> Option<&Bytes> {
+        match self {
+            IntentStep::Prepare(prepare) => prepare.write.as_ref()?.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// The approximate number of bytes that the step adds to a message.
+    pub fn size(&self) -> usize {
+        let IntentStep::Prepare(prepare) = self else {
+            return 0;
+        };
+        let keys: usize = prepare
+            .owner
+            .rows
+            .iter()
+            .map(|it| it.as_bytes().len())
+            .sum();
+        keys + self.value().map_or(0, Bytes::len)
+    }
+}
+
+/// The answer to an [`IntentStep`]. A successful read gets the answer of an ordinary read instead.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IntentAnswer {
+    /// The prepare succeeded. The etag is that of the new value, or empty for a check.
+    Prepared(Bytes),
+    /// An intent or a claim blocked the read or the prepare.
+    Locked,
+    /// The prepare found another etag.
+    Stale,
+    /// After the step, the row has the attempt's intent.
+    Held {
+        /// See [`Intent::committed`].
+        committed: bool,
+        /// See [`Intent::etag`].
+        etag: Bytes,
+        /// For an inspection, [`Owner::rows`].
+        rows: Vec<Row>,
+    },
+    /// After the step, the row has no intent of the attempt.
+    Absent,
+}
+
+impl IntentAnswer {
+    /// The etag of the intent that the step has added or found, or else empty.
+    pub(crate) fn etag(&self) -> Bytes {
+        match self {
+            IntentAnswer::Prepared(etag) | IntentAnswer::Held { etag, .. } => etag.clone(),
+            IntentAnswer::Locked | IntentAnswer::Stale | IntentAnswer::Absent => Bytes::new(),
+        }
+    }
+}
+
+impl Encode for Priority {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.since);
+        out.number(self.number);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Priority> {
+        Ok(Priority {
+            since: input.get()?,
+            number: input.number("priority")?,
+        })
+    }
+}
+
+impl Encode for Owner {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.tag);
+        out.put(&self.record);
+        out.number(self.timeout_ms.into());
+        out.list(self.rows.iter().cloned());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Owner> {
+        Ok(Owner {
+            tag: input.get()?,
+            record: input.get()?,
+            timeout_ms: input.small("intent timeout")?,
+            rows: input.list("rows")?,
+        })
+    }
+}
+
+impl Encode for Intent {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.owner);
+        out.bytes(&self.found);
+        out.option(self.write.as_ref());
+        out.bool(self.committed);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Intent> {
+        Ok(Intent {
+            owner: input.get()?,
+            found: input.bytes("etag")?,
+            write: input.option()?,
+            committed: input.bool("decision")?,
+        })
+    }
+}
+
+impl Encode for Prepare {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.owner);
+        out.put(&self.priority);
+        out.option(self.expect.as_ref());
+        out.bool(self.write.is_some());
+        if let Some(value) = &self.write {
+            out.option(value.as_ref());
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Prepare> {
+        Ok(Prepare {
+            owner: input.get()?,
+            priority: input.get()?,
+            expect: input.option()?,
+            write: input.bool("write")?.then(|| input.option()).transpose()?,
+        })
+    }
+}
+
+impl Encode for IntentStep {
+    fn encode(&self, out: &mut Encoder) {
+        match self {
+            IntentStep::Read => out.u8(0),
+            IntentStep::Prepare(prepare) => {
+                out.u8(1);
+                out.put(&**prepare);
+            }
+            IntentStep::Inspect(id) => {
+                out.u8(2);
+                out.put(id);
+            }
+            IntentStep::Publish(id, etag) => {
+                out.u8(3);
+                out.put(id);
+                out.bytes(etag);
+            }
+            IntentStep::Decide {
+                id,
+                commit,
+                published,
+            } => {
+                out.u8(4);
+                out.put(id);
+                out.bool(*commit);
+                out.put(published);
+            }
+            IntentStep::Finish { id, commit, claim } => {
+                out.u8(5);
+                out.put(id);
+                out.bool(*commit);
+                out.option(claim.as_ref());
+            }
+            IntentStep::Withdraw(priority) => {
+                out.u8(6);
+                out.put(priority);
+            }
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<IntentStep> {
+        let what = "transaction step";
+        Ok(match input.u8(what)? {
+            0 => IntentStep::Read,
+            1 => IntentStep::Prepare(Box::new(input.get()?)),
+            2 => IntentStep::Inspect(input.get()?),
+            3 => IntentStep::Publish(input.get()?, input.bytes("etag")?),
+            4 => IntentStep::Decide {
+                id: input.get()?,
+                commit: input.bool("decision")?,
+                published: input.get()?,
+            },
+            5 => IntentStep::Finish {
+                id: input.get()?,
+                commit: input.bool("decision")?,
+                claim: input.option()?,
+            },
+            6 => IntentStep::Withdraw(input.get()?),
+            _ => return Err(DecodeError::Malformed { what }),
+        })
+    }
+}
+
+impl Encode for IntentAnswer {
+    fn encode(&self, out: &mut Encoder) {
+        match self {
+            IntentAnswer::Prepared(etag) => {
+                out.u8(0);
+                out.bytes(etag);
+            }
+            IntentAnswer::Locked => out.u8(1),
+            IntentAnswer::Stale => out.u8(2),
+            IntentAnswer::Held {
+                committed,
+                etag,
+                rows,
+            } => {
+                out.u8(3);
+                out.bool(*committed);
+                out.bytes(etag);
+                out.list(rows.iter().cloned());
+            }
+            IntentAnswer::Absent => out.u8(4),
+        }
+    }
+    fn decode(input: &mut Decoder) -> Decoded<IntentAnswer> {
+        let what = "answer to a transaction step";
+        Ok(match input.u8(what)? {
+            0 => IntentAnswer::Prepared(input.bytes("etag")?),
+            1 => IntentAnswer::Locked,
+            2 => IntentAnswer::Stale,
+            3 => IntentAnswer::Held {
+                committed: input.bool("decision")?,
+                etag: input.bytes("etag")?,
+                rows: input.list("rows")?,
+            },
+            4 => IntentAnswer::Absent,
+            _ => return Err(DecodeError::Malformed { what }),
+        })
+    }
+}
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(
+    Priority,
+    Owner,
+    Intent,
+    Prepare,
+    IntentStep,
+    IntentAnswer
+);

@@ -1,0 +1,299 @@
+//! The locks in a strong value, and the effect of a transaction's steps on them.
+//!
+//! An *intent* locks the row for one attempt of a transaction. It blocks all other strong operations, with two exceptions:
+//!
+//! * An intent is *superseded* once the row's state has reached the intent's stamp. Only a committed attempt publishes that stamp, so
+//!   such an intent blocks nothing. It stays until it is finished, because recovery counts it as proof of the prepare.
+//! * A *check*, which writes nothing, lets reads and other checks pass while the row's etag is unchanged.
+//!
+//! A *claim* is the place of a waiting request in the queue for the row. It blocks younger writes and prepares. Only fairness depends on
+//! claims.
+
+use bytes::Bytes;
+
+use super::request_ids::Remembered;
+use super::{Place, StrongValue, put_each};
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::limits::transactions::{CLAIM_MS, CLAIMS_MAX, INTENT_BYTES_MAX, INTENTS_MAX};
+use crate::mutants::{Mutant, Rules};
+use crate::record::transaction::TransactionId;
+use crate::register::intent::{Intent, IntentStep, Prepare, Priority};
+use crate::register::operation::{Action, Operation, Outcome};
+use crate::value::State;
+
+/// The intents and claims of one row.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Locks {
+    intents: Vec<Intent>,
+    /// Sorted by priority.
+    claims: Vec<Claim>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Claim {
+    priority: Priority,
+    until: Hlc,
+    /// Operations on one row do not yield to each other. Otherwise a hot row would keep serving them one at a time after its last
+    /// transaction.
+    is_transaction: bool,
+}
+
+impl Locks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.intents.is_empty() && self.claims.is_empty()
+    }
+
+    /// The claims that go before a request. A request without a priority has not waited yet.
+    fn ahead_of(&self, priority: Option<Priority>) -> impl Iterator<Item = &Claim> {
+        let is_ahead = move |claim: &&Claim| priority.is_none_or(|it| claim.priority < it);
+        self.claims.iter().filter(is_ahead)
+    }
+
+    fn withdraw(&mut self, priority: Priority) {
+        self.claims.retain(|it| it.priority != priority);
+    }
+
+    fn claim(&mut self, priority: Priority, is_transaction: bool, place: Place) {
+        if place.rules.broken(Mutant::NoClaims) {
+            return;
+        }
+        self.withdraw(priority);
+        let claim = Claim {
+            priority,
+            until: place.hlc.plus_ms(CLAIM_MS),
+            is_transaction,
+        };
+        let at = self.claims.partition_point(|it| it.priority < priority);
+        self.claims.insert(at, claim);
+        self.claims.truncate(CLAIMS_MAX);
+    }
+
+    fn has_capacity(&self, bytes: usize) -> bool {
+        let writes = self.intents.iter().filter_map(|it| it.write.as_ref());
+        let held: usize = writes.map(State::size).sum();
+        self.intents.len() < INTENTS_MAX && held + bytes <= INTENT_BYTES_MAX
+    }
+
+    fn position(&self, id: TransactionId) -> Option<usize> {
+        self.intents.iter().position(|it| it.owner.tag.id == id)
+    }
+}
+
+fn is_superseded(intent: &Intent, state: Option<&State>) -> bool {
+    let stamp = intent.write.as_ref().and_then(State::stamp);
+    stamp.is_some() && state.and_then(State::stamp) >= stamp
+}
+
+impl StrongValue {
+    /// The intents of the transactions that have locked the row and have not finished.
+    #[doc(hidden)]
+    pub fn intents(&self) -> &[Intent] {
+        &self.locks.intents
+    }
+
+    pub(crate) fn has_intents(&self) -> bool {
+        !self.intents().is_empty()
+    }
+
+    pub(crate) fn intent(&self, id: TransactionId) -> Option<&Intent> {
+        self.intents().get(self.locks.position(id)?)
+    }
+
+    /// Whether a strong read at this time must wait for a transaction.
+    pub(crate) fn blocks_reads(&self, at: Hlc, rules: Rules) -> bool {
+        self.is_locked(false, at, rules) && !rules.broken(Mutant::ReadIgnoresIntent)
+    }
+
+    fn is_locked(&self, writes: bool, at: Hlc, rules: Rules) -> bool {
+        self.intents().iter().any(|intent| match intent.write {
+            Some(_) => !is_superseded(intent, self.state.as_ref()),
+            None if rules.broken(Mutant::CheckDoesNotLock) => false,
+            None if rules.broken(Mutant::ChangedRowPassesCheck) => writes,
+            None => writes || intent.found != self.etag_at(at),
+        })
+    }
+
+    /// Removes the claims that their requests have not renewed.
+    pub(super) fn expire_claims(&mut self, place: Place) {
+        self.locks.claims.retain(|it| it.until > place.hlc);
+        if place.rules.broken(Mutant::SupersededIntentDropped) {
+            let stays = |it: &Intent| it.committed || !is_superseded(it, self.state.as_ref());
+            self.locks.intents.retain(stays);
+        }
+    }
+
+    /// Returns whether a read or write outside a transaction must wait, and renews or removes its claim accordingly.
+    pub(super) fn wait_if_locked(&mut self, operation: &Operation, place: Place) -> bool {
+        let waits = match operation.action {
+            Action::Read => self.blocks_reads(place.hlc, place.rules),
+            _ if place.rules.broken(Mutant::WriteIgnoresIntent) => false,
+            _ => {
+                self.is_locked(true, place.hlc, place.rules)
+                    || self
+                        .locks
+                        .ahead_of(operation.priority)
+                        .any(|it| it.is_transaction)
+            }
+        };
+        match operation.priority {
+            Some(priority) if waits => self.locks.claim(priority, false, place),
+            Some(priority) => self.locks.withdraw(priority),
+            None => {}
+        }
+        waits
+    }
+
+    /// Applies a step of a transaction. Only a prepare has an outcome to record. The other steps are answered from the chosen value,
+    /// like reads.
+    pub(super) fn apply_step(
+        &mut self,
+        step: &IntentStep,
+        operation: &Operation,
+        index: u16,
+        place: Place,
+    ) -> Outcome {
+        match step {
+            IntentStep::Prepare(prepare) => {
+                let outcome = self.prepare(prepare, operation, index, place);
+                let is_prepared = matches!(outcome, Outcome::Done { .. });
+                match is_prepared {
+                    true => self.locks.withdraw(prepare.priority),
+                    false => self.locks.claim(prepare.priority, true, place),
+                }
+                // A rejection must be final, because the coordinator then aborts without a decision in the record.
+                if let Some(id) = operation.request
+                    && (is_prepared || !place.rules.broken(Mutant::RejectionNotRemembered))
+                {
+                    self.remember(id, outcome.clone(), place);
+                }
+                return outcome;
+            }
+            IntentStep::Inspect(id) if !place.rules.broken(Mutant::InspectDoesNotFence) => {
+                self.fence(*id, place);
+            }
+            IntentStep::Read | IntentStep::Inspect(_) | IntentStep::Publish(..) => {}
+            IntentStep::Decide {
+                id,
+                commit,
+                published,
+            } => {
+                self.deps.join(published);
+                self.decide(*id, *commit, place.rules);
+            }
+            IntentStep::Finish { id, commit, claim } => self.finish(*id, *commit, *claim, place),
+            IntentStep::Withdraw(priority) => self.locks.withdraw(*priority),
+        }
+        Outcome::Read
+    }
+
+    fn prepare(
+        &mut self,
+        prepare: &Prepare,
+        operation: &Operation,
+        index: u16,
+        place: Place,
+    ) -> Outcome {
+        let bytes = prepare.write.iter().flatten().map(Bytes::len).sum();
+        if self.locks.ahead_of(Some(prepare.priority)).next().is_some()
+            || self.is_locked(prepare.write.is_some(), place.hlc, place.rules)
+            || !self.locks.has_capacity(bytes)
+        {
+            return Outcome::Locked;
+        }
+        let found = self.etag_at(place.hlc);
+        if prepare.expect.as_ref().is_some_and(|it| *it != found) {
+            return Outcome::ConditionFailed { etag: found };
+        }
+        let write = prepare.write.clone().map(|value| {
+            // Reserving the next version puts the stamp above all eventual writes that have not seen the committed value.
+            self.strong_version = match place.rules.broken(Mutant::VersionNotReserved) {
+                true => self.latest_version(),
+                false => self.next_version(index, place.rules),
+            };
+            self.deps.join(&operation.deps);
+            let tag = prepare.owner.tag.id.number().stamp_tag(place.ballot.origin);
+            self.register_write(value, operation.ttl, self.strong_version, tag, place)
+        });
+        let etag = write.as_ref().map_or_else(Bytes::new, State::etag);
+        self.locks.intents.push(Intent {
+            owner: prepare.owner.clone(),
+            found,
+            write,
+            committed: false,
+        });
+        Outcome::Done { etag, total: 0 }
+    }
+
+    /// Records the request ID that follows the attempt's ID, which makes the attempt's prepare too old to be applied.
+    fn fence(&mut self, attempt: TransactionId, place: Place) {
+        let mut id = attempt.request();
+        id.seq = id.seq.saturating_add(1);
+        match self.dedup.get(id.session).cloned() {
+            Some(known) if known.id.seq >= id.seq => {
+                // The watermark must cover the attempt when this entry is evicted.
+                (id.seq, id.issued) = (known.id.seq, id.issued.max(known.id.issued));
+                self.dedup.insert(Remembered { id, ..known });
+            }
+            _ => self.remember(id, Outcome::Read, place),
+        }
+    }
+
+    fn decide(&mut self, id: TransactionId, commit: bool, rules: Rules) {
+        let Some(at) = self.locks.position(id) else {
+            return;
+        };
+        let intent = &mut self.locks.intents[at];
+        intent.committed = commit || (intent.committed && !rules.broken(Mutant::DecisionNotFinal));
+        if !intent.committed {
+            self.locks.intents.remove(at);
+        } else if let Some(state) = intent.write.clone() {
+            self.merge(state);
+        }
+    }
+
+    fn finish(&mut self, id: TransactionId, commit: bool, claim: Option<Priority>, place: Place) {
+        let Some(at) = self.locks.position(id) else {
+            return;
+        };
+        // The published entry is not enough, because only one region may have stored it.
+        let merges = commit && !place.rules.broken(Mutant::FinishDoesNotMerge);
+        if let Some(state) = self.locks.intents.remove(at).write.filter(|_| merges) {
+            self.merge(state);
+        }
+        if let Some(priority) = claim {
+            self.locks.claim(priority, true, place);
+        }
+    }
+}
+
+impl Encode for Claim {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.priority);
+        out.put(&self.until);
+        out.bool(self.is_transaction);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Claim> {
+        Ok(Claim {
+            priority: input.get()?,
+            until: input.get()?,
+            is_transaction: input.bool("claim")?,
+        })
+    }
+}
+
+impl Encode for Locks {
+    fn encode(&self, out: &mut Encoder) {
+        put_each(out, self.intents.iter());
+        put_each(out, self.claims.iter());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Locks> {
+        Ok(Locks {
+            intents: input.list("intents")?,
+            claims: input.list("claims")?,
+        })
+    }
+}
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(Claim, Locks);

@@ -1,0 +1,305 @@
+//! The replica's part in transactions (`unstable/transaction.rs`): publishing values, waiting for locks, and reporting abandoned intents.
+//!
+//! The list of held intents exists only in memory. After a restart, the scan of the slots in `recovery.rs` rebuilds it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::key::{KeyspaceId, Row, ShardId};
+use crate::limits::transactions::INTENT_SEARCH_MS;
+use crate::mutants::Mutant;
+use crate::record::{Change, Entry};
+use crate::register::StrongValue;
+use crate::register::intent::lock_backoff;
+use crate::request::Level;
+use crate::unstable::transaction::{
+    Abandoned, Intent, IntentAnswer, IntentStep, Priority, TransactionId,
+};
+use crate::unstable::{Answer, Command, Effect, Reason, Reply};
+use crate::version::Ballot;
+
+use crate::replica::pending::{JobId, JobStage};
+use crate::replica::step::Turn;
+use crate::replica::strong::recovery::only_reads;
+use crate::replica::{Replica, Timer};
+
+const CONTENDED: &str = "transactions kept the key locked until the deadline, so nothing was applied; retry, or allow more time";
+
+/// The intents in this acceptor's slots.
+#[derive(Debug, Default)]
+pub(crate) struct HeldIntents {
+    rows: BTreeMap<Row, Vec<HeldIntent>>,
+    has_timer: bool,
+    /// Every value that a slot has held with intents. Only a mutant uses them.
+    #[cfg(feature = "mutants")]
+    former: BTreeMap<(Row, TransactionId), Arc<StrongValue>>,
+}
+
+#[derive(Debug)]
+struct HeldIntent {
+    id: TransactionId,
+    record: Row,
+    timeout: Duration,
+    /// When the intent was accepted, or last reported.
+    since: Duration,
+}
+
+impl HeldIntents {
+    pub(crate) fn forget(&mut self, shard: ShardId) {
+        self.rows.retain(|row, _| row.shard() != shard);
+    }
+}
+
+impl Replica {
+    /// The number of intents that this node holds in each keyspace.
+    #[doc(hidden)]
+    pub fn intents(&self) -> BTreeMap<KeyspaceId, usize> {
+        let mut counts = BTreeMap::new();
+        for (row, intents) in &self.strong.intents.rows {
+            *counts.entry(row.shard().keyspace).or_default() += intents.len();
+        }
+        counts
+    }
+
+    /// Records the intents of a row's accepted value.
+    pub(crate) fn note_intents(&mut self, now: Duration, row: &Row, value: &StrongValue) {
+        let before = self.strong.intents.rows.remove(row).unwrap_or_default();
+        if !value.has_intents() || self.rules.broken(Mutant::IntentsNotRecovered) {
+            return;
+        }
+        let held = |Intent { owner, .. }: &Intent| HeldIntent {
+            id: owner.tag.id,
+            record: owner.record.clone(),
+            timeout: Duration::from_millis(owner.timeout_ms.into()),
+            since: before
+                .iter()
+                .find(|it| it.id == owner.tag.id)
+                .map_or(now, |it| it.since),
+        };
+        let held: Vec<HeldIntent> = value.intents().iter().map(held).collect();
+        #[cfg(feature = "mutants")]
+        if self.rules.broken(Mutant::PublishWithoutIntent) {
+            let former = held
+                .iter()
+                .map(|it| ((row.clone(), it.id), value.clone().into()));
+            self.strong.intents.former.extend(former);
+        }
+        self.strong.intents.rows.insert(row.clone(), held);
+        self.schedule_intent_search(now);
+    }
+
+    fn schedule_intent_search(&mut self, now: Duration) {
+        let intents = &mut self.strong.intents;
+        if !intents.has_timer && !intents.rows.is_empty() {
+            intents.has_timer = true;
+            self.set_timer(
+                now + Duration::from_millis(INTENT_SEARCH_MS),
+                Timer::Intents,
+            );
+        }
+    }
+
+    /// Asks the caller to recover the attempts whose intents have timed out.
+    pub(crate) fn report_abandoned_intents(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        let delay = Duration::from_millis(u64::from(self.me.node.0 % 4) * INTENT_SEARCH_MS);
+        let is_due = |it: &HeldIntent| now >= it.since + it.timeout + delay;
+        let mut attempts: BTreeMap<TransactionId, Abandoned> = BTreeMap::new();
+        let mut rows = std::mem::take(&mut self.strong.intents.rows);
+        // The voters recover the intents that a replica accepted before it became read-only.
+        rows.retain(|row, _| {
+            self.shards
+                .get(&row.shard())
+                .is_some_and(|it| !only_reads(it, self.me.node))
+        });
+        for (row, intents) in &mut rows {
+            let may_recover = || {
+                self.votes() && self.serves(row.shard()) && self.quorum_reachable(now, row.shard())
+            };
+            for intent in intents.iter_mut().filter(|it| is_due(it) && may_recover()) {
+                if attempts.len() >= self.batches.recovered_rows
+                    && !attempts.contains_key(&intent.id)
+                {
+                    continue;
+                }
+                intent.since = now;
+                let attempt = attempts.entry(intent.id).or_insert_with(|| Abandoned {
+                    id: intent.id,
+                    record: intent.record.clone(),
+                    rows: Vec::new(),
+                    timeout: intent.timeout,
+                });
+                attempt.rows.push(row.clone());
+            }
+        }
+        (self.strong.intents.rows, self.strong.intents.has_timer) = (rows, false);
+        for attempt in attempts.into_values() {
+            turn.push_effect(Effect::Recover(attempt));
+        }
+        self.schedule_intent_search(now);
+    }
+
+    /// Serves a publish step if this node's slot has the intent, and returns whether it did.
+    ///
+    /// Without the intent, the row may have been finished, deleted and collected, and the old value would bring it back. The step is then
+    /// proposed, and publishes the intent only if the chosen value has it.
+    pub(crate) fn publish_from_slot(
+        &mut self,
+        turn: &mut Turn<'_>,
+        job: JobId,
+        row: &Row,
+        id: TransactionId,
+        etag: Bytes,
+    ) -> bool {
+        // The proposal reports a damaged slot.
+        let value = self
+            .load_accepted(turn, row)
+            .ok()
+            .flatten()
+            .map(|it| it.value);
+        #[cfg(feature = "mutants")]
+        let value = self
+            .strong
+            .intents
+            .former
+            .get(&(row.clone(), id))
+            .cloned()
+            .or(value);
+        let may_log = self.votes() && self.region_reachable(turn.now.monotonic, row.shard());
+        let Some(value) = value.filter(|_| may_log) else {
+            return false;
+        };
+        // The slot may have an execution of the prepare that was never chosen, and whose stamp differs from the chosen one.
+        let is_chosen =
+            |it: &&Intent| it.etag() == etag || self.rules.broken(Mutant::UnchosenIntentPublished);
+        let Some(intent) = value.intent(id).filter(is_chosen) else {
+            return false;
+        };
+        let mut reply = Reply::new(
+            step_answer(&IntentStep::Publish(id, etag), &value),
+            Level::Strong,
+        );
+        reply.hlc = self.reply_hlc(turn);
+        reply.context = value.deps.clone();
+        reply.receipt.staleness = Some(Duration::ZERO);
+        self.publish(turn, job, row, &value, intent, reply);
+        true
+    }
+
+    /// Appends the state of a committed intent to the local log, and replies once the entry is durable in this region.
+    pub(crate) fn publish(
+        &mut self,
+        turn: &mut Turn<'_>,
+        job: JobId,
+        row: &Row,
+        value: &StrongValue,
+        intent: &Intent,
+        reply: Reply,
+    ) {
+        let Some(state) = intent.write.clone() else {
+            return self.finish(turn, job, Ok(reply));
+        };
+        if !self.logs_strong_values(row.shard()) {
+            let why = "this node has stopped serving the key; retry";
+            return self.refuse(turn, job, Reason::NotHere, why);
+        }
+        self.begun(job);
+        let hlc = self.clock.tick(turn.now);
+        let entry = Entry {
+            hlc,
+            deps: value.deps.clone(),
+            request: None,
+            // No ballot has chosen this state yet. The next strong operation absorbs it like an eventual write.
+            changes: vec![Change {
+                row: row.clone(),
+                state,
+                chosen: Ballot::ZERO,
+            }],
+            extension: intent.owner.tag.extension(),
+        };
+        self.append_and_answer(turn, row, entry, hlc, vec![(job, Ok(reply))]);
+    }
+
+    /// Serves a read or write that met a lock again after a pause, or fails it if the next try might not end before its deadline. From now
+    /// on, the request leaves a claim on the row.
+    pub(crate) fn wait_for_lock(&mut self, turn: &mut Turn<'_>, id: JobId, round_trips: u8) {
+        let Some(shard) = self.jobs.get(&id).map(|it| it.request.command.shard()) else {
+            return;
+        };
+        let (now, clock) = (turn.now.monotonic, self.clock.read(turn.now));
+        let round_trip = self.quorum_round_trip(now, shard);
+        let Some(job) = self.jobs.get_mut(&id) else {
+            return;
+        };
+        let priority = job.priority.get_or_insert_with(|| Priority {
+            since: clock,
+            number: self.random.next(),
+        });
+        let waited = Duration::from_millis(clock.ms().saturating_sub(priority.since.ms()));
+        let pause = self.random.jitter(lock_backoff(round_trip, waited));
+        (job.stage, job.round_trips) = (JobStage::Clean, round_trips);
+        match now + (pause + round_trip) * 2 < job.request.deadline {
+            true => self.set_timer(now + pause, Timer::Locked(id)),
+            false => self.refuse(turn, id, Reason::Contended, CONTENDED),
+        }
+    }
+
+    /// Lets this node's acceptor accept a value with intents that another node has got chosen, as if that node's request had reached it.
+    /// The next publish step then needs no round trip, and finished intents do not time out here.
+    pub(crate) fn accept_chosen_intents(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        ballot: Ballot,
+        value: &Arc<StrongValue>,
+    ) {
+        let is_voter = || {
+            self.votes()
+                && self
+                    .shards
+                    .get(&row.shard())
+                    .is_some_and(|it| it.voters().contains(self.me.node))
+        };
+        if (value.has_intents() || self.strong.intents.rows.contains_key(row))
+            && is_voter()
+            && let Ok(mut slot) = self.load_slot(turn, row)
+            && slot.accept(ballot, value, self.rules) == Ok(true)
+        {
+            self.store_accepted(turn, row, ballot, value);
+        }
+    }
+}
+
+/// The step of a transaction that a command contains.
+pub(super) fn step_of(command: &Command) -> Option<&IntentStep> {
+    match command {
+        Command::Intent(_, step) => Some(step),
+        _ => None,
+    }
+}
+
+/// Reports whether a value has the intent that a step is about.
+pub(super) fn step_answer(step: &IntentStep, value: &StrongValue) -> Answer {
+    let intent = match step {
+        IntentStep::Inspect(id) | IntentStep::Publish(id, _) | IntentStep::Decide { id, .. } => {
+            value.intent(*id)
+        }
+        IntentStep::Read
+        | IntentStep::Prepare(_)
+        | IntentStep::Finish { .. }
+        | IntentStep::Withdraw(_) => None,
+    };
+    Answer::Intent(
+        intent.map_or(IntentAnswer::Absent, |it| IntentAnswer::Held {
+            committed: it.committed,
+            etag: it.etag(),
+            rows: match step {
+                IntentStep::Inspect(_) => it.owner.rows.clone(),
+                _ => Vec::new(),
+            },
+        }),
+    )
+}

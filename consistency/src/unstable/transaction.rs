@@ -1,0 +1,253 @@
+//! Transactions across rows, built from strong operations. The commit rule is CockroachDB's parallel commit (Taft et al., 2020).
+//!
+//! The protocol is written as async functions that do nothing but call a [`Host`], so the node and the simulator run the same code.
+//! `docs/internals/transactions.md` gives the safety argument.
+//!
+//! # Terms
+//!
+//! * A *call* is one request from a client. A client's retry is another call of the same transaction.
+//! * An *attempt* is one try of a call to lock all rows. Its lock on a row is an *intent*.
+//! * The *record* is an internal row that is named after the client's request ID. Each attempt writes the transaction's outcome to it, on
+//!   the condition that it does not exist, so at most one attempt commits. The record's intent lists the other rows.
+//!
+//! # The protocol
+//!
+//! 1. **Read** the record and the rows locally, and evaluate the transaction.
+//! 2. **Prepare** all rows and the record in parallel. The attempt is committed as soon as every prepare has succeeded.
+//! 3. **Publish** the new values in the local region's logs, and reply.
+//! 4. **Decide** in the record, then **finish** the rows, and finish the record last.
+//!
+//! If a prepare is rejected, the coordinator removes its other intents before it tries again, so deadlock is impossible. If it crashes,
+//! an acceptor **inspects** the rows to learn whether all of them were prepared, and completes the attempt.
+//!
+//! # Reading order
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `register/intent.rs`, `register/strong_value/locks.rs` | The steps on one row |
+//! | `coordinator.rs` | Steps 1 and 2, and transactions without writes |
+//! | `completion.rs` | Steps 3 and 4, and recovery |
+//! | `record.rs` | The name and the value of a record |
+//! | `steps.rs` | Sending steps, and combining their receipts |
+//! | `items.rs` | The conditions and changes of the `Transact` API |
+//! | `process.rs` | Running the protocol without an async runtime |
+
+mod completion;
+mod coordinator;
+mod items;
+mod process;
+mod record;
+mod steps;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Reason, Refusal, Reply, Request};
+use crate::clock::Hlc;
+use crate::key::{KeyspaceId, Row};
+use crate::mutants::Rules;
+use crate::record::RequestId;
+use crate::session::Context;
+
+pub use crate::limits::transactions::{
+    RECORD_TTL_MS, TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX,
+};
+pub use crate::record::transaction::{TransactionId, TransactionNumber, TransactionTag};
+pub use crate::register::intent::{Intent, IntentAnswer, IntentStep, Owner, Prepare, Priority};
+pub use completion::{Abandoned, Cleanup, Recovered, recover};
+pub use coordinator::transact;
+pub use items::{Condition, Item, ItemChange, evaluate};
+pub use process::{Next, Process};
+
+/// The node on which a coordinator or a recovery runs.
+pub trait Host: Sync {
+    /// Sends requests concurrently to this node's replica, each exactly once. Returns their results in order.
+    fn send(
+        &self,
+        requests: Vec<Request>,
+    ) -> impl Future<Output = Vec<Result<Reply, Refusal>>> + Send;
+
+    /// Waits for this long.
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send;
+
+    /// The time on the replica's monotonic clock.
+    fn now(&self) -> Duration;
+
+    /// A random number.
+    fn random(&self) -> u64;
+
+    /// Whether the keyspace's data has been deleted. This must be false for a keyspace that this node has not learned of yet.
+    fn is_purged(&self, keyspace: KeyspaceId) -> bool;
+
+    /// The protocol rules in force.
+    fn rules(&self) -> Rules {
+        Rules::default()
+    }
+}
+
+/// The logic of a transaction. It can run several times, also on values that are not a snapshot, so it must have no side effects.
+pub trait Evaluator: Send {
+    /// Computes the verdict from one value for each target. A target that is not read appears as absent. An error ends the call without
+    /// a check that the values are current.
+    fn evaluate(
+        &mut self,
+        values: &[Observed],
+    ) -> impl Future<Output = Result<Verdict, Refusal>> + Send;
+}
+
+impl<F: FnMut(&[Observed]) -> Verdict + Send> Evaluator for F {
+    async fn evaluate(&mut self, values: &[Observed]) -> Result<Verdict, Refusal> {
+        Ok(self(values))
+    }
+}
+
+/// A row of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Target {
+    /// A register, or a register field of a map.
+    pub row: Row,
+    /// Whether the verdict or the reply depends on the row's value.
+    pub reads: bool,
+    /// Whether the verdict may write the row.
+    pub writes: bool,
+}
+
+/// One request from a client to run a transaction.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// 1 to [`TRANSACTION_ITEMS_MAX`] distinct rows.
+    pub targets: Vec<Target>,
+    /// The writes that the client's session has seen.
+    pub context: Context,
+    /// The client's ID for the transaction, which makes a retry safe.
+    pub request_id: Option<RequestId>,
+    /// Whether an earlier call may have had the same request ID.
+    pub may_be_retry: bool,
+    /// The time by which the call must end, on the replica's monotonic clock.
+    pub deadline: Duration,
+    /// The time to live of the record. Only tests change it.
+    pub record_ttl: Duration,
+}
+
+impl Call {
+    /// Creates a call without a session or a request ID.
+    pub fn new(targets: Vec<Target>, deadline: Duration) -> Call {
+        Call {
+            targets,
+            context: Context::new(),
+            request_id: None,
+            may_be_retry: false,
+            deadline,
+            record_ttl: Duration::from_millis(RECORD_TTL_MS),
+        }
+    }
+}
+
+/// The source of the IDs of a coordinator's attempts. A node reuses it for later calls, because each new one takes an entry in the
+/// tables of request IDs of its rows.
+#[derive(Debug, Default)]
+pub struct AttemptIds {
+    session: u64,
+    /// The next unused number, or 0 if there is no session yet.
+    seq: u32,
+}
+
+impl AttemptIds {
+    fn next(&mut self, host: &impl Host, started: Hlc) -> TransactionId {
+        if self.seq == 0 {
+            (self.session, self.seq) = (host.random().max(1), 2);
+        }
+        let (session, seq) = (self.session, self.seq);
+        self.seq = seq.wrapping_add(2);
+        TransactionId {
+            started,
+            session,
+            seq,
+        }
+    }
+}
+
+/// A row as a transaction read it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Observed {
+    /// The value, or `None` if it is absent, deleted or expired.
+    pub value: Option<Bytes>,
+    /// The row's version; empty when it was never written.
+    pub etag: Bytes,
+    /// When the value expires, or [`Hlc::ZERO`] for never.
+    pub expires_at: Hlc,
+}
+
+/// A transaction's write to one row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Write {
+    /// The new value, or `None` for a delete.
+    pub value: Option<Bytes>,
+    /// The value's time to live, or `None` for the keyspace's default.
+    pub ttl: Option<Duration>,
+}
+
+/// The result of evaluating a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// Apply these writes. There is one entry for each target.
+    Commit(Vec<Option<Write>>),
+    /// Write nothing, because of the targets at these positions.
+    Fail(Vec<(usize, Reason)>),
+}
+
+/// A version that a transaction wrote.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Written {
+    /// The value, or `None` for a delete.
+    pub value: Option<Bytes>,
+    /// The row's new version.
+    pub etag: Bytes,
+}
+
+/// The result of a committed transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Committed {
+    /// The level, session context, clock and receipt. Its answer has no meaning.
+    pub reply: Reply,
+    /// The ID in the tags of the writes, or `None` if nothing was written.
+    pub id: Option<TransactionId>,
+    /// Whether an earlier call committed the transaction. If so, `read` and `written` are empty.
+    pub replayed: bool,
+    /// For each target, the value that the last evaluation got.
+    pub read: Vec<Observed>,
+    /// For each target, its new version.
+    pub written: Vec<Option<Written>>,
+}
+
+/// The error of a call.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Failed {
+    /// The reason, and whether the transaction may have been applied.
+    pub refusal: Refusal,
+    /// The targets that failed or stayed locked, in order.
+    pub items: Vec<FailedItem>,
+}
+
+/// A target that made a call fail.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FailedItem {
+    /// The target's position.
+    pub index: usize,
+    /// The reason from the verdict, or [`Reason::Contended`].
+    pub reason: Reason,
+    /// The row, unless it was locked or the outcome comes from an earlier call.
+    pub current: Option<Observed>,
+}
+
+/// The end of a call.
+#[derive(Debug)]
+pub struct Ended {
+    /// The reply to the client.
+    pub result: Result<Committed, Failed>,
+    /// The number of attempts that sent prepares.
+    pub attempts: u32,
+    /// The work that must follow the reply.
+    pub cleanup: Cleanup,
+}

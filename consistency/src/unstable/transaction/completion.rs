@@ -1,0 +1,193 @@
+//! Completes an attempt: publishes its values, decides it and removes its intents.
+//!
+//! The coordinator does this after its prepares. Any other node can do it at any time, also while the coordinator is alive, because every
+//! node reaches the same decision: an attempt commits exactly if all of its prepares succeed, and an inspection makes the result of a
+//! prepare final.
+
+use std::slice::from_ref;
+use std::time::Duration;
+
+use super::steps::Steps;
+use super::{Host, IntentAnswer, IntentStep, Priority, TransactionId};
+use crate::key::Row;
+use crate::limits::DEADLINE_DEFAULT_MS;
+use crate::mutants::Mutant;
+use crate::session::Context;
+use crate::unstable::Refusal;
+
+/// An attempt that has left intents behind.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Abandoned {
+    /// The attempt.
+    pub id: TransactionId,
+    /// The row of its record.
+    pub record: Row,
+    /// Rows that may have its intents. The list need not be complete.
+    pub rows: Vec<Row>,
+    /// The timeout in its intents, which grows with its size.
+    pub timeout: Duration,
+}
+
+impl Abandoned {
+    fn finish(&self, commit: bool) -> IntentStep {
+        IntentStep::Finish {
+            id: self.id,
+            commit,
+            claim: None,
+        }
+    }
+}
+
+/// The result of a recovery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Recovered {
+    /// The attempt is committed.
+    Committed,
+    /// The attempt is aborted, or another node had already completed it.
+    Released,
+}
+
+/// Completes an attempt, and removes its intents.
+///
+/// # Errors
+/// Fails if a step fails repeatedly. The replica then reports the attempt again.
+pub async fn recover(host: &impl Host, attempt: &Abandoned) -> Result<Recovered, Refusal> {
+    background(host, attempt.timeout).recover(attempt).await
+}
+
+/// The steps of work that no client waits for.
+fn background<H: Host>(host: &H, timeout: Duration) -> Steps<'_, H> {
+    Steps::new(
+        host,
+        host.now() + Duration::from_millis(DEADLINE_DEFAULT_MS) + timeout * 2,
+    )
+}
+
+impl<H: Host> Steps<'_, H> {
+    pub(super) async fn recover(&mut self, attempt: &Abandoned) -> Result<Recovered, Refusal> {
+        let inspect = IntentStep::Inspect(attempt.id);
+        let record = self
+            .each(from_ref(&attempt.record), inspect.clone())
+            .await?
+            .pop();
+        let Some(IntentAnswer::Held {
+            committed, rows, ..
+        }) = record
+        else {
+            // A committed attempt finishes its record last, so any intent that remains belongs to an aborted attempt.
+            self.each(&attempt.rows, attempt.finish(false)).await?;
+            return Ok(Recovered::Released);
+        };
+        let found = match committed {
+            true => Vec::new(),
+            false => self.each(&rows, inspect).await?,
+        };
+        let is_prepared =
+            !found.contains(&IntentAnswer::Absent) && !self.broken(Mutant::RecoveryAlwaysAborts);
+        let commit = committed || is_prepared;
+        // Publish even after a decision, because the coordinator's entries may have been lost with its disk.
+        if commit && !self.broken(Mutant::RecoveryDoesNotPublish) {
+            let etags: Vec<_> = found.iter().map(IntentAnswer::etag).collect();
+            self.publish(attempt.id, &rows, &etags).await?;
+        }
+        let whole = Abandoned {
+            rows,
+            ..attempt.clone()
+        };
+        self.conclude(&whole, commit).await
+    }
+
+    /// Stores the decision in the record, removes the intents from all rows, and finally removes the record's own intent.
+    async fn conclude(&mut self, attempt: &Abandoned, commit: bool) -> Result<Recovered, Refusal> {
+        let record = from_ref(&attempt.record);
+        if commit && self.broken(Mutant::FinishBeforeDecide) {
+            self.each(&attempt.rows, attempt.finish(true)).await?;
+        }
+        // A stored context has neither a stage nor a loss mark.
+        let mut published = self.summary.context.clone();
+        published.set_stage(0);
+        published.set_loss_mark(None);
+        let decide = IntentStep::Decide {
+            id: attempt.id,
+            commit,
+            published,
+        };
+        let decided = self.each(record, decide).await?.pop();
+        let has_published = commit;
+        let commit = matches!(
+            decided,
+            Some(IntentAnswer::Held {
+                committed: true,
+                ..
+            })
+        );
+        if commit && !has_published && !self.broken(Mutant::RecoveryDoesNotPublish) {
+            // Another node has committed the attempt since the inspection, and may lose its entries.
+            self.publish(attempt.id, &attempt.rows, &[]).await?;
+        }
+        if self.broken(Mutant::RecordFinishedEarly) {
+            self.each(record, attempt.finish(commit)).await?;
+        }
+        self.each(&attempt.rows, attempt.finish(commit)).await?;
+        if !commit {
+            return Ok(Recovered::Released);
+        }
+        self.each(record, attempt.finish(true)).await?;
+        Ok(Recovered::Committed)
+    }
+}
+
+/// The state of a call's last attempt, whose intents remain.
+#[derive(Debug)]
+pub(super) enum Unfinished {
+    /// The attempt is committed, and this context covers its published values.
+    Published(Context),
+    /// A prepare was rejected.
+    Aborted,
+    /// The attempt needs recovery.
+    InDoubt,
+}
+
+/// The removal of the intents and claims that a call has left. If it does not run, they block other requests until they time out.
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Cleanup {
+    pub(super) attempt: Option<(Abandoned, Unfinished)>,
+    pub(super) claims: Option<(Priority, Vec<Row>)>,
+}
+
+impl Cleanup {
+    /// Whether there is nothing to do.
+    pub fn is_empty(&self) -> bool {
+        self.attempt.is_none() && self.claims.is_none()
+    }
+
+    /// Removes the intents and claims.
+    ///
+    /// # Errors
+    /// Fails if a step fails repeatedly. The acceptors then recover the attempt.
+    pub async fn run(self, host: &impl Host) -> Result<(), Refusal> {
+        let timeout = self
+            .attempt
+            .as_ref()
+            .map_or(Duration::ZERO, |it| it.0.timeout);
+        let mut steps = background(host, timeout);
+        match self.attempt {
+            Some((attempt, Unfinished::Published(context))) => {
+                steps.summary.context = context;
+                steps.conclude(&attempt, true).await?;
+            }
+            Some((attempt, Unfinished::Aborted)) => {
+                steps.each(&attempt.rows, attempt.finish(false)).await?;
+            }
+            Some((attempt, Unfinished::InDoubt)) => {
+                steps.recover(&attempt).await?;
+            }
+            None => {}
+        }
+        if let Some((priority, rows)) = self.claims {
+            steps.each(&rows, IntentStep::Withdraw(priority)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! The conditions and changes of the `Transact` API.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Observed, Target, Verdict, Write};
+use crate::key::Row;
+use crate::unstable::Reason;
+
+/// A condition on a row before the transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// The row has a value, or does not have one.
+    Found(bool),
+    /// The row has this version.
+    Etag(Bytes),
+    /// The row has this value.
+    Value(Bytes),
+    /// The value is a decimal integer that is not below this number. An absent value counts as 0.
+    AtLeast(i64),
+}
+
+/// A change of a row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ItemChange {
+    /// Writes this value.
+    Put(Bytes),
+    /// Deletes the value.
+    Delete,
+    /// Adds to a decimal integer. An absent value counts as 0.
+    Add(i64),
+}
+
+/// One row of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Item {
+    /// The row.
+    pub row: Row,
+    /// The condition, if any.
+    pub condition: Option<Condition>,
+    /// The change, if any.
+    pub change: Option<ItemChange>,
+    /// The time to live of the new value, or `None` for the keyspace's default.
+    pub ttl: Option<Duration>,
+    /// Whether the client wants the row's value.
+    pub read: bool,
+}
+
+impl Item {
+    /// The item's row, and how the item uses it.
+    pub fn target(&self) -> Target {
+        let adds = matches!(self.change, Some(ItemChange::Add(_)));
+        Target {
+            row: self.row.clone(),
+            reads: self.read || self.condition.is_some() || adds,
+            writes: self.change.is_some(),
+        }
+    }
+
+    fn evaluate(&self, current: &Observed) -> Result<Option<Write>, Reason> {
+        let holds = match &self.condition {
+            None => true,
+            Some(Condition::Found(found)) => current.value.is_some() == *found,
+            Some(Condition::Etag(etag)) => current.etag == *etag,
+            Some(Condition::Value(value)) => current.value.as_ref() == Some(value),
+            Some(Condition::AtLeast(least)) => integer(current)? >= *least,
+        };
+        let value = match &self.change {
+            _ if !holds => return Err(Reason::ConditionFailed),
+            None => return Ok(None),
+            Some(ItemChange::Put(value)) => Some(value.clone()),
+            Some(ItemChange::Delete) => None,
+            Some(ItemChange::Add(amount)) => {
+                let sum = integer(current)?.checked_add(*amount);
+                Some(sum.ok_or(Reason::Overflow)?.to_string().into())
+            }
+        };
+        Ok(Some(Write {
+            value,
+            ttl: self.ttl,
+        }))
+    }
+}
+
+fn integer(current: &Observed) -> Result<i64, Reason> {
+    let text = str::from_utf8(current.value.as_deref().unwrap_or(b"0")).ok();
+    text.and_then(|it| it.parse().ok()).ok_or(Reason::WrongType)
+}
+
+/// Evaluates items on the values of their rows.
+pub fn evaluate(items: &[Item], values: &[Observed]) -> Verdict {
+    let (mut writes, mut failed) = (Vec::new(), Vec::new());
+    for (index, (item, current)) in items.iter().zip(values).enumerate() {
+        match item.evaluate(current) {
+            Ok(write) => writes.push(write),
+            Err(reason) => failed.push((index, reason)),
+        }
+    }
+    match failed.is_empty() {
+        true => Verdict::Commit(writes),
+        false => Verdict::Fail(failed),
+    }
+}

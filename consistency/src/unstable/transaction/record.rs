@@ -1,0 +1,107 @@
+//! The name and the value of a transaction's record. Neither depends on the order of the rows, which a retry may change.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{TRANSACTION_ITEMS_MAX, Target, TransactionId, Verdict};
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::key::Row;
+use crate::unstable::{Reason, Refusal};
+
+/// The record of one transaction.
+#[derive(Debug)]
+pub(super) struct TransactionRecord {
+    /// An internal row in the shard of the transaction's lowest row.
+    pub(super) row: Row,
+    /// The positions of the targets, sorted by row.
+    sorted: Vec<usize>,
+    digest: u64,
+}
+
+/// The value of a record.
+#[derive(Debug)]
+struct RecordValue {
+    /// The attempt that committed.
+    id: TransactionId,
+    /// A digest of the rows, which reveals a request ID that was reused for other rows.
+    digest: u64,
+    /// The failed targets, each as its position among the sorted rows and the name of its reason.
+    failed: Vec<(u64, Bytes)>,
+}
+
+impl TransactionRecord {
+    /// Checks the number of rows and that they are distinct, and names the record after a request ID.
+    pub(super) fn new(
+        targets: &[Target],
+        session: u64,
+        seq: u32,
+    ) -> Result<TransactionRecord, Refusal> {
+        let rows: BTreeMap<&Row, usize> = targets.iter().map(|it| &it.row).zip(0..).collect();
+        let is_valid = rows.len() == targets.len() && rows.len() <= TRANSACTION_ITEMS_MAX;
+        let Some(lowest) = rows.keys().next().filter(|_| is_valid) else {
+            let message = format!(
+                "a transaction needs 1 to {TRANSACTION_ITEMS_MAX} items, each for a different row"
+            );
+            return Err(Refusal::not_applied(Reason::Invalid, message));
+        };
+        let name = [
+            &b"\0transaction"[..],
+            &session.to_be_bytes(),
+            &seq.to_be_bytes(),
+        ]
+        .concat();
+        Ok(TransactionRecord {
+            row: Row::internal(lowest.shard(), &name),
+            digest: rows
+                .keys()
+                .fold(session, |seed, row| xxh3_64_with_seed(row.as_bytes(), seed)),
+            sorted: rows.into_values().collect(),
+        })
+    }
+
+    /// The value that an attempt writes.
+    pub(super) fn encode(&self, id: TransactionId, verdict: &Verdict) -> Bytes {
+        let stored = |(index, reason): &(usize, Reason)| {
+            let rank = self.sorted.iter().position(|it| it == index)?;
+            Some((rank as u64, reason.name().into()))
+        };
+        let failed = match verdict {
+            Verdict::Commit(_) => Vec::new(),
+            Verdict::Fail(failed) => failed.iter().filter_map(stored).collect(),
+        };
+        let digest = self.digest;
+        RecordValue { id, digest, failed }.to_record()
+    }
+
+    /// The attempt that wrote this value, and its failed targets. `None` if the value belongs to a transaction on other rows.
+    pub(super) fn decode(&self, value: &Bytes) -> Option<(TransactionId, Vec<(usize, Reason)>)> {
+        let value = RecordValue::from_record(value).ok()?;
+        let target = |(rank, name): &(u64, Bytes)| {
+            let reason = Reason::decode(str::from_utf8(name).ok()?, "")?;
+            Some((*self.sorted.get(*rank as usize)?, reason))
+        };
+        let mut failed: Vec<_> = value.failed.iter().map(target).collect::<Option<_>>()?;
+        failed.sort_unstable();
+        (value.digest == self.digest).then_some((value.id, failed))
+    }
+}
+
+impl Encode for RecordValue {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.id);
+        out.number(self.digest);
+        out.list(self.failed.iter().cloned());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<RecordValue> {
+        Ok(RecordValue {
+            id: input.get()?,
+            digest: input.number("digest of the rows")?,
+            failed: input.list("failed items")?,
+        })
+    }
+}
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(RecordValue);
