@@ -95,7 +95,15 @@ impl Edge {
         let has_cursor = by_region && self.has_passed_changes(&asked, &wanted);
         let (names, page) = (self.names(), &served.page);
         let changes = page.changes.iter().map(logged_change);
-        let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
+        let mut changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
+        if !by_region {
+            // The caller may have version 0.2.0, which cannot decode a tag.
+            for change in &mut changes {
+                change.transaction = None;
+            }
+        }
+        let tags = changes.iter().filter_map(|it| it.transaction);
+        let last_transaction_ms = tags.map(|it| it.id.started.ms()).max().unwrap_or(0);
         // The stream is complete up to the oldest of the cursor's per-region timestamps. Consider only the regions that write the
         // keyspace now, because the timestamp of a former writer no longer advances. A new region starts to write after the first
         // rebalancing stage.
@@ -133,6 +141,7 @@ impl Edge {
             regions: regions.collect(),
             earliest_ms: earliest_ms.unwrap_or(0),
             has_cursor,
+            last_transaction_ms,
             waits_for: waits_for
                 .map(|it| names.node_name(*it).to_owned())
                 .collect(),

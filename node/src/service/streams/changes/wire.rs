@@ -13,6 +13,7 @@ use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::{Found, Level, Receipt};
 use hansa_consistency::session::{Context, TokenError};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::transaction::TransactionNumber;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::pipe_request::Body as Ask;
@@ -330,6 +331,9 @@ fn change(asked: &ReplyOptions, told: RowChange) -> Result<v1::Change, Failure> 
         found @ Found::Value(_) if asked.target.is_bundle() => Some(bundle::content(&found)?),
         found => wire::content!(change, found),
     };
+    // The etag of siblings has another form, and could resemble a transaction's version.
+    let has_registers = is_map || asked.target.policy.value_type == ValueType::Register;
+    let transaction = TransactionNumber::of_etag(&told.etag).filter(|_| has_registers);
     Ok(v1::Change {
         kind: wire::kind_to_wire(told.kind),
         key: parts.partition,
@@ -346,5 +350,6 @@ fn change(asked: &ReplyOptions, told: RowChange) -> Result<v1::Change, Failure> 
         hlc: told.hlc.0,
         region: String::new(),
         withheld: false,
+        transaction_id: transaction.map(|it| it.to_string()).unwrap_or_default(),
     })
 }

@@ -215,6 +215,8 @@ fn to_json(letter: &v1::DeadLetter) -> Result<String, String> {
     // A stored change is never withheld, and a node of an earlier version could not decode a dead letter with this field.
     if let Some(change) = written.get_mut("change").and_then(|it| it.as_object_mut()) {
         change.remove("withheld");
+        // The same applies to this field, which is empty until all nodes support transactions.
+        change.retain(|name, value| name != "transaction_id" || value != "");
     }
     Ok(written.to_string())
 }
@@ -275,7 +277,21 @@ mod tests {
             hlc: random.random(),
             region: random.random::<u32>().to_string(),
             withheld: false,
+            transaction_id: "7".repeat(random.random_range(0..2_u8).into()),
         }
+    }
+
+    #[test]
+    fn dead_letter_of_a_plain_write_has_no_field_that_older_nodes_reject() {
+        let letter = v1::DeadLetter {
+            change: Some(v1::Change::default()),
+            ..v1::DeadLetter::default()
+        };
+        let text = to_json(&letter).unwrap();
+        assert!(
+            !text.contains("transaction") && !text.contains("withheld"),
+            "{text}"
+        );
     }
 
     #[test]

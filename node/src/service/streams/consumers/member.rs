@@ -155,6 +155,7 @@ fn passes(failure: &Failure) -> bool {
         Reason::TooStale,
         Reason::QuorumUnreachable,
         Reason::DeadlineExceeded,
+        Reason::Contended,
     ];
     passing.into_iter().any(|it| failure.has_reason(it))
 }
