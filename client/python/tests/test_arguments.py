@@ -98,14 +98,15 @@ def test_misplaced_argument_is_not_sent(fakes, connect, call, advice):
 def test_every_argument_of_the_wrong_type_is_named(fakes, connect):
     fakes.add("eu-1")
     client = connect()
-    valid = {"on": True, "field": hansa.Field("flag", "f"), "changes": hansa.Atomic(), "keys": ["a"]}
+    valid = {"on": True, "field": hansa.Field("flag", "f"), "changes": hansa.Atomic(), "keys": ["a"], "function": id}
     accepts_anything = {"options", "if_absent", "keys_only", "retry", "owner"}
     checked = 0
-    for target in (client, client.session(), client.consumer("k", "c"), client.lock("k", "a"), hansa.Atomic()):
+    builders = hansa.Atomic(), hansa.Item("k", "a"), client.transact(), client.transaction(lambda tx: tx)
+    for target in (client, client.session(), client.consumer("k", "c"), client.lock("k", "a"), *builders):
         for name in (it for it in dir(target) if not it.startswith("_") and callable(getattr(type(target), it))):
             parameters = inspect.signature(getattr(target, name)).parameters
             required = {
-                it.name: valid.get(it.name, "x")
+                it.name: 1 if it.name == "by" else valid.get(it.name, "x")
                 for it in parameters.values()
                 if it.default is it.empty and it.name != "options"
             }
@@ -238,12 +239,20 @@ def test_malformed_id_of_an_unfinished_write_is_rejected(text):
         hansa.Unfinished.parse(text)
 
 
-@pytest.mark.parametrize("name", ["Client", "Session", "Consumer", "Changes", "Items", "Lock"])
+@pytest.mark.parametrize(
+    "name", ["Client", "Session", "Consumer", "Changes", "Items", "Lock", "Transact", "Transaction"]
+)
 def test_blocking_and_asyncio_classes_have_the_same_methods(name):
+    def as_blocking(parameter):
+        return parameter.kind, str(parameter).replace("[AsyncTransaction], Awaitable[T]", "[Transaction], T")
+
     def methods(cls):
         names = {it for it in dir(cls) if not it.startswith("_")} - {"connect"}
         functions = {it: getattr(getattr(cls, it), "fget", getattr(cls, it)) for it in names}
-        return {name: list(inspect.signature(it).parameters.values())[1:] for name, it in functions.items()}
+        return {
+            name: list(map(as_blocking, inspect.signature(it).parameters.values()))[1:]
+            for name, it in functions.items()
+        }
 
     assert methods(getattr(hansa, name)) == methods(getattr(hansa, f"Async{name}"))
     assert inspect.signature(hansa.Client) == inspect.signature(hansa.AsyncClient)
