@@ -1,4 +1,4 @@
-"""A small shop: unique e-mail addresses, carts, limited stock, an order history and a change listener."""
+"""A small shop: unique e-mail addresses, carts, a checkout transaction, an order history and a change listener."""
 
 import os
 import queue
@@ -9,6 +9,11 @@ import hansa
 
 # Each run has its own keys, so that you can run the program again.
 RUN = secrets.token_hex(4)
+PRICES = {"tea": 5, "teapot": 30}
+
+
+class Declined(Exception):
+    """The shop cannot accept an order."""
 
 
 def register(client: hansa.Client, email: str, name: str) -> None:
@@ -21,25 +26,32 @@ def register(client: hansa.Client, email: str, name: str) -> None:
         print(f"{email} is taken by {owner.decode() if owner else 'another customer'}")
 
 
-def take_from_stock(session: hansa.Session, item: str) -> bool:
-    """A quota never goes below zero, so the last item is sold only once."""
-    try:
-        session.increment("shop-stock", f"{RUN}/{item}", -1)
-    except hansa.InvalidError as error:
-        if error.reason != "BELOW_ZERO":
-            raise
-        print(f"{item} is sold out")
-        return False
-    return True
-
-
 def check_out(session: hansa.Session, customer: str, date: str) -> None:
-    """The session reads the customer's own writes, whichever region serves the request."""
+    """Takes the stock, charges the account and writes the order, or does none of these."""
+    # The session reads the customer's own writes, whichever region serves the request.
     cart = [item.decode() for item in session.members("shop-carts", customer)]
-    sold = [item for item in cart if take_from_stock(session, item)]
     # The sort key orders a customer's rows by date. The random part keeps two orders of one day apart.
-    session.put("shop-orders", customer, ", ".join(sold), sort=f"{date}/{secrets.token_hex(8)}")
-    session.clear("shop-carts", customer)
+    order = f"{date}/{secrets.token_hex(8)}"
+
+    def place_order(tx: hansa.Transaction) -> None:
+        # An earlier call with an unknown outcome may have placed the order.
+        if tx.get("shop-orders", customer, sort=order) is not None:
+            return
+        for item in cart:
+            left = int(tx.get("shop-stock", f"{RUN}/{item}") or 0)
+            if left < 1:
+                raise Declined(f"{item} is sold out")
+            tx.put("shop-stock", f"{RUN}/{item}", str(left - 1))
+        balance = int(tx.get("shop-accounts", customer) or 0) - sum(PRICES[item] for item in cart)
+        if balance < 0:
+            raise Declined("the balance is too low")
+        tx.put("shop-accounts", customer, str(balance))
+        tx.put("shop-orders", customer, ", ".join(cart), sort=order)
+
+    try:
+        session.transaction(place_order)
+    except hansa.IndeterminateError:
+        session.transaction(place_order)
 
 
 def describe(order: hansa.Row) -> str:
@@ -59,22 +71,31 @@ def main(client: hansa.Client) -> None:
     register(client, "ada@example.com", "Eve")
 
     ada, session = f"{RUN}/ada", client.session()
-    session.increment("shop-stock", f"{RUN}/tea", 100)
-    session.increment("shop-stock", f"{RUN}/teapot", 1)
+    delivery = session.transact().add("shop-stock", f"{RUN}/tea", 100).add("shop-stock", f"{RUN}/teapot", 1)
+    delivery.commit()
+    session.put("shop-accounts", ada, "48", level="strong")
 
     mails: queue.Queue[str] = queue.Queue()
     with client.changes("shop-orders", ada, retry=True) as orders:
         threading.Thread(target=listen, args=(orders, mails), daemon=True).start()
         for date, items in (
             ("2026-02-14", ["tea", "teapot"]),
-            ("2026-04-01", ["tea", "teapot"]),
+            ("2026-03-20", ["tea", "teapot"]),
+            ("2026-04-01", ["tea"]),
             ("2026-06-30", ["tea"]),
+            ("2026-07-15", ["tea"]),
         ):
             for item in items:
                 session.add("shop-carts", ada, item)
-            check_out(session, ada, date)
-            print(mails.get(timeout=60))
+            try:
+                check_out(session, ada, date)
+                print(mails.get(timeout=60))
+            except Declined as why:
+                print(f"no order on {date}: {why}")
+            session.clear("shop-carts", ada)
 
+    snapshot = session.transact().read("shop-stock", f"{RUN}/tea").read("shop-accounts", ada).commit()
+    print(f"tea in stock: {int(snapshot.row(0).value or 0)}, balance: {int(snapshot.row(1).value or 0)}")
     print("items left in the cart:", session.members("shop-carts", ada).count())
     print("the last two orders:")
     for order in session.query("shop-orders", ada, descending=True, limit=2):
