@@ -7,7 +7,7 @@
 //! Reading order:
 //!
 //! 1. `exit.rs`: the exit codes, and `Failure`, the error type of all commands.
-//! 2. `output.rs`: the output formats.
+//! 2. `output.rs`: the output formats. `items.rs` adds those of transactions.
 //! 3. `hint.rs`: suggests a next step after an error.
 //! 4. `interrupt.rs`: handles Ctrl-C and SIGTERM.
 //! 5. `text.rs`: encodes and escapes keys and values, and formats durations.
@@ -17,6 +17,7 @@
 pub(crate) mod exit;
 pub(crate) mod hint;
 pub(crate) mod interrupt;
+pub(crate) mod items;
 pub(crate) mod numbers;
 pub(crate) mod output;
 pub(crate) mod parse;

@@ -99,6 +99,27 @@ fn of_value(reason: &str, hansa: &str) -> Option<String> {
     })
 }
 
+/// The next step after a transaction that applied nothing, where it differs from that of other requests.
+fn of_transaction(error: &Error) -> Option<&'static str> {
+    if error.call() != "transact" || error.applied() == Applied::Maybe {
+        return None;
+    }
+    Some(match error.reason() {
+        "CONDITION_FAILED" => {
+            "check the failed items, then repeat the command with conditions that match them"
+        }
+        "WRONG_TYPE" if !error.failed_items().is_empty() => {
+            "use `add` and `at_least` only on values that are decimal integers"
+        }
+        "OVERFLOW" => "use a smaller amount in `add`",
+        "RESIDENCY" => "use keys with the same home regions, and an --endpoint in one of them",
+        "QUORUM_UNREACHABLE" => "retry when a majority of the regions is reachable",
+        "NOT_SERVED" => "finish upgrading all nodes, then repeat the command",
+        "INVALID" | "LEVEL_NOT_SUPPORTED" => "correct the problem that the error describes",
+        _ => return None,
+    })
+}
+
 /// The next step when a certificate, rather than the network or the node, prevented a connection.
 fn of_certificate(error: &Error, hansa: &str) -> Option<String> {
     // The SDK combines the failures of all endpoints into one message, so the causes are available only as text.
@@ -214,6 +235,9 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
     if let Some(next) = of_certificate(error, &hansa) {
         return next;
     }
+    if let Some(next) = of_transaction(error) {
+        return next.to_owned();
+    }
     if let Some(again) = of_security(error, doing, &hansa).or_else(|| again(error, doing)) {
         return again;
     }
@@ -242,6 +266,9 @@ fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
             Some(commands) => format!("for this keyspace type, use {commands}"),
             None => format!("check the keyspace's type with `{hansa} keyspace list`"),
         },
+        ("CONTENDED", _) => {
+            format!("retry{after}, or increase --timeout to wait longer for locked rows")
+        }
         ("SITE_DIVERGED", _) => {
             format!("replace the site's data directory, as `{hansa} site reset --help` describes")
         }

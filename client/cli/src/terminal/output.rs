@@ -13,6 +13,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::exit::Failure;
 use super::hint::{after_signal, next_step};
+use super::items::{failed_json, failed_line};
 use super::text::{Encoding, to_base64};
 
 /// The output options of every command that prints a result.
@@ -267,6 +268,9 @@ fn failure_json(failure: &Failure) -> Json {
         shown["field"] = error.field().into();
         shown["etag"] = error.etag().map(ToString::to_string).into();
         shown["current"] = current_json(error).into();
+        if !error.failed_items().is_empty() {
+            shown["failed_items"] = error.failed_items().iter().map(failed_json).collect();
+        }
         let after = error.retry_after().map(|time| time.as_millis() as u64);
         shown["retry_after_ms"] = after.into();
         shown["endpoint"] = error.endpoint().into();
@@ -317,9 +321,18 @@ pub(crate) fn put_found(object: &mut Map<String, Json>, row: &Found, fence: Opti
     }
 }
 
-/// The etag and the value that a failed condition reports. A long value is truncated.
-fn current_text(error: &Error) -> String {
+/// Formats a value for an error message. A long value is truncated.
+pub(super) fn show_start(value: &Value) -> String {
     const SHOWN_CHARACTERS_MAX: usize = 200;
+    let mut shown = show_value(Encoding::Raw, value);
+    if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARACTERS_MAX) {
+        shown.replace_range(end.., "... (use -o json for the whole value)");
+    }
+    shown
+}
+
+/// The etag and the value that a failed condition reports.
+fn current_text(error: &Error) -> String {
     let mut text = String::new();
     let etag = error.current().map(|row| &row.etag).or(error.etag());
     if let Some(etag) = etag.filter(|etag| !etag.is_empty()) {
@@ -327,11 +340,7 @@ fn current_text(error: &Error) -> String {
     }
     match error.current().map(|row| &row.value) {
         Some(Some(value)) => {
-            let mut shown = show_value(Encoding::Raw, value);
-            if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARACTERS_MAX) {
-                shown.replace_range(end.., "... (use -o json for the whole value)");
-            }
-            text += &format!("current value: {shown}\n");
+            text += &format!("current value: {}\n", show_start(value));
         }
         Some(None) => text += "the row is absent\n",
         None => {}
@@ -378,6 +387,7 @@ fn failure_text(failure: &Failure) -> String {
     }
     if let Failure::Call(error, _) = failure.cause() {
         text += &current_text(error);
+        text.extend(error.failed_items().iter().map(failed_line));
     }
     if let Some(next) = next(failure) {
         text += &format!("next: {next}\n");

@@ -36,7 +36,15 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("kv contains", &["sismember"]),
     ("kv members", &["smembers"]),
     ("kv fields", &["hgetall", "hkeys"]),
-    ("kv atomic", &["txn", "transact-write-items"]),
+    (
+        "kv transact",
+        &[
+            "txn",
+            "transaction",
+            "transact-write-items",
+            "transact-get-items",
+        ],
+    ),
     ("kv scan", &["list", "ls", "keys", "query", "find"]),
     (
         "kv import",

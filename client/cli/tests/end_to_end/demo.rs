@@ -671,6 +671,7 @@ fn documented_commands_print_the_documented_output() {
         ("docs/concepts/failures-and-durability.md", 1),
         ("docs/build/keyspaces.md", 4),
         ("docs/build/choosing-a-type.md", 12),
+        ("docs/build/transactions.md", 3),
         ("docs/build/change-streams.md", 6),
         ("docs/build/consumers.md", 5),
         ("docs/operate/deploy.md", 2),

@@ -373,6 +373,9 @@ fn object(change: &Change) -> Json {
     object.insert("current".to_owned(), change.current.into());
     object.insert("time_ms".to_owned(), unix_ms(change.written_at).into());
     object.insert("region".to_owned(), change.region.clone().into());
+    if let Some(id) = &change.transaction_id {
+        object.insert("transaction_id".to_owned(), id.as_str().into());
+    }
     object.into()
 }
 

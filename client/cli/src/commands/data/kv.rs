@@ -15,6 +15,7 @@
 //! 7. `atomic.rs`: atomic writes to several rows of one partition key.
 //! 8. `types.rs`: looks up a keyspace's type, to explain why a command does not apply to it.
 //! 9. `clear.rs`: deleting a whole partition key, set or map.
+//! 10. `transact.rs`: transactions across keys.
 
 pub(crate) mod args;
 mod atomic;
@@ -26,6 +27,7 @@ mod line;
 mod list;
 mod range;
 mod read;
+mod transact;
 mod types;
 mod write;
 
@@ -137,6 +139,7 @@ impl KvCommand {
             | KvCommand::Add { again, .. }
             | KvCommand::Remove { again, .. }
             | KvCommand::Turn { again, .. }
+            | KvCommand::Transact { again, .. }
             | KvCommand::Atomic(AtomicArgs { again, .. }) => Some(again),
             _ => None,
         }
@@ -211,6 +214,7 @@ impl KvContext<'_> {
             KvCommand::Add { element, .. } => write::add(self, element).await,
             KvCommand::Remove { element, .. } => write::remove(self, element).await,
             KvCommand::Atomic(args) => atomic::run(self, args).await,
+            KvCommand::Transact { file, .. } => transact::run(self, &file).await,
             KvCommand::Members {
                 key,
                 sort_too,

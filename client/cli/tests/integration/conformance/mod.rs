@@ -1,10 +1,11 @@
 //! Runs the SDK conformance suite through the Rust SDK. `client/conformance/README.md` defines the
 //! format of the cases.
 //!
-//! This file starts the cluster and runs the steps. `operations.rs` makes the calls, and
-//! `values.rs` reads arguments and compares results.
+//! This file starts the cluster and runs the steps. `operations.rs` and `transactions.rs` make the
+//! calls, and `values.rs` reads arguments and compares results.
 
 mod operations;
+mod transactions;
 mod values;
 
 use std::collections::BTreeMap;

@@ -11,6 +11,7 @@ use hansa_client::{
 use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 
+use super::transactions;
 use super::values::{Arguments, from_bytes};
 
 /// The SDK object on which a step of a test case calls its operation.
@@ -43,6 +44,7 @@ macro_rules! call {
         }
     };
 }
+pub(super) use call;
 
 pub(super) async fn perform(
     operation: &str,
@@ -166,6 +168,8 @@ pub(super) async fn perform(
         ("scan" | "query" | "fields" | "members" | "partition_keys", _) => {
             list(operation, target, arguments).await?
         }
+        ("transact", _) => transactions::transact(target, arguments).await?,
+        ("transaction", _) => transactions::transaction(target, arguments).await?,
         ("clear", _) => {
             let (keyspace, key) = (arguments.text("keyspace"), arguments.bytes("key"));
             let call = call!(target, clear(keyspace, key));
@@ -398,14 +402,14 @@ fn atomic(key: &Key, arguments: &mut Arguments) -> Atomic {
 }
 
 /// Applies a builder method if its argument is present.
-fn set<B, T>(builder: B, value: Option<T>, method: impl FnOnce(B, T) -> B) -> B {
+pub(super) fn set<B, T>(builder: B, value: Option<T>, method: impl FnOnce(B, T) -> B) -> B {
     match value {
         Some(value) => method(builder, value),
         None => builder,
     }
 }
 
-fn key(arguments: &mut Arguments) -> Key {
+pub(super) fn key(arguments: &mut Arguments) -> Key {
     Key {
         partition: arguments.bytes("key"),
         sort: arguments.optional_bytes("sort").unwrap_or_default(),
@@ -419,7 +423,7 @@ fn level(arguments: &mut Arguments) -> Option<Consistency> {
     })
 }
 
-fn field(arguments: &mut Arguments) -> Option<Field> {
+pub(super) fn field(arguments: &mut Arguments) -> Option<Field> {
     let mut field = Arguments::of(arguments.take("field")?);
     let name = field.bytes("name");
     Some(match field.text("type").as_str() {
@@ -480,7 +484,7 @@ fn content(value: Option<&Value>) -> Json {
     json!({"value": bytes, "total": total, "siblings": siblings})
 }
 
-fn found(found: &Found, fence: Option<u64>) -> Json {
+pub(super) fn found(found: &Found, fence: Option<u64>) -> Json {
     let about = json!({
         "found": found.value.is_some(),
         "etag": from_bytes(&found.etag.0),
@@ -510,7 +514,13 @@ fn scanned(it: &ProjectedRow) -> Json {
 
 fn change(it: &Change) -> Json {
     let (element, field) = (it.element.as_ref(), it.field.as_ref());
-    let about = json!({"kind": it.kind.name(), "current": it.current, "region": it.region, "withheld": it.withheld});
+    let about = json!({
+        "kind": it.kind.name(),
+        "current": it.current,
+        "region": it.region,
+        "withheld": it.withheld,
+        "transaction_id": it.transaction_id,
+    });
     join(row(&it.key, element, field, it.value.as_ref()), about)
 }
 
@@ -522,5 +532,6 @@ pub(super) fn error(error: &Error) -> Json {
         "keyspace": error.keyspace(),
         "etag": error.etag().map(|it| from_bytes(&it.0)),
         "current": error.current().map(|it| found(it, error.current_fence())),
+        "failed_items": error.failed_items().iter().map(transactions::failed_item).collect::<Json>(),
     })
 }

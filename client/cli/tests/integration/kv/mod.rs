@@ -2,6 +2,7 @@
 
 mod imports;
 mod request_ids;
+mod transact;
 
 use std::fs;
 use std::io::Write as _;

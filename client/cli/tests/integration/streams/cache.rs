@@ -65,6 +65,29 @@ fn a_cache_agrees_with_a_node_on_every_type() {
 }
 
 #[test]
+fn a_cache_follows_transactions() {
+    let cluster = Cluster::start(SHAPE);
+    let client = cluster.client(0);
+    cluster.runtime.block_on(async {
+        client.put("locks", "old", "a").await.unwrap();
+        let cache = client.cache("locks").await.unwrap();
+        assert_eq!(agreed(&client, &cache, "locks", "new").await.value, None);
+        let rename = client
+            .transact()
+            .delete("locks", "old")
+            .put("locks", "new", "a");
+        rename.await.unwrap();
+        assert_eq!(agreed(&client, &cache, "locks", "old").await.value, None);
+        assert!(
+            agreed(&client, &cache, "locks", "new")
+                .await
+                .value
+                .is_some()
+        );
+    });
+}
+
+#[test]
 fn a_cache_never_returns_a_value_that_a_node_has_shown_as_expired() {
     let cluster = Cluster::start(SHAPE);
     let client = cluster.client(0);

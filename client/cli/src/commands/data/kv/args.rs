@@ -322,6 +322,14 @@ Examples:
 The file given to --file contains one change per line, in the JSON format of `hansa kv import`. All lines must name \
 the same keyspace and partition key.")]
     Atomic(AtomicArgs),
+    /// Read, check and write up to 100 registers in one transaction
+    #[command(after_help = TRANSACT_HELP)]
+    Transact {
+        /// JSON file with the items; `-` reads standard input
+        file: PathBuf,
+        #[command(flatten)]
+        again: RetryOption,
+    },
     /// List the elements of a set (levels eventual and session)
     #[command(after_help = "\
 The bounds and the order apply to the elements.
@@ -377,6 +385,40 @@ Example:
         fields: FieldsOption,
     },
 }
+
+const TRANSACT_HELP: &str = "\
+The transaction runs at level strong, and applies all changes or none. The file has the `items` of the HTTP request. \
+This one moves 30 from anna to bert if anna has enough:
+  {\"items\": [
+    {\"keyspace\": \"accounts\", \"key\": \"anna\", \"at_least\": 30, \"add\": -30},
+    {\"keyspace\": \"accounts\", \"key\": \"bert\", \"add\": 30}
+  ]}
+
+Each item names a different row, and has at most one condition and one change. Its fields are:
+  keyspace  name of a register or map keyspace
+  key       partition key
+  sort      sort key (optional)
+  field     name of a register field, in a map keyspace
+  found     condition: the row has a value (true) or is absent (false)
+  etag      condition: the row has this version, in hexadecimal
+  value     condition: the row has this value
+  at_least  condition: the value is a decimal integer of at least this number
+  put       change: write this value
+  delete    change: delete the value (true)
+  add       change: add this number to a decimal integer
+  ttl_ms    time to live of the written value, in milliseconds
+  read      print the row as it was before the transaction (true)
+
+For `at_least` and `add`, an absent value counts as 0. Keys and values are strings, to which --hex and --base64 apply. \
+For binary data, you can also write `{\"base64\": \"/w==\"}`, or append `_base64` to the field's name.
+
+The output has a line for each read and each write, with `\\absent` for an absent value. If a condition fails, the \
+command lists the failed items and exits with code 1. After exit code 4, repeat the command within ten minutes with \
+the --request-id from the error message.
+
+Examples:
+  hansa kv transact transfer.json
+  cat transfer.json | hansa kv transact - -o json";
 
 const IMPORT_HELP: &str = "\
 Without --key, each JSON object is one write, in the format that `hansa kv export` prints. Objects can be on one line \

@@ -139,7 +139,7 @@ pub(super) fn json_error(error: &serde_json::Error, begins: Option<u64>) -> Stri
 
 /// Parses an integer from a JSON number or a string of digits, because [`whole`] exports large integers as strings. Also accepts 5.0,
 /// because some programs write every number as a float.
-fn number<T: FromStr>(name: &str, value: Option<Json>) -> Result<Option<T>, String> {
+pub(super) fn number<T: FromStr>(name: &str, value: Option<Json>) -> Result<Option<T>, String> {
     let text = match value {
         None => return Ok(None),
         Some(Json::String(digits)) => digits,

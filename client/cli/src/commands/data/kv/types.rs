@@ -32,7 +32,7 @@ impl KvCommand {
             KvCommand::Scan(args) => Some(&args.keyspace),
             KvCommand::Query(args) => Some(&args.keyspace),
             KvCommand::Atomic(args) => args.keyspace.as_deref(),
-            KvCommand::Import(_) | KvCommand::Export { .. } => None,
+            KvCommand::Transact { .. } | KvCommand::Import(_) | KvCommand::Export { .. } => None,
         }
     }
 }

@@ -53,6 +53,33 @@ impl Origin {
     }
 }
 
+/// Opens the file at `path`, or standard input for `-`, and decodes it to UTF-8.
+pub(crate) fn open_text(
+    path: &Path,
+    encoding: Option<&'static Encoding>,
+) -> Result<(Origin, Text), Failure> {
+    let (source, name, size): (Box<dyn Read + Send>, _, _) = match path.as_os_str() == "-" {
+        true => (Box::new(stdin()), "standard input".to_owned(), 0),
+        false => {
+            let name = path.display().to_string();
+            let file = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
+            let (size, file) =
+                file.map_err(|error| Failure::local(format!("cannot open {name}: {error}")))?;
+            (Box::new(file), name, size)
+        }
+    };
+    let origin = Origin {
+        name,
+        unit: "line",
+        size,
+        warnings: Warnings::default(),
+        taken: Arc::default(),
+    };
+    let text = text_of(source, encoding, Arc::clone(&origin.taken))
+        .map_err(|error| Failure::local(format!("{}: {error}", origin.name)))?;
+    Ok((origin, text))
+}
+
 /// An iterator over the writes of an input file.
 pub(crate) struct ChangeReader {
     pub(crate) origin: Origin,
@@ -67,25 +94,8 @@ impl ChangeReader {
         encoding: Option<&'static Encoding>,
         records: Option<&RecordArgs>,
     ) -> Result<ChangeReader, Failure> {
-        let (source, name, size): (Box<dyn Read + Send>, _, _) = match path.as_os_str() == "-" {
-            true => (Box::new(stdin()), "standard input".to_owned(), 0),
-            false => {
-                let name = path.display().to_string();
-                let file = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
-                let (size, file) =
-                    file.map_err(|error| Failure::local(format!("cannot open {name}: {error}")))?;
-                (Box::new(file), name, size)
-            }
-        };
-        let mut origin = Origin {
-            name,
-            unit: "line",
-            size,
-            warnings: Warnings::default(),
-            taken: Arc::default(),
-        };
+        let (mut origin, mut text) = open_text(path, encoding)?;
         let failed = |error: io::Error| Failure::local(format!("{}: {error}", origin.name));
-        let mut text = text_of(source, encoding, Arc::clone(&origin.taken)).map_err(failed)?;
         let mut table = None;
         if let Some(args) = records {
             let (head, is_json) = detect_json(&mut text).map_err(failed)?;
