@@ -34,6 +34,7 @@
 //! - [`security`]: the cost of TLS, access rules and encryption.
 //! - [`streams`]: change stream latency and replay rate.
 //! - `sites.rs`: the cost of edge sites at the hub, on the link and at a site.
+//! - `transactions.rs`: the latency, throughput, fairness and recovery time of transactions.
 //! - [`versions`]: throughput, CPU time and latency compared with an earlier binary.
 //! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
@@ -71,6 +72,7 @@ pub mod sweep;
 pub mod table;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod transactions;
 pub mod turns;
 pub mod versions;
 

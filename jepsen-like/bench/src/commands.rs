@@ -14,4 +14,5 @@ pub mod security;
 pub mod sites;
 pub mod space;
 pub mod streams;
+pub mod transactions;
 pub mod versions;

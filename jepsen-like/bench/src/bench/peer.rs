@@ -479,7 +479,7 @@ async fn ask_etcd(api: &mut KvClient<Channel>, asked: &LoadRequest) -> Result<()
     answer.map_err(|status| format!("{:?}", status.code()))
 }
 
-fn compare_and_set(key: Bytes, value: Bytes, put: PutRequest) -> TxnRequest {
+pub(super) fn compare_and_set(key: Bytes, value: Bytes, put: PutRequest) -> TxnRequest {
     TxnRequest {
         compare: vec![Compare {
             result: CompareResult::Equal.into(),

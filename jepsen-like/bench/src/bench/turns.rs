@@ -27,6 +27,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// The number of turns of each load in one round. The turns are short, because the speed of a shared machine can change
 /// by a fifth from one second to the next.
 const TURNS: u32 = 10;
+/// The pause between two requests for the number of intents.
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// The kind of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub(super) enum Action {
     Put,
     /// Writes a new key.
     Insert,
+    /// Overwrites two of the client's keys in a transaction.
+    Transact,
 }
 
 /// The request that the clients of a load repeat.
@@ -299,6 +303,31 @@ impl Cluster {
         machine::cpu_of(&self.target.cluster().process_ids())
     }
 
+    /// The largest number of intents, which are the locks of transactions, at any running node.
+    pub(super) async fn most_intents(&self) -> Result<f64> {
+        let mut most = 0.0_f64;
+        for node in (0..self.clients.len()).filter(|it| self.target.cluster().is_running(*it)) {
+            let held = self
+                .target
+                .metric(node, "hansa_transaction_intents", &[])
+                .await;
+            most = most.max(held.context("a node does not serve its metrics")?);
+        }
+        Ok(most)
+    }
+
+    pub(super) async fn wait_until_unlocked(&self) -> Result<()> {
+        let began = Instant::now();
+        while self.most_intents().await? > 0.0 {
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "transactions did not release their locks"
+            );
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
     fn cpu_times(&self) -> CpuTimes {
         CpuTimes::read(&self.target.cluster().process_ids())
     }
@@ -319,6 +348,10 @@ impl Cluster {
             .await?
             .into_iter()
             .collect::<Result<_>>()?;
+        if load.operation.action == Action::Transact {
+            // Transactions release their locks after the reply. That work must not count for the next load.
+            self.wait_until_unlocked().await?;
+        }
         Ok(times.concat())
     }
 }
@@ -340,10 +373,16 @@ pub(super) async fn run_client(
     while times.is_empty() || until.map_or(times.len() < KEYS, |it| Instant::now() < it) {
         let key = match action {
             Action::Get | Action::Put => format!("bench/{number}/{}", times.len() % KEYS),
+            Action::Transact => format!("bench/{number}/{}", times.len() * 2 % KEYS),
             Action::Insert => format!("bench/{number}/new/{}", rand::random::<u64>()),
         };
         let began = Instant::now();
-        if action != Action::Get {
+        if action == Action::Transact {
+            let value = || rand::random::<[u8; VALUE_BYTES]>().to_vec();
+            let other = format!("bench/{number}/{}", (times.len() * 2 + 1) % KEYS);
+            let first = client.transact().put(keyspace, key, value());
+            first.put(keyspace, other, value()).await?;
+        } else if action != Action::Get {
             let value = rand::random::<[u8; VALUE_BYTES]>().to_vec();
             let put = match level {
                 Consistency::Session => session.put(keyspace, key, value),

@@ -21,7 +21,7 @@ use super::turns::{
 };
 
 /// The minimum throughput, relative to the earlier binary.
-const THROUGHPUT_RATIO_MIN: f64 = 0.98;
+pub(super) const THROUGHPUT_RATIO_MIN: f64 = 0.98;
 /// The round trip of the delayed link. It is short, so that a round has many samples.
 const LINK: Duration = Duration::from_millis(20);
 /// The number of clients per node over the delayed link. With more, the latency would include queueing.
@@ -56,7 +56,7 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    fn is_delayed(self) -> bool {
+    pub(super) fn is_delayed(self) -> bool {
         matches!(
             self,
             Workload::DelayedPut | Workload::DelayedInsert | Workload::DelayedGet

@@ -1,0 +1,85 @@
+//! `hansa-jepsen bench transactions`: checks the performance targets of transactions.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Args, ValueEnum as _};
+use hansa_jepsen_cluster::target::etcd;
+
+use super::bench::{command, run_measurement, say, three_regions};
+use crate::bench::Database;
+use crate::bench::document::Facts;
+use crate::bench::transactions::{Part, Plan, measure};
+
+/// Options of `bench transactions`.
+#[derive(Args, Clone, Debug)]
+pub struct TransactionsArgs {
+    /// Parts to run, separated by commas (default: all; `plain` only with --baseline).
+    #[arg(long, value_enum, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Path of an earlier `hansa` binary for the part `plain`, built with the same profile and features.
+    #[arg(long)]
+    baseline: Option<PathBuf>,
+    /// Number of latency samples for each request and region.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    samples: u16,
+    /// Duration of each load of the parts `throughput` and `fairness`, in seconds.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=600))]
+    time: u64,
+    /// Number of one-second rounds of each load of the part `plain`.
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    rounds: u64,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Print the results as one JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
+///
+/// # Errors
+/// When a program is missing, or a part fails. The results of the other parts are printed first.
+pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
+    let mut parts = Part::value_variants().to_vec();
+    parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
+    match &args.baseline {
+        Some(path) => ensure!(
+            path.is_file(),
+            "--baseline: {} is not a file",
+            path.display()
+        ),
+        None => ensure!(
+            !args.parts.contains(&Part::Plain),
+            "the part `plain` needs --baseline"
+        ),
+    }
+    let mut databases = vec![Database::Hansa];
+    if parts.contains(&Part::Etcd) {
+        ensure!(
+            etcd::installed().is_some(),
+            "etcd is not in PATH: install it (Debian: apt-get install etcd-server), or select other --parts"
+        );
+        databases.push(Database::Etcd);
+    }
+    let setup = three_regions(args.bin.clone());
+    Database::Hansa.program(&setup)?;
+    let facts = Facts::gather(command(), &databases, &setup);
+    let plan = Plan {
+        parts,
+        baseline: args.baseline.clone(),
+        samples: args.samples.into(),
+        time: Duration::from_secs(args.time),
+        rounds: args.rounds,
+    };
+    let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
+    let are_met = say(args.json, &document, &document.text(), &document.bars)?;
+    ensure!(
+        document.failures.is_empty(),
+        "{}",
+        document.failures.join("\n")
+    );
+    Ok(are_met)
+}
