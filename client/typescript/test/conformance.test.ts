@@ -89,7 +89,7 @@ function resolve(value: unknown, names: Map<string, unknown>): unknown {
   if ($int !== undefined) return BigInt($int);
   if ($ref !== undefined) {
     const [name = "", field = ""] = $ref.split(".");
-    return (names.get(name) as Fields)[field] ?? assert.fail(`unknown reference ${$ref}`);
+    return (names.get(name) as Fields)[camelCase(field)] ?? assert.fail(`unknown reference ${$ref}`);
   }
   return Object.fromEntries(Object.entries(value).map(([name, it]) => [name, resolve(it, names)]));
 }
