@@ -146,7 +146,7 @@ rules! {
     /// Request IDs are not checked, so a retry is applied again.
     NoDedup: Model, Simulator, Processes;
     /// Old request IDs are discarded without raising the watermark, so a retry of such a request looks new.
-    DedupFloorNotRaised: Model;
+    DedupFloorNotRaised: Model, Stories("transactions");
     /// A strong read returns after one response instead of a quorum.
     ReadQuorumOne: Model, Simulator, Processes;
     /// A proposer continues after one promise instead of a quorum.
@@ -852,7 +852,7 @@ rules! {
     /// A node publishes a value although its slot no longer has the intent.
     PublishWithoutIntent: Script("a_late_publish_does_not_revive_a_collected_row");
     /// A node publishes the intent in its slot, although another execution of the prepare was chosen.
-    UnchosenIntentPublished: Stories("transactions");
+    UnchosenIntentPublished: Script("a_replica_does_not_publish_an_intent_that_was_not_chosen");
     /// A transaction's coordinator replies before it has published the values.
     ReplyBeforePublish: Script("a_transaction_prepares_publishes_decides_and_finishes");
     /// A transaction commits although the prepare of its record did not succeed.

@@ -39,5 +39,7 @@ mod silent;
 mod sketch;
 mod story;
 mod support;
+mod transaction_logs;
+mod transactions;
 mod unread;
 mod zones;

@@ -33,6 +33,7 @@ use hansa_consistency::value::State;
 
 use super::disk::Disk;
 use super::post::{Mail, Post};
+use super::processes::Processes;
 
 /// Wall clock at the beginning, milliseconds since 1970.
 const WALL_MS: u64 = 1_700_000_000_000;
@@ -122,6 +123,7 @@ pub(crate) struct Cluster {
     /// The nodes that joined after the cluster was created, each with the cluster configuration with which it started.
     pub(crate) joined: BTreeMap<NodeId, Arc<Configuration>>,
     pub(crate) post: Post,
+    pub(super) processes: Processes,
     pub(crate) now: Duration,
     pub(crate) outcomes: BTreeMap<OpId, Outcome>,
     pub(crate) notes: BTreeMap<Note, u32>,
@@ -218,6 +220,7 @@ impl Cluster {
             joined: BTreeMap::new(),
             topology,
             post: Post::default(),
+            processes: Processes::default(),
             now: Duration::from_secs(10),
             outcomes: BTreeMap::new(),
             notes: BTreeMap::new(),
@@ -331,6 +334,7 @@ impl Cluster {
         machine.waiting.clear();
         machine.disk.lose_pending();
         self.post.forget_own(node);
+        self.processes.crash(node);
         for peer in self.up_peers(node) {
             self.feed(peer, Event::LinkDown(node));
         }
@@ -395,8 +399,7 @@ impl Cluster {
                 Level::Eventual,
                 self.now + Duration::from_secs(60),
             );
-            self.next_op += 1;
-            let id = OpId(self.next_op);
+            let id = self.fresh_op();
             self.feed(node, Event::Request { id, request });
         }
         self.feed(node, Event::LateMerged);
@@ -438,10 +441,14 @@ impl Cluster {
         self.run_until(self.now);
     }
 
+    pub(super) fn fresh_op(&mut self) -> OpId {
+        self.next_op += 1;
+        OpId(self.next_op)
+    }
+
     /// Sends a request to a node.
     pub(crate) fn ask(&mut self, node: NodeId, request: Request) -> OpId {
-        self.next_op += 1;
-        let id = OpId(self.next_op);
+        let id = self.fresh_op();
         self.feed(node, Event::Request { id, request });
         self.run_until(self.now);
         id
@@ -504,12 +511,15 @@ impl Cluster {
                 origin,
                 upto,
             } if !machine.disk.is_pending() => machine.disk.drop_entries(shard, origin, upto),
+            Effect::Recover(attempt) => self.recover(node, attempt),
             Effect::Wake(at) => machine.wake = Some(at),
             Effect::Note(note) => *self.notes.entry(note).or_default() += 1,
             Effect::Reply { id, result, waits }
                 if !machine.disk.is_pending() || !(waits || used_pending) =>
             {
-                self.outcomes.insert(id, (self.now, result));
+                if let Some(result) = self.processes.answer(self.now, id, result) {
+                    self.outcomes.insert(id, (self.now, result));
+                }
             }
             Effect::Send { to, envelope }
                 if !machine.disk.is_pending()
@@ -539,6 +549,7 @@ impl Cluster {
 
     fn next_happening(&self) -> Option<Duration> {
         let wakes = self.machines.values().filter_map(|m| m.wake);
+        let wakes = wakes.chain(self.processes.next_wake());
         wakes.chain(self.post.next_arrival()).min()
     }
 
@@ -550,6 +561,9 @@ impl Cluster {
         if let Some(mail) = self.post.take_arrived(self.now) {
             self.feed(mail.to, Event::Received(mail.envelope));
             self.merge_aside(mail.to);
+            return;
+        }
+        if self.resume_process() {
             return;
         }
         let due = |(_, m): &(&NodeId, &mut Machine)| m.wake.is_some_and(|at| at <= self.now);

@@ -9,7 +9,9 @@
 //! | `play.rs` | The list of commands, and their implementation |
 //! | `configure.rs` | Commands that change the configuration |
 //! | `readers.rs` | The `changes` command |
+//! | `transactions.rs` | Commands for transactions |
 //! | `cluster.rs` | The nodes, and the loop that advances time |
+//! | `processes.rs` | The coordinators and recoveries of transactions |
 //! | `post.rs` | The network |
 //! | `disk.rs` | The in-memory disk |
 //! | `words.rs` | Parsing of commands |
@@ -20,9 +22,10 @@ mod configure;
 mod disk;
 mod play;
 pub(crate) mod post;
+mod processes;
 mod readers;
 mod render;
-
+mod transactions;
 mod words;
 
 pub(crate) use play::Play;

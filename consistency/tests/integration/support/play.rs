@@ -1,5 +1,5 @@
 //! The text commands with which scripts and tests control the test cluster. The commands that change the cluster's configuration are in
-//! `configure.rs`.
+//! `configure.rs`, and those for transactions are in `transactions.rs`.
 //!
 //! ```text
 //! cluster nodes=3                          starts a new cluster with three nodes per region (a1 .. c3); the default is one
@@ -84,14 +84,15 @@ use hansa_consistency::replica::{Discard, Obstacle, PairProgress, Retention, dig
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::transaction::{Call, Item};
 use hansa_consistency::unstable::{Answer, Command, Event, Reply, Request, Scan};
 use hansa_consistency::value::{Seen, State};
 use hansa_consistency::version::{Origin, ShardEpoch};
 
 use super::cluster::{Cluster, Outcome};
 use super::readers::{self, Readers};
-use super::render;
 use super::words::{self, ClusterSize, Words};
+use super::{render, transactions};
 
 /// A request whose outcome was not shown yet.
 struct Open {
@@ -177,6 +178,12 @@ impl Play {
             "damage_entry" => {
                 let node = self.node(words.at(1));
                 readers::damage_entry(&mut self.cluster, node, &words)
+            }
+            "stall" | "pass" | "resume" | "duplicate" | "time_out" | "abandon" | "recovery" => {
+                transactions::control(&mut self.cluster, self.size, &words)
+            }
+            "stalled" | "intents" | "slots" | "published" => {
+                transactions::list(&self.cluster, self.size, &words)
             }
             "save" => self.save(&words),
             "merge_token" => {
@@ -287,8 +294,19 @@ impl Play {
 
     fn request(&mut self, words: &Words<'_>) -> Vec<String> {
         words.allow(&[
-            "level", "session", "id", "retry", "ack", "within", "etag", "seen", "field", "of",
-            "ttl", "stale",
+            "level",
+            "session",
+            "id",
+            "retry",
+            "ack",
+            "within",
+            "etag",
+            "seen",
+            "field",
+            "of",
+            "ttl",
+            "stale",
+            "record_ttl",
         ]);
         let node = self.node(words.at(0));
         let (label, plain): (Vec<&str>, Vec<&str>) = words
@@ -296,6 +314,16 @@ impl Play {
             .iter()
             .copied()
             .partition(|word| word.starts_with('&'));
+        if plain.first() == Some(&"transact") {
+            let (id, options) = self.transact(node, words, &plain);
+            return self.await_outcome(
+                id,
+                words,
+                label.first().copied(),
+                Level::Strong,
+                options.deadline,
+            );
+        }
         let command = match plain[..] {
             ["merge"] => Ok(self.merge(words.named("of"))),
             _ => match words.named("seen") {
@@ -310,16 +338,47 @@ impl Play {
             Err(error) => return vec![format!("refused: {error}")],
         };
         let request = self.with_options(words, command);
+        let (level, deadline) = (request.level, request.deadline);
+        let id = self.cluster.ask(node, request);
+        self.await_outcome(id, words, label.first().copied(), level, deadline)
+    }
+
+    /// Starts a transaction. Also returns a request that has its options.
+    fn transact(&mut self, node: NodeId, words: &Words<'_>, plain: &[&str]) -> (OpId, Request) {
+        let items =
+            transactions::items(plain, words.named("ttl").map(words::duration), &self.etags);
+        let options = self.with_options(words, Command::Get(items[0].row.clone()));
+        let usual = Call::new(items.iter().map(Item::target).collect(), options.deadline);
+        let call = Call {
+            context: options.context.clone(),
+            request_id: options.request_id,
+            may_be_retry: options.retry_of.is_some(),
+            record_ttl: words
+                .named("record_ttl")
+                .map_or(usual.record_ttl, words::duration),
+            ..usual
+        };
+        (self.cluster.transact(node, call, items), options)
+    }
+
+    /// Registers a request that was just sent, and waits for its outcome unless it has a label.
+    fn await_outcome(
+        &mut self,
+        id: OpId,
+        words: &Words<'_>,
+        label: Option<&str>,
+        level: Level,
+        deadline: Duration,
+    ) -> Vec<String> {
         let open = Open {
             asked_at: self.cluster.now,
-            level: request.level,
-            deadline: request.deadline,
-            label: label.first().map(|label| label[1..].to_owned()),
+            level,
+            deadline,
+            label: label.map(|label| label[1..].to_owned()),
             session: words.named("session").map(str::to_owned),
             etag: words.named("etag").map(str::to_owned),
         };
         let (waits, end) = (open.label.is_none(), open.deadline + Duration::from_secs(1));
-        let id = self.cluster.ask(node, request);
         self.open.insert(id, open);
         if waits {
             self.cluster.run_until_answered(id, end);
@@ -450,14 +509,14 @@ impl Play {
         let mut shown: Vec<(Duration, String)> = Vec::new();
         for (id, outcome) in outcomes {
             if let Some(open) = self.open.remove(&id) {
-                shown.push((outcome.0, self.take_outcome(&open, &outcome)));
+                shown.push((outcome.0, self.take_outcome(id, &open, &outcome)));
             }
         }
         shown.sort_by_key(|(at, _)| *at);
         shown.into_iter().map(|(_, line)| line).collect()
     }
 
-    fn take_outcome(&mut self, open: &Open, (at, result): &Outcome) -> String {
+    fn take_outcome(&mut self, id: OpId, open: &Open, (at, result): &Outcome) -> String {
         let (context, etag) = match result {
             Ok(reply) => {
                 self.last_hlc = self.last_hlc.max(reply.hlc);
@@ -472,7 +531,13 @@ impl Play {
         if let Some(name) = &open.etag {
             self.etags.insert(name.clone(), etag);
         }
-        let line = render::outcome(result, *at - open.asked_at, open.level);
+        let details = self
+            .cluster
+            .processes
+            .results
+            .remove(&id)
+            .unwrap_or_default();
+        let line = render::outcome(result, &details, *at - open.asked_at, open.level);
         match &open.label {
             Some(label) => format!("{label}: {line}"),
             None => line,
@@ -858,6 +923,6 @@ fn members(key: &Row) -> Scan {
 fn etag_of(reply: &Reply) -> Bytes {
     match &reply.answer {
         Answer::Read { etag, .. } | Answer::Written { etag, .. } => etag.clone(),
-        Answer::Page { .. } => Bytes::new(),
+        Answer::Page { .. } | Answer::Intent(_) => Bytes::new(),
     }
 }

@@ -6,20 +6,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::conflict::{Conflict, Decider};
-use hansa_consistency::key::{Field, FieldType, NodeId, RegionId};
+use hansa_consistency::key::{Field, FieldType, NodeId, RegionId, Row};
 use hansa_consistency::record::Record;
 use hansa_consistency::register::Bundle;
 use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::transaction::{Committed, Failed, Item, Observed};
 use hansa_consistency::unstable::{Answer, Refusal, Reply};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 
-/// Formats a reply or an error, with the request's latency.
-pub(crate) fn outcome(result: &Result<Reply, Refusal>, took: Duration, asked: Level) -> String {
+/// Formats a reply or an error, with the request's latency. `details` is the result of [`transaction`], or empty.
+pub(crate) fn outcome(
+    result: &Result<Reply, Refusal>,
+    details: &str,
+    took: Duration,
+    asked: Level,
+) -> String {
     match result {
         Ok(reply) => format!(
-            "{} | {}",
+            "{}{details} | {}",
             answer(&reply.answer),
             receipt(reply, took, asked)
         ),
@@ -29,9 +35,44 @@ pub(crate) fn outcome(result: &Result<Reply, Refusal>, took: Duration, asked: Le
                 Applied::Maybe => "maybe",
             };
             let reason = refusal.reason.name();
-            format!("refused {reason} applied={applied} | took={}", time(took))
+            format!(
+                "refused {reason} applied={applied}{details} | took={}",
+                time(took)
+            )
         }
     }
+}
+
+/// Formats the values that a transaction read, or its failed items. Each is preceded by a space.
+pub(super) fn transaction(items: &[Item], result: &Result<Committed, Failed>) -> String {
+    let item = |at: usize, current: Option<&Observed>| {
+        let name = row_name(&items[at].row);
+        match current {
+            Some(it) => format!(
+                " {name}={}",
+                it.value.as_ref().map_or("nothing".to_owned(), text)
+            ),
+            None => format!(" {name}"),
+        }
+    };
+    match result {
+        Ok(it) if it.replayed => " replayed".to_owned(),
+        Ok(it) => (0..items.len())
+            .filter(|at| items[*at].read)
+            .map(|at| item(at, it.read.get(at)))
+            .collect(),
+        Err(it) => it
+            .items
+            .iter()
+            .map(|it| item(it.index, it.current.as_ref()))
+            .collect(),
+    }
+}
+
+/// A row's partition key, or `record` for the record of a transaction.
+pub(super) fn row_name(row: &Row) -> String {
+    row.parts()
+        .map_or("record".to_owned(), |it| text(&it.partition))
 }
 
 fn answer(answer: &Answer) -> String {
@@ -44,6 +85,7 @@ fn answer(answer: &Answer) -> String {
         }
         Answer::Written { total: 0, .. } => "written".to_owned(),
         Answer::Written { total, .. } => format!("written total={total}"),
+        Answer::Intent(_) => "committed".to_owned(),
         Answer::Page { rows, next } => {
             let element = |row: &hansa_consistency::request::ScannedRow| {
                 let parts = row.row.parts().expect("a row's name");

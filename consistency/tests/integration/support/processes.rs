@@ -1,0 +1,194 @@
+//! Runs the coordinators and recoveries of transactions on the cluster's nodes. A *step* is one request that such a process sends to its
+//! replica. A test can stall single steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hansa_consistency::key::{NodeId, OpId, Row};
+use hansa_consistency::unstable::transaction::{
+    Abandoned, AttemptIds, Call, Item, Next, Observed, Process, TransactionId, evaluate,
+};
+use hansa_consistency::unstable::{Event, Reason, Refusal, Reply, Request};
+
+use super::cluster::Cluster;
+use super::render;
+
+/// The processes of all nodes.
+#[derive(Default)]
+pub(crate) struct Processes {
+    running: BTreeMap<OpId, Running>,
+    /// The process that waits for each step.
+    awaited: BTreeMap<OpId, OpId>,
+    /// The IDs that each node reuses for its next call.
+    ids: BTreeMap<NodeId, AttemptIds>,
+    pub(super) stalls: Vec<StepPattern>,
+    pub(super) stalled: Vec<Step>,
+    /// The nodes that ignore abandoned intents.
+    pub(super) without_recovery: BTreeSet<NodeId>,
+    /// The formatted results of the calls that have ended.
+    pub(super) results: BTreeMap<OpId, String>,
+}
+
+struct Running {
+    node: NodeId,
+    process: Process,
+    items: Vec<Item>,
+    recovers: Option<TransactionId>,
+    /// The results of the current steps, in the order of sending.
+    results: BTreeMap<OpId, Option<Result<Reply, Refusal>>>,
+    wake: Option<Duration>,
+}
+
+#[derive(Clone)]
+pub(super) struct Step {
+    pub(super) node: NodeId,
+    pub(super) id: OpId,
+    pub(super) request: Request,
+}
+
+/// Selects steps by their name, node and row.
+#[derive(PartialEq)]
+pub(super) struct StepPattern {
+    pub(super) name: String,
+    pub(super) node: NodeId,
+    pub(super) rows: Rows,
+}
+
+#[derive(PartialEq)]
+pub(super) enum Rows {
+    All,
+    Records,
+    One(Row),
+}
+
+impl StepPattern {
+    pub(super) fn matches(&self, step: &Step) -> bool {
+        let command = &step.request.command;
+        let has_row = match &self.rows {
+            Rows::All => true,
+            Rows::Records => command.row().is_some_and(Row::is_internal),
+            Rows::One(row) => command.row() == Some(row),
+        };
+        has_row && self.node == step.node && self.name == command.name()
+    }
+}
+
+impl Processes {
+    pub(super) fn next_wake(&self) -> Option<Duration> {
+        self.running.values().filter_map(|it| it.wake).min()
+    }
+
+    /// Passes a result to the process that waits for it. Returns the result if no process does.
+    pub(super) fn answer(
+        &mut self,
+        now: Duration,
+        step: OpId,
+        result: Result<Reply, Refusal>,
+    ) -> Option<Result<Reply, Refusal>> {
+        let Some(running) = self
+            .awaited
+            .remove(&step)
+            .and_then(|it| self.running.get_mut(&it))
+        else {
+            return Some(result);
+        };
+        running.results.insert(step, Some(result));
+        running.wake = running.results.values().all(Option::is_some).then_some(now);
+        None
+    }
+
+    /// Reports an unknown outcome to the process that waits for a step.
+    pub(super) fn time_out(&mut self, now: Duration, step: OpId) {
+        let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, "the step timed out");
+        self.answer(now, step, Err(refusal));
+    }
+
+    pub(super) fn crash(&mut self, node: NodeId) {
+        self.running.retain(|_, it| it.node != node);
+        self.stalls.retain(|it| it.node != node);
+        self.stalled.retain(|it| it.node != node);
+        self.ids.remove(&node);
+    }
+}
+
+impl Cluster {
+    /// Starts a call. Its outcome has the returned ID.
+    pub(super) fn transact(&mut self, node: NodeId, call: Call, items: Vec<Item>) -> OpId {
+        let (id, evaluated) = (self.fresh_op(), items.clone());
+        let ids = self.processes.ids.remove(&node).unwrap_or_default();
+        let evaluator = move |values: &[Observed]| evaluate(&evaluated, values);
+        let process = Process::transact(call, ids, evaluator, id.0, self.rules);
+        self.spawn(id, node, process).items = items;
+        self.run_until(self.now);
+        id
+    }
+
+    /// Starts a recovery, unless the node already runs one for this attempt.
+    pub(super) fn recover(&mut self, node: NodeId, attempt: Abandoned) {
+        let recovers = Some(attempt.id);
+        let is_running = |it: &Running| it.node == node && it.recovers == recovers;
+        if !self.processes.without_recovery.contains(&node)
+            && !self.processes.running.values().any(is_running)
+        {
+            let id = self.fresh_op();
+            self.spawn(id, node, Process::recover(attempt, id.0, self.rules))
+                .recovers = recovers;
+        }
+    }
+
+    fn spawn(&mut self, id: OpId, node: NodeId, process: Process) -> &mut Running {
+        self.processes.running.entry(id).or_insert(Running {
+            node,
+            process,
+            items: Vec::new(),
+            recovers: None,
+            results: BTreeMap::new(),
+            wake: Some(self.now),
+        })
+    }
+
+    /// Resumes one process that is due, and returns whether there was one.
+    pub(super) fn resume_process(&mut self) -> bool {
+        let (now, processes) = (self.now, &mut self.processes);
+        let mut running = processes.running.iter_mut();
+        let Some((&id, running)) = running.find(|it| it.1.wake.is_some_and(|at| at <= now)) else {
+            return false;
+        };
+        let (node, results) = (running.node, std::mem::take(&mut running.results));
+        match running
+            .process
+            .resume(now, results.into_values().flatten().collect())
+        {
+            Next::Send(requests) => self.send_steps(id, node, requests),
+            Next::Sleep(time) => running.wake = Some(now + time),
+            Next::Reply(result, ids) => {
+                processes.ids.insert(node, ids);
+                processes
+                    .results
+                    .insert(id, render::transaction(&running.items, &result));
+                let result = (*result).map(|it| it.reply).map_err(|it| it.refusal);
+                self.outcomes.insert(id, (now, result));
+            }
+            Next::Done => drop(processes.running.remove(&id)),
+        }
+        true
+    }
+
+    fn send_steps(&mut self, process: OpId, node: NodeId, requests: Vec<Request>) {
+        let ids: Vec<OpId> = requests.iter().map(|_| self.fresh_op()).collect();
+        let running = self.processes.running.get_mut(&process).expect("a process");
+        (running.wake, running.results) = (None, ids.iter().map(|it| (*it, None)).collect());
+        for (id, request) in ids.into_iter().zip(requests) {
+            self.processes.awaited.insert(id, process);
+            let step = Step { node, id, request };
+            match self.processes.stalls.iter().any(|it| it.matches(&step)) {
+                true => self.processes.stalled.push(step),
+                false => self.send_step(step),
+            }
+        }
+    }
+
+    pub(super) fn send_step(&mut self, Step { node, id, request }: Step) {
+        self.feed(node, Event::Request { id, request });
+    }
+}
