@@ -90,11 +90,13 @@
 //! 10. `driver/clock.rs`: the time that the core sees.
 //! 11. `driver/prefetch.rs`: events that wait for their records.
 //! 12. `driver/shortage.rs`: what a node accepts while its disk is nearly full.
+//! 13. `driver/intents.rs`: the locks of transactions, and the queue for their recovery.
 
 mod caller;
 mod clock;
 mod failure;
 mod group;
+mod intents;
 mod mailbox;
 mod pipeline;
 mod prefetch;
@@ -124,20 +126,23 @@ use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::unstable::{Command, Envelope, Event, Reason, Refusal, Reply, Request};
 use tokio::sync::{oneshot, watch};
 
-use self::caller::Shares;
+use self::intents::IntentReports;
 use self::mailbox::{Mail, Mailbox, MailboxError};
 use self::pipeline::{GroupProgress, Pipeline, PipelineShared};
 use self::prefetch::{Meter, Prefetch};
 use self::turns::Turns;
-use crate::limits::{DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX};
+use crate::limits::{
+    DEADLINE_GRACE, DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX,
+};
 use crate::mutant::DiskRules;
 use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
 
 pub use self::caller::Caller;
+pub(crate) use self::caller::Shares;
 pub use self::clock::now;
-pub(crate) use self::tips::{ChangeSource, NewestTip, Tip};
+pub(crate) use self::tips::{ChangeSource, Demand, NewestTip, Tip};
 #[doc(hidden)]
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::driver::{Outbound, Parts, start};
@@ -430,6 +435,64 @@ impl DriverHandle {
         })
     }
 
+    /// Sends the steps of an admitted transaction concurrently, and returns their results in order. The steps count against the caller's
+    /// share, but are never rejected for exceeding it. A step fails shortly after its deadline even if the driver does not reply.
+    pub(crate) async fn submit_admitted(
+        &self,
+        caller: Caller,
+        requests: Vec<Request>,
+    ) -> Vec<Result<Reply, Refusal>> {
+        let count = requests.len();
+        let (mut mail, mut open) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        self.shares().charge(caller, count);
+        for request in requests {
+            let id = OpId(self.next_id.fetch_add(1, Ordering::Relaxed));
+            let guard = RequestGuard {
+                handle: self,
+                caller,
+                id: Some(id),
+            };
+            let applied = if request.command.is_read() {
+                Applied::No
+            } else {
+                Applied::Maybe
+            };
+            let (reply_to, outcome) = oneshot::channel();
+            open.push((guard, outcome, applied, request.deadline + DEADLINE_GRACE));
+            mail.push((id, Box::new(request), reply_to));
+        }
+        self.mailbox.admitted_requests(caller, mail);
+        let mut results = Vec::with_capacity(count);
+        for (mut guard, outcome, applied, deadline) in open {
+            let left = deadline.saturating_sub(self.monotonic());
+            results.push(match tokio::time::timeout(left, outcome).await {
+                Ok(outcome) => {
+                    guard.id.take();
+                    outcome.unwrap_or_else(|_| Err(stopping(applied)))
+                }
+                Err(_) => {
+                    let message = "the deadline passed because this node is responding very slowly; use another node";
+                    Err(Refusal { applied, ..Refusal::not_applied(Reason::DeadlineExceeded, message) })
+                }
+            });
+        }
+        results
+    }
+
+    pub(crate) fn intents(&self) -> &IntentReports {
+        &self.progress.intents
+    }
+
+    /// Whether the disk allows the replica to accept the values that its peers propose.
+    pub(crate) fn accepts_proposals(&self) -> bool {
+        let shortage = self.store.upgrade().and_then(|it| it.shortage());
+        match self.condition() {
+            Condition::Serving => true,
+            Condition::DiskFull => shortage.is_some_and(|it| !shortage::is_severe(it)),
+            Condition::DiskFailed(_) | Condition::Outdated(_) => false,
+        }
+    }
+
     /// Queues a peer's message whose encoded size is `bytes`. Waits while the queue is full, which slows the sender down.
     pub(crate) async fn deliver(&self, envelope: Envelope, bytes: usize) {
         self.mailbox.received(envelope, bytes).await;
@@ -498,9 +561,13 @@ impl DriverHandle {
 
     /// Subscribes to the *tips* of a keyspace: the positions up to which its change streams may read. The subscription lasts
     /// until the receiver is dropped or the driver ends.
-    pub(crate) fn listen(&self, source: ChangeSource) -> watch::Receiver<NewestTip> {
+    pub(crate) fn listen(
+        &self,
+        source: ChangeSource,
+        demand: Arc<Demand>,
+    ) -> watch::Receiver<NewestTip> {
         let (to, tips) = watch::channel(None);
-        self.mailbox.put(Mail::Listen(source, to));
+        self.mailbox.put(Mail::Listen(source, demand, to));
         tips
     }
 

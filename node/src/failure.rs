@@ -67,6 +67,29 @@ struct Details {
     regions: Vec<String>,
     /// For a failed compare-and-set: the row's current contents.
     current: Option<v1::BatchRow>,
+    /// For a transaction: the position of the item that contains the failure's field.
+    item: Option<usize>,
+    /// For a transaction: the items that failed or stayed locked.
+    failed_items: Vec<v1::FailedItem>,
+}
+
+/// Removes the current rows that do not fit into `bytes_max`. The items themselves always remain.
+fn fit_failed_items(mut items: Vec<v1::FailedItem>, bytes_max: usize) -> v1::FailedItems {
+    /// The most bytes that a row adds in tags and lengths.
+    const FRAMING_BYTES: usize = 8;
+    let rows: Vec<_> = items.iter_mut().map(|it| it.current.take()).collect();
+    let mut fitted = v1::FailedItems { items };
+    let mut free = bytes_max.saturating_sub(fitted.encoded_len());
+    for (item, row) in fitted.items.iter_mut().zip(rows) {
+        let bytes = row
+            .as_ref()
+            .map_or(0, |it| it.encoded_len() + FRAMING_BYTES);
+        if bytes <= free {
+            free -= bytes;
+            item.current = row;
+        }
+    }
+    fitted
 }
 
 /// An error that is returned to a client.
@@ -328,10 +351,19 @@ impl Failure {
         Failure {
             details: Some(Arc::new(Details {
                 regions,
-                current: None,
+                ..Details::default()
             })),
             ..Failure::new(Code::PermissionDenied, "RESIDENCY", message)
         }
+    }
+
+    /// A transaction combines a restricted keyspace with a keyspace in other regions. No region can serve it, so the error lists none.
+    pub(crate) fn mixed_residency(restricted: &str, other: &str) -> Failure {
+        let message = format!(
+            "keyspace `{restricted}` is restricted, and keyspace `{other}` has different regions, so one transaction cannot use \
+             both; give them the same regions, or use separate transactions"
+        );
+        Failure::new(Code::PermissionDenied, "RESIDENCY", message).at("items")
     }
 
     /// An edge site's data does not continue what the hub has received from that site.
@@ -386,7 +418,11 @@ impl Failure {
 
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
-        let (code, retry_after) = kind(refusal.reason);
+        let (mut code, retry_after) = kind(refusal.reason);
+        // ABORTED would tell a client that it can safely start a new transaction.
+        if (refusal.reason, refusal.applied) == (Reason::Contended, Applied::Maybe) {
+            code = Code::Unavailable;
+        }
         Failure {
             applied: refusal.applied,
             etag: refusal.etag[..].into(),
@@ -399,6 +435,26 @@ impl Failure {
     /// Sets the field that caused the failure.
     pub fn at(self, field: &'static str) -> Failure {
         Failure { field, ..self }
+    }
+
+    /// Places the failure's field in an item of a transaction.
+    pub(crate) fn in_item(mut self, index: usize) -> Failure {
+        Arc::make_mut(self.details.get_or_insert_default()).item = Some(index);
+        self
+    }
+
+    pub(crate) fn with_failed_items(mut self, items: Vec<v1::FailedItem>) -> Failure {
+        Arc::make_mut(self.details.get_or_insert_default()).failed_items = items;
+        self
+    }
+
+    pub(crate) fn failed_items_mut(&mut self) -> &mut [v1::FailedItem] {
+        &mut Arc::make_mut(self.details.get_or_insert_default()).failed_items
+    }
+
+    /// Whether a grant or a residency restriction forbids the request.
+    pub(crate) fn is_forbidden(&self) -> bool {
+        self.code == Code::PermissionDenied
     }
 
     /// Adds the row's current contents to a failed condition.
@@ -421,7 +477,7 @@ impl Failure {
                 metadata.insert(name.to_owned(), value);
             }
         };
-        put("field", self.field.to_owned());
+        put("field", self.field_path());
         put("etag", hex(&self.etag));
         put("session_token", hex(&self.session_token));
         if server > Hlc::ZERO {
@@ -429,6 +485,9 @@ impl Failure {
         }
         if let Some(details) = &self.details {
             put("regions", details.regions.join(","));
+            let failed =
+                fit_failed_items(details.failed_items.clone(), CURRENT_IN_STATUS_BYTES_MAX);
+            put("failed_items", hex(&failed.encode_to_vec()));
             if let Some(row) = &details.current
                 && row.encoded_len() <= CURRENT_IN_STATUS_BYTES_MAX
             {
@@ -446,7 +505,7 @@ impl Failure {
     /// Converts the failure to the error message of a Pipe. `server` is the node's hybrid clock.
     pub fn into_error(self, server: Hlc) -> v1::Error {
         let retry_after = self.retry_after.unwrap_or_default();
-        let message = self.text();
+        let (message, field) = (self.text(), self.field_path());
         let details = self.details.map(Arc::unwrap_or_clone).unwrap_or_default();
         v1::Error {
             code: self.code as i32,
@@ -456,10 +515,11 @@ impl Failure {
             etag: self.etag.into(),
             retry_after_ms: retry_after.as_nanos().div_ceil(1_000_000) as u32,
             session_token: self.session_token.into(),
-            field: self.field.to_owned(),
+            field,
             server_hlc: server.0,
             regions: details.regions,
             current: details.current,
+            failed_items: fit_failed_items(details.failed_items, BATCH_REPLY_BYTES_MAX).items,
         }
     }
 
@@ -479,8 +539,16 @@ impl Failure {
         }
     }
 
+    fn field_path(&self) -> String {
+        match (self.details.as_ref().and_then(|it| it.item), self.field) {
+            (None, field) => field.to_owned(),
+            (Some(index), "") => format!("items[{index}]"),
+            (Some(index), field) => format!("items[{index}].{field}"),
+        }
+    }
+
     fn text(&self) -> String {
-        match self.field {
+        match self.field_path().as_str() {
             "" => self.message.clone(),
             field => format!("{field}: {}", self.message),
         }
@@ -538,6 +606,7 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
         | Reason::BundleFull => (Code::FailedPrecondition, None),
         Reason::Overflow | Reason::BelowZero => (Code::OutOfRange, None),
         Reason::ConditionFailed => (Code::Aborted, None),
+        Reason::Contended => (Code::Aborted, after(100)),
         Reason::QuorumUnreachable | Reason::SharesUnreachable => (Code::Unavailable, after(500)),
         Reason::SessionUnavailable | Reason::TooStale | Reason::NotHere => {
             (Code::Unavailable, after(200))

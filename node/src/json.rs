@@ -109,11 +109,15 @@ fn translate(
             Value::Array(values) => values.iter_mut(),
             one => slice::from_mut(one).iter_mut(),
         };
-        for value in each {
+        for (index, value) in each.enumerate() {
+            let path = || match field.is_list() {
+                true => format!("{name}[{index}]"),
+                false => name.clone(),
+            };
             match field.kind() {
                 Kind::Message(inner) => translate(value, &inner, change)
-                    .map_err(|(inner, why)| (format!("{name}.{inner}"), why))?,
-                kind => change(&kind, value).map_err(|why| (name.clone(), why))?,
+                    .map_err(|(inner, why)| (format!("{}.{inner}", path()), why))?,
+                kind => change(&kind, value).map_err(|why| (path(), why))?,
             }
         }
     }

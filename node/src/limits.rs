@@ -17,7 +17,7 @@ pub use hansa_consistency::limits::{
 
 // --- clients
 
-/// The largest encoded client request, in bytes. No valid request exceeds about 2 MiB. The headroom lets the node reject an oversized
+/// The largest encoded client request, in bytes. No valid request exceeds about 5 MiB. The headroom lets the node reject an oversized
 /// request with an error that names the field, without affecting other requests on its `Pipe`. A request above this limit is rejected
 /// unread, and ends its `Pipe`. Each stream buffers one request, so a malicious client can use this much memory times
 /// [`STREAMS_PER_CONNECTION_MAX`], but only by sending that much data.
@@ -436,6 +436,22 @@ pub const QUIET_BYTES: u64 = 16 << 20;
 
 /// The most nodes in a topology.
 pub const NODES_MAX: usize = 1024;
+
+/// The size of a transaction is measured in *units*: one for each row, and one for this many bytes of keys and values.
+pub(crate) const TRANSACTION_UNIT_BYTES: usize = 2048;
+
+/// The most units of the transactions that are running or cleaning up. Their steps then take at most a quarter of the replica's open
+/// requests, and their values at most half of the mailbox.
+pub(crate) const TRANSACTION_UNITS_RUNNING_MAX: usize = 16_384;
+
+/// The most units of all transactions, including those that wait. This bounds their memory. One caller can use half of them.
+pub(crate) const TRANSACTION_UNITS_ADMITTED_MAX: usize = 65_536;
+
+/// The most transactions that a node recovers concurrently. Each recovery has up to 100 open requests.
+pub(crate) const RECOVERIES_RUNNING_MAX: usize = 256;
+
+/// The most transactions that wait for recovery. This is twice as many as a failed coordinator can leave behind.
+pub(crate) const RECOVERIES_QUEUED_MAX: usize = TRANSACTION_UNITS_RUNNING_MAX;
 
 /// The most keyspaces in a cluster. A dropped keyspace counts until it is purged, because nodes keep its shards until then.
 pub const KEYSPACES_MAX: usize = 256;

@@ -15,6 +15,7 @@
 //! 7. `metrics/operations.rs`: client requests and their latency.
 //! 8. `metrics/keyspaces.rs`: the series of each keyspace, which end when the keyspace is purged.
 //! 9. `metrics/sites.rs`: the edge sites of a hub, and the link of a site.
+//! 10. `metrics/transactions.rs`: transactions and their recovery.
 
 mod http;
 mod keyspaces;
@@ -23,6 +24,7 @@ mod peers;
 mod security;
 mod sites;
 mod streams;
+mod transactions;
 pub(crate) mod verification;
 
 use std::collections::BTreeSet;
@@ -54,6 +56,7 @@ pub(crate) use self::security::{Crossing, SecurityMetrics};
 use self::sites::SiteMetrics;
 use self::streams::StreamMetrics;
 pub(crate) use self::streams::WAITS;
+use self::transactions::TransactionMetrics;
 use self::verification::VerificationMetrics;
 
 /// One metric in the catalog.
@@ -166,6 +169,10 @@ pub const METRICS: &[Described] = &[
     row("hansa_hub_unsent_bytes", "gauge", "bytes", "", "At an edge site, the size of the writes that the hub has not acknowledged yet"),
     row("hansa_hub_backlog_limit_bytes", "gauge", "bytes", "", "At an edge site, the size of unsent writes at which the site rejects writes with BACKLOG_FULL"),
     row("hansa_hub_link_errors", "gauge", "keyspaces", "", "At an edge site, the linked keyspaces whose downloads or uploads fail although the hub answers"),
+    row("hansa_transactions_total", "counter", "transactions", "outcome", "Valid transactions that this node coordinated. The outcome label is committed, replayed (a retry of a committed transaction) or the error reason"),
+    row("hansa_transaction_attempts_total", "counter", "attempts", "", "Attempts of transactions to lock their rows. Without contention, a transaction makes one attempt if it writes, and otherwise none"),
+    row("hansa_transaction_recoveries_total", "counter", "recoveries", "outcome", "Recoveries of transactions whose coordinator did not unlock their rows in time. The outcome label is committed, released (aborted or already complete) or failed"),
+    row("hansa_transaction_intents", "gauge", "intents", "", "Locks of unfinished transactions that this node stores"),
 ];
 
 /// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
@@ -323,6 +330,7 @@ pub struct Metrics {
     pub(crate) security: SecurityMetrics,
     pub(crate) sites: SiteMetrics,
     pub(crate) streams: StreamMetrics,
+    pub(crate) transactions: TransactionMetrics,
     names: LiveNames,
     disk_timer: Mutex<DiskWaitTimer>,
     keyspaces: KeyspaceSeries,
@@ -423,6 +431,7 @@ impl Metrics {
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latency),
             streams: StreamMetrics::default(),
+            transactions: TransactionMetrics::default(),
             unknown_keyspace: UsedSeries::default(),
             pipes: Gauge::default(),
             connections: Family::default(),
@@ -483,6 +492,7 @@ impl Metrics {
         put(registry, "hansa_operations_total", &self.operations);
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
         self.streams.register(registry);
+        self.transactions.register(registry);
         self.verification.register(registry);
         put(registry, "hansa_pipes", &self.pipes);
         put(registry, "hansa_connections", &self.connections);

@@ -21,6 +21,7 @@
 //! 5. `service/topology.rs`: changes to the cluster's configuration.
 //! 6. `service/security.rs`: access rules, auditing, encryption and erasure.
 //! 7. `service/sites.rs`: edge sites and their hub.
+//! 8. `service/transactions.rs`: transactions across keys.
 
 pub(crate) mod admin;
 pub(crate) mod kv;
@@ -29,6 +30,7 @@ pub(crate) mod security;
 mod sites;
 mod streams;
 mod topology;
+mod transactions;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -49,6 +51,7 @@ use self::security::{Safeguards, SecurityState};
 use self::sites::Link;
 use self::streams::StreamState;
 use self::topology::TopologyState;
+use self::transactions::TransactionState;
 use crate::access::rules::Rules;
 use crate::defaults::DefaultLevels;
 use crate::driver::DriverHandle;
@@ -73,6 +76,7 @@ pub struct Edge {
     security: SecurityState,
     admin: AdminState,
     topology: TopologyState,
+    transactions: TransactionState,
     /// The link to the hub, if this node is an edge site.
     link: OnceLock<Arc<Link>>,
 }
@@ -126,6 +130,7 @@ impl Edge {
             security,
             admin,
             topology: TopologyState::default(),
+            transactions: TransactionState::default(),
             link: OnceLock::new(),
         })
     }
@@ -140,6 +145,7 @@ impl Edge {
             Arc::clone(&self).write_audit_periodically(),
             Arc::clone(&self).run_members(),
             self.watch_consumers(),
+            self.recover_transactions(),
             self.purge_dropped_keyspaces(),
             self.log_lost_keyspaces(),
             self.sweep_subject_keys(),

@@ -69,8 +69,8 @@ pub(crate) struct Options {
     /// The level to serve at.
     pub(crate) level: Level,
     pub(crate) context: Context,
-    request_id: Option<RequestId>,
-    retry_of: Option<(NodeId, Level)>,
+    pub(crate) request_id: Option<RequestId>,
+    pub(crate) retry_of: Option<(NodeId, Level)>,
     ack_regions: u8,
     /// The staleness bound of an eventual read.
     pub(crate) max_staleness: Option<Duration>,

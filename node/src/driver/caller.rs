@@ -29,7 +29,7 @@ impl Caller {
     }
 
     /// The caller of the current task.
-    pub(super) fn current() -> Caller {
+    pub(crate) fn current() -> Caller {
         CALLER.try_with(|caller| *caller).unwrap_or(Caller::NODE)
     }
 }
@@ -40,7 +40,7 @@ impl Caller {
 /// threshold; Choudhury and Hahne, 1998). A single caller can therefore take half of the capacity. Several callers each converge on the
 /// amount that remains free, so a new caller still finds capacity.
 #[derive(Debug)]
-pub(super) struct Shares {
+pub(crate) struct Shares {
     all: usize,
     /// The total amount that callers hold. It may exceed `all` after [`Shares::charge`].
     used: usize,
@@ -48,7 +48,7 @@ pub(super) struct Shares {
 }
 
 impl Shares {
-    pub(super) fn of(all: usize) -> Shares {
+    pub(crate) fn of(all: usize) -> Shares {
         Shares {
             all,
             used: 0,
@@ -57,7 +57,7 @@ impl Shares {
     }
 
     /// Grants the whole amount or nothing, and returns whether it was granted.
-    pub(super) fn take(&mut self, caller: Caller, amount: usize) -> bool {
+    pub(crate) fn take(&mut self, caller: Caller, amount: usize) -> bool {
         let held = self.held.get(&caller).copied().unwrap_or_default();
         if held.saturating_add(amount) > self.all.saturating_sub(self.used) {
             return false;
@@ -73,7 +73,7 @@ impl Shares {
     }
 
     /// Releases an amount that was granted or charged.
-    pub(super) fn give_back(&mut self, caller: Caller, amount: usize) {
+    pub(crate) fn give_back(&mut self, caller: Caller, amount: usize) {
         self.used = self.used.saturating_sub(amount);
         if let Some(held) = self.held.get_mut(&caller) {
             *held = held.saturating_sub(amount);

@@ -18,12 +18,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::key::OpId;
 use hansa_consistency::register::Expect;
+use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::{Command, Envelope, Event, Refusal, Reply, Request};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::caller::{Caller, Shares};
 use super::failure::Failure;
-use super::tips::{ChangeSource, NewestTip};
+use super::tips::{ChangeSource, Demand, NewestTip};
 use crate::limits::MAILBOX_EVENT_BYTES;
 
 /// Sends the outcome of a request to its caller.
@@ -48,7 +49,11 @@ pub(super) enum Mail {
     /// Any other event, which is passed to the replica unchanged.
     Event(Event),
     /// A subscription to the tips of a keyspace: the positions up to which its change streams may read (`tips.rs`).
-    Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
+    Listen(
+        ChangeSource,
+        std::sync::Arc<Demand>,
+        tokio::sync::watch::Sender<NewestTip>,
+    ),
     /// A request for a tip as soon as this region's resolved timestamp has reached the time.
     TipWanted(ChangeSource, hansa_consistency::clock::Hlc),
     /// A group commit could not be made durable.
@@ -90,6 +95,7 @@ fn weight_of(command: &Command) -> usize {
         Command::Merge(_, _, state) => state.size(),
         Command::Alter(_, alteration) => alteration.size(),
         Command::Atomic(_, changes) => changes.iter().map(weight_of).sum(),
+        Command::Intent(_, step) => step.size(),
         Command::Copy(_, copy) => copy.size(),
         Command::Get(_)
         | Command::GetState(_)
@@ -136,6 +142,14 @@ struct Inner {
 impl Inner {
     fn is_empty(&self) -> bool {
         self.mail.is_empty() && self.turns.is_empty() && !self.stopping
+    }
+
+    fn enqueue(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
+        let requests = self.requests.entry(caller).or_default();
+        if requests.is_empty() {
+            self.turns.push_back(caller);
+        }
+        requests.insert(id, (request, reply_to));
     }
 
     /// Takes the oldest request of the next caller in round-robin order.
@@ -226,14 +240,27 @@ impl Mailbox {
         if !inner.shares.take(caller, weight(&request)) {
             return Err(MailboxError::Full);
         }
-        let requests = inner.requests.entry(caller).or_default();
-        let first = requests.is_empty();
-        requests.insert(id, (request, reply_to));
-        if first {
-            inner.turns.push_back(caller);
-        }
+        inner.enqueue(caller, id, request, reply_to);
         self.wake(inner);
         Ok(())
+    }
+
+    /// Queues several requests, even if they exceed the caller's share.
+    pub(super) fn admitted_requests(
+        &self,
+        caller: Caller,
+        requests: Vec<(OpId, Box<Request>, ReplySender)>,
+    ) {
+        let mut inner = self.lock();
+        for (id, request, reply_to) in requests {
+            if inner.closed {
+                let _ = reply_to.send(Err(super::stopping(Applied::No)));
+            } else {
+                inner.shares.charge(caller, weight(&request));
+                inner.enqueue(caller, id, request, reply_to);
+            }
+        }
+        self.wake(inner);
     }
 
     /// Counts a request against its caller's capacity again, because the driver has taken the request but it must wait for a prefetch.

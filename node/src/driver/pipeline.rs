@@ -61,6 +61,8 @@ pub(super) struct GroupProgress {
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
     /// The time ranges in which the replica may have lost writes. The driver updates them together with `unrecoverable`.
     pub(super) gaps: Mutex<Vec<Gap>>,
+    /// The replica's reports about the locks of transactions.
+    pub(super) intents: super::intents::IntentReports,
     /// The most recent failure that ended a *life* of the replica: the period from opening the replica until a disk failure.
     failure: Mutex<Option<Failure>>,
 }

@@ -25,6 +25,8 @@ pub(super) fn adds_data(command: &Command) -> bool {
         | Command::Delete(_)
         | Command::RemoveElement(_) => false,
         Command::Replace(.., value) | Command::CompareAndSet(.., value) => value.is_some(),
+        // A transaction must be able to delete rows and to finish. Its record is small.
+        Command::Intent(row, step) => step.value().is_some() && !row.is_internal(),
         Command::Atomic(_, changes) => changes.iter().any(adds_data),
         _ => true,
     }
@@ -70,4 +72,53 @@ pub(super) fn refusal(shortage: Shortage) -> Refusal {
         figures(shortage)
     );
     Refusal::not_applied(Reason::StoreFailed, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use hansa_consistency::clock::Hlc;
+    use hansa_consistency::key::Row;
+    use hansa_consistency::unstable::transaction::{
+        IntentStep, Owner, Prepare, Priority, TransactionId, TransactionTag,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_lets_transactions_delete_and_finish_but_not_put() {
+        let row = Row::new(KeyspaceId(0), 1, b"a", b"", None).unwrap();
+        let record = Row::internal(row.shard(), b"record");
+        let id = TransactionId {
+            started: Hlc(1),
+            session: 1,
+            seq: 2,
+        };
+        let prepare = |row: &Row, value: Option<Bytes>| {
+            let prepare = Prepare {
+                owner: Owner {
+                    tag: TransactionTag { id, rows: 1 },
+                    record: record.clone(),
+                    timeout_ms: 1,
+                    rows: Vec::new(),
+                },
+                priority: Priority {
+                    since: id.started,
+                    number: 1,
+                },
+                expect: None,
+                write: Some(value),
+            };
+            Command::Intent(row.clone(), IntentStep::Prepare(Box::new(prepare)))
+        };
+        assert!(adds_data(&prepare(&row, Some("value".into()))));
+        assert!(!adds_data(&prepare(&row, None)));
+        assert!(!adds_data(&prepare(&record, Some("outcome".into()))));
+        let finish = IntentStep::Finish {
+            id,
+            commit: true,
+            claim: None,
+        };
+        assert!(!adds_data(&Command::Intent(row, finish)));
+    }
 }

@@ -753,3 +753,18 @@ async fn durable_view_waits_until_the_writes_in_its_snapshot_are_synced() {
     assert!(pending.unwrap().is_some());
     write.await.unwrap();
 }
+
+#[tokio::test]
+async fn steps_of_a_transaction_are_served_beyond_the_share_of_their_caller() {
+    let fixture = Fixture::new();
+    let driver = fixture.start();
+    let handle = driver.handle();
+    handle.shares().charge(Caller::NODE, OPEN_REQUESTS_MAX / 2);
+    let read = request(Command::Get(row("a")), Level::Eventual);
+    let rejected = handle.submit(read.clone()).await.unwrap_err();
+    assert_eq!(rejected.reason, Reason::Overloaded);
+    let results = handle.submit_admitted(Caller::NODE, vec![read; 101]).await;
+    assert_eq!(results.iter().flatten().count(), 101);
+    handle.shares().give_back(Caller::NODE, 1);
+    assert_eq!(get(&handle, "a", Level::Eventual).await, Ok(None));
+}

@@ -230,11 +230,8 @@ impl Turns {
                 self.admit(Work::Message { envelope, room: 0 })
             }
             Mail::Event(event) => self.on_event(event),
-            Mail::Listen(source, to) => self.listeners.add(source, to),
-            Mail::TipWanted(source, time) => {
-                self.listeners.await_time(source, time);
-                self.on_event(Event::Listening(true));
-            }
+            Mail::Listen(source, demand, to) => self.listeners.add(source, demand, to),
+            Mail::TipWanted(source, time) => self.listeners.await_time(source, time),
             Mail::Failed(failure) => self.on_failed(failure),
             Mail::Flush(done) => self.flushes.push_back((self.prefetch.barrier(), done)),
             Mail::Stop => self.stopping = true,
@@ -406,7 +403,7 @@ impl Turns {
         for effect in effects.drain(..) {
             match effect {
                 Effect::Persist(writes) => {
-                    self.listeners.may_have_moved = true;
+                    self.listeners.note_writes(&writes);
                     self.write(writes);
                 }
                 Effect::StoreSequence { sequence, counted } => {
@@ -429,6 +426,7 @@ impl Turns {
                         self.set_condition(condition);
                     }
                 }
+                Effect::Recover(attempt) => self.shared.progress.intents.report(attempt),
                 Effect::Wake(at) => self.wake = Some(at),
                 Effect::Task(task) => self.tasks.push(task),
                 Effect::Note(note) => self.note(note),
@@ -581,6 +579,7 @@ impl Turns {
             let unrecoverable = replica.unrecoverable_shards();
             *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
             *crate::lock::lock(&self.shared.progress.gaps) = replica.own_gaps();
+            self.shared.progress.intents.set_held(replica.intents());
             let mut status = replica.status(at);
             status.open_requests += self.prefetch.waiting_requests();
             self.status.send_replace(Arc::new(status));

@@ -104,6 +104,13 @@ impl Kv for KvService {
         unary!(self, request, Atomic)
     }
 
+    async fn transact(
+        &self,
+        request: Request<v1::TransactRequest>,
+    ) -> Result<Response<v1::TransactReply>, Status> {
+        unary!(self, request, Transact)
+    }
+
     async fn scan(
         &self,
         request: Request<v1::ScanRequest>,

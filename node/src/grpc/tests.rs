@@ -13,6 +13,7 @@ mod large;
 mod links;
 mod pipes;
 mod traces;
+mod transactions;
 mod wishes;
 
 use std::net::SocketAddr;
@@ -43,7 +44,7 @@ use crate::greeting::{Formats, Greeting};
 use crate::metrics::Metrics;
 use crate::open::{Plan, open};
 use crate::service::now;
-use crate::settings::{Names, TopologySettings};
+use crate::settings::{Names, TopologySpec};
 use crate::store::{Engine, Options};
 use crate::traces::Traces;
 
@@ -130,8 +131,8 @@ pub(crate) async fn run(topology: &str) -> Running {
 
 /// Like `run`, but the node exports its traces through the `Traces` that `traces` returns.
 async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Running {
-    let topology = TopologySettings::from_text(Path::new("t"), topology).unwrap();
-    let names = Arc::new(Names::new(&topology).unwrap());
+    let topology = TopologySpec::from_text(Path::new("t"), topology).unwrap();
+    let names = Arc::new(topology.names().unwrap());
     let (dir, node) = (TempDir::new().unwrap(), NodeId(0));
     let plan = Plan {
         dir: dir.path(),

@@ -73,6 +73,28 @@ fn has_missing_key(request: &Value) -> bool {
     request.get("key").is_some_and(is_empty)
 }
 
+/// Protobuf reads `null` as an absent field, so a missing variable would silently remove a condition or a change from a transaction.
+fn reject_null_in_items(request: &Value) -> Result<(), Failure> {
+    let fields = [
+        "found", "etag", "value", "at_least", "atLeast", "put", "delete", "add",
+    ];
+    for (index, item) in request["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .enumerate()
+    {
+        if let Some(field) = fields
+            .into_iter()
+            .find(|it| item.get(it).is_some_and(Value::is_null))
+        {
+            let message = "a condition or a change cannot be null; give it a value, or omit it";
+            return Err(Failure::invalid(field, message).in_item(index));
+        }
+    }
+    Ok(())
+}
+
 /// Middleware for `/metrics` and `/healthz`. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
 pub(crate) async fn metrics_gate(
     State(edge): State<Arc<Edge>>,
@@ -164,6 +186,9 @@ impl Gateway {
         }
         // Check for a missing value while the request is still JSON, because protobuf cannot distinguish it from an empty value.
         let lacks_value = call == "put" && request["value"].is_null();
+        if call == "transact" {
+            reject_null_in_items(&request)?;
+        }
         // Parse the request as a `PipeRequest`, the message of the streaming call `Kv.Pipe`. That message has one variant for each
         // key-value call, so the gateway serves all of them without a list of its own.
         let piped = self

@@ -241,6 +241,7 @@ mod tests {
             "query",
             "request_id",
             "scan",
+            "transact",
             "update",
         ];
         let mut expected: Vec<_> = calls.iter().map(|it| format!("/v1/kv/{it}")).collect();

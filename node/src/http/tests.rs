@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Ask;
 use hansa_proto::v1::{self, kv_client::KvClient};
@@ -111,6 +112,7 @@ async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::St
         Ask::Ack(it) => Reply::Ack(kv.ack(it).await?.into_inner()),
         Ask::Consumers(it) => Reply::Consumers(kv.consumers(it).await?.into_inner()),
         Ask::Overlap(it) => Reply::Overlap(kv.overlap(it).await?.into_inner()),
+        Ask::Transact(it) => Reply::Transact(kv.transact(it).await?.into_inner()),
         Ask::Atomic(it) => Reply::Atomic(kv.atomic(it).await?.into_inner()),
     })
 }
@@ -184,18 +186,21 @@ async fn conforms(mut way: Way) {
 #[tokio::test]
 async fn conformance_suite_passes_over_http() {
     let node = run(TOPOLOGY).await;
+    node.edge.driver.format(FORMAT_4);
     conforms(Way::Http(serve(&node).await)).await;
 }
 
 #[tokio::test]
 async fn conformance_suite_passes_over_grpc() {
     let node = run(TOPOLOGY).await;
+    node.edge.driver.format(FORMAT_4);
     conforms(Way::Grpc(Box::new(node.kv().await))).await;
 }
 
 #[tokio::test]
 async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
     let node = run(TOPOLOGY).await;
+    node.edge.driver.format(FORMAT_4);
     let address = serve(&node).await;
     for (path, body, expected, reason) in [
         (
@@ -224,6 +229,24 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
             r#"{"keyspace":"stock","key":"a","increment":1,"ttl_ms":5000}"#,
             400,
             "INVALID",
+        ),
+        (
+            "/v1/kv/transact",
+            r#"{"items":[{"keyspace":"profiles","key":"a","etag":null,"put":""}]}"#,
+            400,
+            "INVALID",
+        ),
+        (
+            "/v1/kv/transact",
+            r#"{"items":[{"keyspace":"profiles","key":"a","found":false,"at_least":0}]}"#,
+            400,
+            "INVALID",
+        ),
+        (
+            "/v1/kv/transact",
+            r#"{"items":[{"keyspace":"profiles","key":"a","found":true}]}"#,
+            409,
+            "CONDITION_FAILED",
         ),
         ("/v1/kv/id", "5", 501, "NOT_SERVED"),
         ("/v1/kv/fetch", "{}", 501, "NOT_SERVED"),

@@ -41,6 +41,8 @@ fn fill(metrics: &Metrics) {
         took: Duration::from_millis(1),
     });
     metrics.status(&status());
+    metrics.transactions.count_call("committed", 1);
+    metrics.transactions.count_recovery("released");
     let consumer = hansa_proto::v1::ConsumerStatus::default();
     metrics.streams.consumers(&[(consumer, 0)]);
     metrics.streams.count_stalled("profiles", "stable");

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::message::RequestIdDecoder;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
@@ -438,6 +438,29 @@ impl Peer for PeerService {
         let mut report = report.map_err(|it| self.edge.refusal(it))?;
         report.files = caller.check_files.then(|| self.edge.file_check());
         Ok(Response::new(report))
+    }
+
+    async fn quiesce(
+        &self,
+        request: Request<v1::PeerQuiesceRequest>,
+    ) -> Result<Response<v1::PeerQuiesceReply>, Status> {
+        let (shown, caller) = (credentials_of(&request), request.into_inner());
+        if self
+            .admit(shown, &caller.cluster_id, &caller.node)
+            .is_none()
+        {
+            return Err(refused_peer(
+                "only nodes of the same cluster may announce a purge",
+            ));
+        }
+        let keyspaces: Result<Vec<_>, _> = caller
+            .keyspaces
+            .iter()
+            .map(|it| u16::try_from(*it).map(KeyspaceId))
+            .collect();
+        let keyspaces = keyspaces.map_err(|_| garbled_peer("a keyspace number is out of range"))?;
+        let busy = self.edge.quiesce(&keyspaces).await;
+        Ok(Response::new(v1::PeerQuiesceReply { busy }))
     }
 
     async fn link(

@@ -93,7 +93,7 @@ impl Edge {
     }
 
     /// Builds the header of a reply that achieved this consistency level.
-    fn header_at(&self, level: v1::Level, reply: &unstable::Reply) -> v1::ReplyHeader {
+    pub(super) fn header_at(&self, level: v1::Level, reply: &unstable::Reply) -> v1::ReplyHeader {
         let (context, hlc) = (&reply.context, reply.hlc);
         wire::header(
             &self.names(),

@@ -19,7 +19,7 @@
 
 pub(super) mod audited;
 pub(super) mod documents;
-mod encrypted;
+pub(super) mod encrypted;
 mod erase;
 mod heard;
 mod rules;

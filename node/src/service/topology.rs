@@ -409,6 +409,11 @@ impl Edge {
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         let mut turn = self.lock_for_change().await?;
+        if !request.purge.is_empty() {
+            let names = self.names();
+            let next = self.validate(&names, request)?.names;
+            self.quiesce_for_purge(&names, &next).await?;
+        }
         let max_rate = NonZeroU64::new(request.max_rate);
         loop {
             let (known, before) = (turn.newest(), self.names());

@@ -95,6 +95,10 @@ fn command_to(command: Command) -> Option<WireCommand> {
             row: row.as_bytes().clone(),
             alteration: alteration.to_record(),
         }),
+        Command::Intent(row, step) => WireCommand::Intent(v1::ForwardedIntent {
+            row: row.as_bytes().clone(),
+            step: step.to_record(),
+        }),
         Command::Increment(row, amount) => WireCommand::Increment(v1::ForwardedIncrement {
             row: row.as_bytes().clone(),
             amount,
@@ -159,6 +163,9 @@ fn command_from(command: WireCommand) -> Read<Command> {
         WireCommand::Alter(body) => {
             let alteration = stored(&body.alteration, "alteration")?;
             Command::Alter(row(body.row)?, alteration)
+        }
+        WireCommand::Intent(body) => {
+            Command::Intent(row(body.row)?, stored(&body.step, "transaction step")?)
         }
         WireCommand::Increment(body) => Command::Increment(row(body.row)?, body.amount),
         WireCommand::AddElement(key) => Command::AddElement(row(key)?),
@@ -245,6 +252,7 @@ fn answer_to(answer: Answer) -> WireAnswer {
         Answer::Written { etag, total } => {
             WireAnswer::Written(v1::ForwardedWritten { etag, total })
         }
+        Answer::Intent(answer) => WireAnswer::Intent(answer.to_record()),
         Answer::Page { rows, next } => {
             let row = |row: ScannedRow| v1::ForwardedRow {
                 row: row.row.as_bytes().clone(),
@@ -269,6 +277,9 @@ fn answer_from(answer: WireAnswer) -> Read<Answer> {
             etag: written.etag,
             total: written.total,
         },
+        WireAnswer::Intent(answer) => {
+            Answer::Intent(stored(&answer, "answer to a transaction step")?)
+        }
         WireAnswer::Page(page) => {
             let scanned = |scanned: v1::ForwardedRow| {
                 Ok(ScannedRow {

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use hansa_consistency::changes::Cursor;
-use hansa_consistency::configuration::FORMAT_3;
+use hansa_consistency::configuration::{FORMAT_3, FORMAT_4};
 use hansa_consistency::key::{Field, FieldType};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
@@ -422,6 +422,41 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (register(json!({"changes": [{"delete": true}]})), DENIED),
             (map(json!({"changes": [{"delete": true}]})), "WRONG_TYPE"),
         ],
+        ("Kv", "Transact") => {
+            // The first item is in another keyspace, whose grant has all fields.
+            let first = row_in("dead", json!({"read": true}));
+            let with = |item: Value| json!({"items": [first, item]});
+            let narrowed = json!({"items": [register(json!({"read": true}))], "options": {"fields": ["email"]}});
+            vec![
+                (with(register(json!({"read": true}))), "Lyon"),
+                (narrowed, r#""value":"{}""#),
+                (
+                    with(register(json!({"key": "text", "read": true, "put": "{}"}))),
+                    "NOT_JSON_OBJECT",
+                ),
+                (with(register(json!({"found": false}))), "CONDITION_FAILED"),
+                (
+                    with(register(json!({"key": "text", "found": false}))),
+                    "CONDITION_FAILED",
+                ),
+                (
+                    with(register(json!({"key": "new", "put": PROJECTED}))),
+                    "header",
+                ),
+                (with(register(json!({"value": WHOLE}))), DENIED),
+                (with(register(json!({"at_least": 1}))), DENIED),
+                (with(register(json!({"add": 0}))), DENIED),
+                (with(register(json!({"put": WHOLE}))), DENIED),
+                (with(register(json!({"delete": true}))), DENIED),
+                (
+                    with(map(json!({"field": town, "value": "Lyon", "read": true}))),
+                    "Lyon",
+                ),
+                (with(map(json!({"field": email, "read": true}))), DENIED),
+                (with(map(json!({"field": email, "found": true}))), DENIED),
+                (with(map(json!({"field": email, "put": "x"}))), DENIED),
+            ]
+        }
         ("Kv", "Scan") => vec![
             (register(json!({"key": ""})), "Lyon"),
             (register(json!({"key": "text"})), withheld),
@@ -513,6 +548,7 @@ async fn no_call_reveals_a_hidden_field() {
         &client.prepare("get", register(json!({}))).await
     ));
 
+    client.node.edge.driver.format(FORMAT_4);
     client.restrict(GRANTS);
     let services = client.pool.services();
     for service in services.filter(|it| it.package_name() == "hansa.v1" && it.name() != "Peer") {

@@ -133,6 +133,8 @@ impl metrics::Health for Edge {
 
     fn refresh(&self, metrics: &Metrics) {
         metrics.status(&self.driver.status());
+        let intents: usize = self.driver.intents().held().values().sum();
+        metrics.transactions.intents.set(intents as i64);
         let (gauges, now) = (&metrics.security, self.driver.monotonic());
         let version = self.access().version().unwrap_or(0) as i64;
         gauges

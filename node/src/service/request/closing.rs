@@ -58,10 +58,12 @@ impl Future for CloseSignal {
 }
 
 impl Edge {
-    /// Returns when all requests from clients and peers have been answered. The caller must apply a timeout.
+    /// Returns when all requests from clients and peers have been answered, and transactions have unlocked their rows.
+    /// The caller must apply a timeout.
     pub(crate) async fn requests_finished(&self) {
         while self.driver.flush().await
             && (self.driver.status().open_requests > 0
+                || self.has_transactions()
                 || self.requests.serving.load(Ordering::SeqCst) > 0)
         {
             tokio::time::sleep(IDLE_POLL_INTERVAL).await;

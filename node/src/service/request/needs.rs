@@ -2,6 +2,7 @@
 //! exceeds the caller's grants is rejected as a whole, and never answered in part.
 
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::consumers_request::Action;
@@ -9,6 +10,7 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 
 use crate::access::GrantLevel;
 use crate::access::grant::{Need, Verb};
+use crate::failure::Failure;
 use crate::limits::{BATCH_KEYS_MAX, WISHES_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
@@ -17,15 +19,20 @@ use crate::settings::Names;
 /// ranked consistency preferences. Keys after the first `BATCH_KEYS_MAX` and preferences after the first `WISHES_MAX` are ignored,
 /// because a request with that many is rejected anyway. `consumer_prefix` supplies the keys of a pull or an acknowledgment, which does
 /// not name them.
-pub(super) fn each_need<E>(
+pub(super) fn each_need(
     names: &Names,
     id: Option<KeyspaceId>,
     body: &Ask,
     level: &str,
     wishes: &[v1::Wish],
     consumer_prefix: impl FnOnce() -> Vec<u8>,
-    mut each: impl FnMut(Need<'_>) -> Result<(), E>,
-) -> Result<(), E> {
+    mut each: impl FnMut(Need<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    if let Ask::Transact(request) = body
+        && !request.items.is_empty()
+    {
+        return each_item_need(names, &request.items, each);
+    }
     let needs = |verb, key: &[u8]| {
         // A batch get or an overlap can have keys in different parts (keyspaces for a key prefix), so route each key here. All other
         // requests have already been routed to their part.
@@ -40,6 +47,41 @@ pub(super) fn each_need<E>(
         levels(level, wishes).try_for_each(|level| each(Need { verb, rows, level }))
     };
     each_verb(body, consumer_prefix, needs)
+}
+
+/// Calls `each` for the needs of a transaction's items, each of which has its own keyspace.
+fn each_item_need(
+    names: &Names,
+    items: &[v1::TransactItem],
+    mut each: impl FnMut(Need<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let level = Some(GrantLevel::Strong);
+    for (index, item) in items.iter().take(TRANSACTION_ITEMS_MAX).enumerate() {
+        let rows = names
+            .keyspace(&item.keyspace)
+            .map(|it| (it.0, &item.key[..]));
+        for verb in item_verbs(item) {
+            each(Need { verb, rows, level }).map_err(|it| {
+                if it.is_forbidden() {
+                    it.in_item(index)
+                } else {
+                    it
+                }
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// The permissions that an item of a transaction requires. There is at least one. A condition or an `add` reveals the current value.
+pub(super) fn item_verbs(item: &v1::TransactItem) -> impl Iterator<Item = Verb> {
+    use v1::transact_item::Change::{Add, Delete, Put};
+    let reads = item.read || item.expect.is_some() || matches!(item.change, None | Some(Add(_)));
+    let write = item.change.as_ref().map(|change| match change {
+        Put(_) | Add(_) => Verb::Put,
+        Delete(_) => Verb::Delete,
+    });
+    reads.then_some(Verb::Get).into_iter().chain(write)
 }
 
 /// The levels at which a request needs its permissions. There is at least one item.
@@ -117,6 +159,8 @@ fn each_verb<E>(
             let mut done = done.filter(|verb| it.changes.iter().any(|it| verb_of(it) == *verb));
             done.try_for_each(|verb| needs(verb, &it.key))
         }
+        // Only a transaction without items gets here.
+        Ask::Transact(_) => needs(Verb::Get, b""),
         Ask::BatchGet(it) if it.keys.is_empty() => needs(Verb::Get, b""),
         Ask::BatchGet(it) if DiskRules::of_process().broken(DiskMutant::FirstKeyChecked) => {
             needs(Verb::Get, &it.keys[0].key)
@@ -181,7 +225,7 @@ mod tests {
                 ..v1::BatchGetRequest::default()
             });
             let refuse = |need: Need<'_>| match need.rows {
-                Some((KeyspaceId(1), b"de/1")) => Err(()),
+                Some((KeyspaceId(1), b"de/1")) => Err(Failure::unknown_keyspace()),
                 _ => Ok(()),
             };
             each_need(

@@ -73,6 +73,12 @@ pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>,
         Ask::BatchGet(_) | Ask::Overlap(_) => return Ok(None),
         // These requests need no routing, because a consumer follows only the keyspace or part for which it was created.
         Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) => return Ok(None),
+        Ask::Transact(request) => {
+            for (index, item) in request.items.iter_mut().enumerate() {
+                route_key(names, &mut item.keyspace, &item.key).map_err(|it| it.in_item(index))?;
+            }
+            return Ok(None);
+        }
         Ask::Changes(it) => (&mut it.keyspace, &it.key),
         Ask::Get(it) => (&mut it.keyspace, &it.key),
         Ask::Put(it) => (&mut it.keyspace, &it.key),
@@ -84,12 +90,16 @@ pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>,
         Ask::Scan(it) => (&mut it.keyspace, &it.key),
         Ask::Members(it) => (&mut it.keyspace, &it.key),
     };
+    route_key(names, keyspace, key).map(|()| None)
+}
+
+fn route_key(names: &Names, keyspace: &mut String, key: &[u8]) -> Result<(), Failure> {
     if let Some((named, ..)) = names.keyspace(keyspace) {
         names
             .keyspace_name(part_for(names, named, key)?)
             .clone_into(keyspace);
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Routes a change stream to one keyspace or part. Fails if that would omit other parts, unless the request sets `without_parts`.

@@ -16,6 +16,7 @@
 //!
 //! Keys, sort keys, expiry times and the times of writes are not hidden. The etag of a register is not derived from its value.
 
+mod items;
 pub(in crate::service) mod object;
 
 use std::collections::BTreeSet;
@@ -63,12 +64,13 @@ macro_rules! project_content {
         }
     }};
 }
+use project_content;
 
 /// The fields that one request may read and write.
 pub(in crate::service) struct Projection<'a> {
     asker: &'a Asker,
     names: &'a Names,
-    /// `None` only for a request that manages consumers.
+    /// `None` only for a request that manages consumers, or for a transaction with an unknown keyspace.
     keyspace: Option<KeyspaceId>,
     is_map: bool,
     /// Whether the request's keys may be stored in different parts of the keyspace.
@@ -135,7 +137,7 @@ impl<'a> Projection<'a> {
         options: Option<&'a v1::RequestOptions>,
         body: &Ask,
     ) -> Result<Projection<'a>, Failure> {
-        if keyspace.is_none() && !matches!(body, Ask::Consumers(_)) {
+        if keyspace.is_none() && !matches!(body, Ask::Consumers(_) | Ask::Transact(_)) {
             return Err(Failure::unknown_keyspace());
         }
         let listed = options.map_or(&[][..], |it| &it.fields);
@@ -316,8 +318,11 @@ impl<'a> Projection<'a> {
         includes(&fields, change.field.as_ref())
     }
 
-    /// Projects the current value in the error of a failed compare-and-set, or removes a value that cannot be projected.
+    /// Projects the current value in the error of a failed condition, or removes a value that cannot be projected.
     pub(super) fn project_failure(&self, body: &Ask, mut failure: Failure) -> Failure {
+        if let Ask::Transact(request) = body {
+            self.project_failed_items(&request.items, &mut failure);
+        }
         let (Some(mut row), Ask::CompareAndSet(request)) = (failure.take_current(), body) else {
             return failure;
         };
@@ -349,11 +354,12 @@ fn check_option(
             | Ask::Pull(_)
             | Ask::Ack(_)
     );
-    if !is_read {
+    let reads_items = matches!(body, Ask::Transact(it) if it.items.iter().any(|item| item.read));
+    if !is_read && !reads_items {
         let message = "this option applies only to calls that return rows or changes; omit it";
         return Err(Failure::invalid(OPTION, message));
     }
-    if !keyspace.is_some_and(|id| has_fields(names, id)) {
+    if is_read && !keyspace.is_some_and(|id| has_fields(names, id)) {
         let message = "only keyspaces of type register or map have fields; omit this option";
         return Err(Failure::wrong_type(OPTION, message));
     }
@@ -415,6 +421,7 @@ impl Edge {
                 }
                 Ok(())
             }
+            Ask::Transact(it) => projection.check_items(&it.items),
             Ask::Changes(it) => match &mut it.from {
                 Some(Start::Cursor(cursor)) => {
                     self.project_cursor(projection, &it.keyspace, cursor)
@@ -458,6 +465,9 @@ impl Edge {
                     reported.add(&fields);
                 }
                 reported.write_to(&mut batch.header);
+            }
+            (Ask::Transact(request), Reply::Transact(reply)) => {
+                projection.project_items(&request.items, reply)
             }
             // The scan has already omitted the hidden fields of maps, because they must not affect its count, limit and page token.
             (Ask::Scan(scan), Reply::Scan(page)) => {

@@ -26,6 +26,7 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
         Body::CompareAndSet(request) => &mut request.options,
         Body::Update(request) => &mut request.options,
         Body::Atomic(request) => &mut request.options,
+        Body::Transact(request) => &mut request.options,
         Body::Scan(request) => &mut request.options,
         Body::BatchGet(request) => &mut request.options,
         Body::Members(request) => &mut request.options,

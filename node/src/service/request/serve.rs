@@ -3,6 +3,7 @@
 //! Every call of `hansa.v1.Kv` is represented as the body of a request on a `Pipe` (a client's request stream), whether it arrived as a
 //! unary call, on a `Pipe` or over HTTP. It then passes through [`Edge::serve`], so the rules for all requests are implemented once.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -64,6 +65,8 @@ impl<'a> RequestContext<'a> {
 /// The caller and the resolved options of a request.
 pub(super) struct Call<'a> {
     pub(super) asker: &'a Asker,
+    /// The topology with which the request was routed and authorized.
+    names: &'a Names,
     /// `None` if the request does not name an existing keyspace.
     pub(super) keyspace: Option<KeyspaceId>,
     /// The name of the requested level.
@@ -111,11 +114,13 @@ impl Edge {
         let mut within = asked.within;
         let call = Call {
             asker: &asker,
+            names: &names,
             keyspace: id,
             level,
             options: options.as_ref(),
             context: &asked,
         };
+        let further = further_keyspaces(&names, id, &body);
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
             // The consumer is not known yet, so any keys that the caller may scan are enough. The handler checks the consumer's prefix.
@@ -155,7 +160,12 @@ impl Edge {
             asked.traceparent,
             served,
         );
-        let ending = OutcomeGuard::of(|outcome| self.count(&asker, command, id, outcome));
+        let ending = OutcomeGuard::of(|outcome| {
+            self.count(&asker, command, id, outcome);
+            for keyspace in &further {
+                self.count(&asker, command, Some(*keyspace), outcome);
+            }
+        });
         let result = asker.caller.asks(counted).await;
         ending.with(&result);
         result
@@ -177,10 +187,9 @@ impl Edge {
         mut body: Ask,
         within: TransportTimeout,
     ) -> Result<Reply, Failure> {
-        let names = self.names();
         let projection = Projection::new(
             call.asker,
-            &names,
+            call.names,
             call.keyspace,
             call.level,
             call.options,
@@ -218,6 +227,10 @@ impl Edge {
             }
             Ask::CompareAndSet(request) => {
                 Box::pin(self.compare_and_set_or_read(call.keyspace, request, within)).await
+            }
+            Ask::Transact(request) => {
+                let reply = Box::pin(self.transact(call.names, request, projection, within));
+                reply.await.map(Reply::Transact)
             }
             Ask::Scan(request) if let Some(projection) = projection => {
                 let page = Box::pin(self.scan_projected(request, projection, within));
@@ -285,7 +298,7 @@ impl Edge {
             }
             Ask::Members(request) => Reply::Members(Box::pin(self.members(request, within)).await?),
             Ask::Changes(request) => Reply::Changes(Box::pin(self.changes(request, within)).await?),
-            Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
+            Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) | Ask::Overlap(_) | Ask::Transact(_) => {
                 return Err(Failure::internal(
                     "internal error: the request was dispatched without the caller's identity",
                 ));
@@ -453,7 +466,7 @@ fn level_name(
 ) -> &'static str {
     let asked = options.map_or(Ok(v1::Level::Unspecified), |o| v1::Level::try_from(o.level));
     match asked {
-        Ok(v1::Level::Unspecified) if command == "compare_and_set" => "strong",
+        Ok(v1::Level::Unspecified) if matches!(command, "compare_and_set" | "transact") => "strong",
         Ok(v1::Level::Unspecified) if STREAMS.contains(&command) => "eventual",
         Ok(v1::Level::Unspecified)
             if default == Some(Level::Strong) && RANGES.contains(&command) =>
@@ -488,6 +501,7 @@ fn about(body: &Ask) -> (&'static str, &str) {
         Ask::CompareAndSet(r) => ("compare_and_set", &r.keyspace),
         Ask::Update(r) => ("update", &r.keyspace),
         Ask::Atomic(r) => ("atomic", &r.keyspace),
+        Ask::Transact(r) => ("transact", r.items.first().map_or("", |it| &it.keyspace)),
         Ask::Scan(r) => ("scan", &r.keyspace),
         Ask::BatchGet(r) => ("batch_get", &r.keyspace),
         Ask::Members(r) => ("members", &r.keyspace),
@@ -502,6 +516,21 @@ fn about(body: &Ask) -> (&'static str, &str) {
     }
 }
 
+/// The keyspaces of a transaction other than `first`. The audit log counts the request in each of them.
+fn further_keyspaces(names: &Names, first: Option<KeyspaceId>, body: &Ask) -> BTreeSet<KeyspaceId> {
+    let Ask::Transact(request) = body else {
+        return BTreeSet::new();
+    };
+    let known = request
+        .items
+        .iter()
+        .filter_map(|it| names.keyspace(&it.keyspace));
+    known
+        .map(|it| it.0)
+        .filter(|id| Some(*id) != first)
+        .collect()
+}
+
 fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
     match reply {
         Reply::Get(it) => it.header.as_ref(),
@@ -511,6 +540,7 @@ fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
         Reply::CompareAndSet(it) => it.header.as_ref(),
         Reply::Update(it) => it.header.as_ref(),
         Reply::Atomic(it) => it.header.as_ref(),
+        Reply::Transact(it) => it.header.as_ref(),
         Reply::Scan(it) => it.header.as_ref(),
         Reply::BatchGet(it) => it.header.as_ref(),
         Reply::Members(it) => it.header.as_ref(),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::key::{KeyspaceId, Row, RowParts};
 use hansa_consistency::limits::VALUE_BYTES_MAX;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Found, Level};
@@ -25,13 +25,14 @@ use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::service::Edge;
+use crate::settings::Names;
 use crate::subjects::{ADDED_BYTES, SubjectKey, is_encrypted};
 use crate::wire;
 
 /// Identifies a subject's row: the keyspace or part, the partition key and the sort key.
 pub(crate) type SubjectRow<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
 
-/// The subject of a write, and all values in it with their sort keys.
+/// The subject of a write, and all values in it with their sort keys. A transaction uses [`RowCipher`] instead.
 fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
     use v1::atomic_change::Change;
     use v1::{atomic_condition, compare_and_set_request};
@@ -62,6 +63,7 @@ fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
         Ask::Get(_)
         | Ask::Delete(_)
         | Ask::Clear(_)
+        | Ask::Transact(_)
         | Ask::Update(_)
         | Ask::Scan(_)
         | Ask::BatchGet(_)
@@ -112,6 +114,98 @@ fn unreachable(cause: Failure) -> Failure {
     }
 }
 
+/// Checks that a value stays within the size limit when it is encrypted.
+pub(in crate::service) fn check_encryptable(
+    field: &'static str,
+    value: &[u8],
+) -> Result<(), Failure> {
+    let (is, most) = (value.len(), VALUE_BYTES_MAX - ADDED_BYTES);
+    if is > most {
+        let message = format!(
+            "the value is {is} bytes long, but at most {most} bytes are allowed in a keyspace that \
+             is encrypted by subject"
+        );
+        return Err(Failure::invalid(field, message));
+    }
+    Ok(())
+}
+
+/// Encrypts and decrypts one row of a transaction. It keeps the keys that it has used, so that decryption cannot fail after the commit.
+pub(in crate::service) struct RowCipher {
+    /// The keyspace that holds the subject's key.
+    keys: KeyspaceId,
+    keyspace: String,
+    row: RowParts,
+    used: Vec<Arc<SubjectKey>>,
+}
+
+impl RowCipher {
+    /// Returns `None` if the row is not encrypted by subject.
+    pub(in crate::service) fn of(names: &Names, row: &Row) -> Option<RowCipher> {
+        let id = row.shard().keyspace;
+        Some(RowCipher {
+            keys: names.keys_of(id)?,
+            keyspace: names.keyspace_name(id).to_owned(),
+            row: row.parts()?,
+            used: Vec::new(),
+        })
+    }
+
+    /// Decrypts a value, or removes it if its subject was erased.
+    pub(in crate::service) async fn decrypt(
+        &mut self,
+        edge: &Edge,
+        value: &mut Option<Bytes>,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let Some(stored) = value.take() else {
+            return Ok(());
+        };
+        let key = edge.key_to_read(
+            self.keys,
+            &self.row.partition,
+            std::slice::from_ref(&stored),
+            deadline,
+        );
+        match key.await?.filter(|it| it.is_of(&stored)) {
+            Some(key) => {
+                let written = key.decrypt((&self.keyspace, &self.row.sort), &stored);
+                *value = Some(written.ok_or_else(undecryptable)?);
+                self.used.push(key);
+            }
+            None => self.used.retain(|it| !it.is_of(&stored)),
+        }
+        Ok(())
+    }
+
+    /// Encrypts a value. A new subject gets a key.
+    pub(in crate::service) async fn encrypt(
+        &mut self,
+        edge: &Edge,
+        value: &mut Option<Bytes>,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        if let Some(value) = value {
+            let row = edge.key_row(self.keys, &self.row.partition)?;
+            let key = edge
+                .key_to_write(&row, deadline)
+                .await
+                .map_err(unreachable)?;
+            *value = key.encrypt((&self.keyspace, &self.row.sort), value);
+            self.used.push(key);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::decrypt`], for a value that this cipher has already decrypted or encrypted.
+    pub(in crate::service) fn decrypt_again(&self, value: &mut Option<Bytes>) {
+        let (mut keys, place) = (self.used.iter(), (&self.keyspace[..], &self.row.sort[..]));
+        *value = value
+            .take()
+            .and_then(|stored| keys.find_map(|it| it.decrypt(place, &stored)));
+    }
+}
+
 impl Edge {
     /// Whether values of a keyspace, or of one of its parts, are encrypted.
     pub(in crate::service) fn encrypts(&self, id: KeyspaceId) -> bool {
@@ -131,14 +225,9 @@ impl Edge {
         let Some((keys, (subject, values))) = self.names().keys_of(id).zip(written) else {
             return Ok(());
         };
-        let most = VALUE_BYTES_MAX - ADDED_BYTES;
-        if let Some(is) = values.iter().map(|(_, it)| it.len()).find(|it| *it > most) {
-            let message = format!(
-                "the value is {is} bytes long, but at most {most} bytes are allowed in a \
-                 keyspace that is encrypted by subject"
-            );
-            return Err(Failure::invalid("value", message));
-        }
+        values
+            .iter()
+            .try_for_each(|(_, it)| check_encryptable("value", it))?;
         let key = self
             .key_to_write(&self.key_row(keys, subject)?, deadline)
             .await

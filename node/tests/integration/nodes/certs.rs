@@ -489,3 +489,39 @@ async fn broken_handshakes_do_not_delay_other_clients() {
     drop(silent);
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_audit_log_counts_a_transaction_once_in_each_keyspace() {
+    let authority = certificates();
+    let mut cluster = secured(1, authority.path().to_owned());
+    let user = channel(authority.path(), "user", cluster.settings(0).listen).await;
+    let item = |(keyspace, key): (&str, &'static str)| v1::TransactItem {
+        keyspace: keyspace.to_owned(),
+        key: key.into(),
+        field: (keyspace == "map").then(|| v1::Field {
+            of: Some(v1::field::Of::Register("name".into())),
+        }),
+        read: true,
+        ..v1::TransactItem::default()
+    };
+    let items = [("things", "a"), ("map", "a"), ("things", "b"), ("map", "b")]
+        .map(item)
+        .into();
+    let request = v1::TransactRequest {
+        items,
+        options: None,
+    };
+    KvClient::new(user.unwrap())
+        .transact(request)
+        .await
+        .unwrap();
+    cluster.stop_all().await;
+    let files = fs::read_dir(cluster.settings(0).data_dir.join("audit")).unwrap();
+    let log: String = files
+        .map(|it| fs::read_to_string(it.unwrap().path()).unwrap())
+        .collect();
+    for keyspace in ["things", "map"] {
+        let line = format!(r#""did":"transact","keyspace":"{keyspace}","outcome":"ok","count":1,"#);
+        assert!(log.contains(&line), "{log}");
+    }
+}

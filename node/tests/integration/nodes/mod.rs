@@ -17,3 +17,4 @@ mod sites;
 mod supervisor;
 mod support;
 mod three_nodes;
+mod transactions;

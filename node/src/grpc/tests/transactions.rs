@@ -1,0 +1,434 @@
+//! Tests of `Kv.Transact` on one node. `http/tests/conformance.txt` covers the ordinary results and invalid requests.
+
+use futures_util::future::join_all;
+use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::record::RequestId;
+use hansa_consistency::request::Level::Strong;
+use hansa_consistency::unstable::transaction::{
+    IntentAnswer, IntentStep, Owner, Prepare, Priority, TransactionId, TransactionTag,
+};
+use hansa_consistency::unstable::{Answer, Command, Request};
+use prost::Message as _;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::access::rules::Rules;
+use crate::json::Messages;
+use crate::service::request::serve::RequestContext;
+
+const MORE_KEYSPACES: &str = r#"
+[[keyspaces]]
+name = "de"
+type = "register"
+part_of = "profiles"
+prefix = "de/"
+[[keyspaces]]
+name = "people"
+type = "keys"
+[[keyspaces]]
+name = "patients"
+type = "register"
+encrypted_by = "people"
+"#;
+
+async fn start() -> Running {
+    let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
+    node.edge.driver.format(FORMAT_4);
+    node
+}
+
+/// Builds a request. Items without a keyspace are in `profiles`.
+fn request(mut items: Value) -> v1::TransactRequest {
+    for item in items.as_array_mut().unwrap() {
+        item.as_object_mut()
+            .unwrap()
+            .entry("keyspace")
+            .or_insert("profiles".into());
+    }
+    let request = json!({"items": items, "options": {"deadline_ms": 60_000}});
+    Messages::new()
+        .unwrap()
+        .read("TransactRequest", request)
+        .unwrap()
+}
+
+/// Builds items that differ only in their keys.
+fn many(count: usize, mut item: Value) -> Value {
+    let numbered = |number: usize| {
+        item["key"] = number.to_string().into();
+        item.clone()
+    };
+    (0..count).map(numbered).collect()
+}
+
+async fn send(
+    node: &Running,
+    request: v1::TransactRequest,
+) -> Result<v1::TransactReply, Box<v1::Error>> {
+    let (body, shown) = (v1::pipe_request::Body::Transact(request), anybody());
+    match node
+        .edge
+        .serve(body, RequestContext::alone(&shown, None))
+        .await
+    {
+        Ok(v1::pipe_reply::Body::Transact(reply)) => Ok(reply),
+        other => Err(Box::new(node.edge.error(other.unwrap_err()))),
+    }
+}
+
+async fn commit(node: &Running, items: Value) -> v1::TransactReply {
+    send(node, request(items)).await.unwrap()
+}
+
+/// Returns the reason and the field of the error.
+async fn rejection(node: &Running, items: Value) -> String {
+    let error = send(node, request(items)).await.unwrap_err();
+    assert_eq!(error.applied(), v1::Applied::No);
+    format!("{} {}", error.reason, error.field)
+}
+
+fn text(row: &v1::BatchRow) -> &str {
+    match &row.content {
+        Some(v1::batch_row::Content::Value(value)) => str::from_utf8(value).unwrap(),
+        _ => "absent",
+    }
+}
+
+async fn read(node: &Running, keyspace: &str, key: &str) -> String {
+    let reply = commit(
+        node,
+        json!([{"keyspace": keyspace, "key": key, "read": true}]),
+    )
+    .await;
+    text(&reply.rows[0]).to_owned()
+}
+
+fn metric(node: &Running, name: &str) -> u64 {
+    crate::metrics::Health::refresh(&*node.edge, &node.edge.metrics);
+    let page = node.edge.metrics.encode().unwrap();
+    let series = page.lines().filter(|it| it.starts_with(name));
+    series
+        .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+        .sum()
+}
+
+/// Locks a row as a coordinator does that crashes after its first prepare.
+async fn abandon(node: &Running, key: &[u8]) {
+    let target = crate::wire::target(&node.edge.names(), "profiles").unwrap();
+    let row = |key: &[u8]| target.any_row(key, b"", None).unwrap();
+    let (started, session, seq) = (node.edge.hlc(), 7, 2);
+    let prepare = Prepare {
+        owner: Owner {
+            tag: TransactionTag {
+                id: TransactionId {
+                    started,
+                    session,
+                    seq,
+                },
+                rows: 1,
+            },
+            record: row(b"record"),
+            timeout_ms: 100,
+            rows: Vec::new(),
+        },
+        priority: Priority {
+            since: started,
+            number: 1,
+        },
+        expect: None,
+        write: Some(Some("uncommitted".into())),
+    };
+    let command = Command::Intent(row(key), IntentStep::Prepare(Box::new(prepare)));
+    let mut request = Request::new(
+        command,
+        Strong,
+        node.edge.driver.monotonic() + Duration::from_secs(60),
+    );
+    request.request_id = Some(RequestId {
+        session,
+        seq,
+        issued: started,
+    });
+    let answer = node.edge.driver.submit(request).await.unwrap().answer;
+    assert!(matches!(answer, Answer::Intent(IntentAnswer::Prepared(_))));
+}
+
+#[tokio::test]
+async fn transactions_on_the_same_rows_take_turns() {
+    let node = start().await;
+    let forward = request(json!([{"key": "a", "add": 1}, {"key": "de/b", "add": -1}]));
+    let mut backward = forward.clone();
+    backward.items.reverse();
+    let all = [forward, backward].into_iter().cycle().take(20);
+    for result in join_all(all.map(|it| send(&node, it))).await {
+        result.unwrap();
+    }
+    assert_eq!(metric(&node, "hansa_transactions_total"), 20);
+    assert_eq!(metric(&node, "hansa_transaction_attempts_total"), 20);
+    assert_eq!(read(&node, "profiles", "a").await, "20");
+    assert_eq!(read(&node, "de", "de/b").await, "-20");
+}
+
+#[tokio::test]
+async fn a_cancelled_transaction_leaves_no_locks() {
+    let node = start().await;
+    let prepared = async {
+        while node.edge.driver.flush().await && metric(&node, "hansa_transaction_intents") == 0 {}
+    };
+    let unending = async {
+        loop {
+            commit(&node, many(100, json!({"add": 1}))).await;
+        }
+    };
+    tokio::select! { () = prepared => {}, () = unending => {} }
+    node.edge.requests_finished().await;
+    node.edge.driver.flush().await;
+    assert_eq!(metric(&node, "hansa_transaction_intents"), 0);
+    let rows = commit(&node, many(100, json!({"read": true}))).await.rows;
+    assert!(rows.iter().all(|it| it.found && text(it) == text(&rows[0])));
+}
+
+#[tokio::test]
+async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovered() {
+    let node = start().await;
+    commit(&node, json!([{"key": "a", "put": "old"}])).await;
+    abandon(&node, b"a").await;
+    let mut blocked = request(json!([{"key": "free", "put": "x"}, {"key": "a", "put": "x"}]));
+    blocked.options.as_mut().unwrap().deadline_ms = 2000;
+    let mut clear = v1::ClearRequest {
+        keyspace: "profiles".into(),
+        key: "a".into(),
+        options: at(Level::Strong),
+        ..Default::default()
+    };
+    clear.options.as_mut().unwrap().deadline_ms = 2000;
+    let (error, cleared) = tokio::join!(send(&node, blocked), node.edge.clear(clear, None));
+    let error = error.unwrap_err();
+    assert_eq!(
+        (&*error.reason, error.code, error.applied()),
+        ("CONTENDED", Code::Aborted as i32, v1::Applied::No)
+    );
+    assert_eq!(
+        error
+            .failed_items
+            .iter()
+            .map(|it| it.index)
+            .collect::<Vec<_>>(),
+        [1]
+    );
+    assert_eq!(cleared.unwrap_err().reason, "CONTENDED");
+
+    node.edge.requests_finished().await;
+    assert!(node.edge.quiesce(&[KeyspaceId(0)]).await);
+    assert_eq!(
+        rejection(&node, json!([{"key": "b", "put": "x"}])).await,
+        "UNKNOWN_KEYSPACE "
+    );
+    let recovered = async {
+        while node.edge.quiesce(&[KeyspaceId(0)]).await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = node.edge.recover_transactions() => unreachable!(),
+        waited = tokio::time::timeout(Duration::from_secs(60), recovered) => waited.unwrap(),
+    }
+    let strong = v1::GetRequest {
+        options: at(Level::Strong),
+        ..get("profiles", b"a")
+    };
+    assert_eq!(
+        node.edge.get(strong, None).await.unwrap().content,
+        Some(Content::Value("old".into()))
+    );
+}
+
+#[tokio::test]
+async fn a_repeated_transaction_gets_its_first_outcome() {
+    let node = start().await;
+    let with_id = |items| {
+        let mut request = request(items);
+        request.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+        request
+    };
+    let (take, give) = (
+        with_id(json!([{"key": "a", "at_least": 1, "add": -1}])),
+        with_id(json!([{"key": "a", "add": 5}])),
+    );
+    assert_eq!(
+        send(&node, take.clone()).await.unwrap_err().reason,
+        "CONDITION_FAILED"
+    );
+    let first = send(&node, give.clone()).await.unwrap();
+    let again = send(&node, give.clone()).await.unwrap();
+    assert!(again.replayed && !first.replayed);
+    assert_eq!(again.transaction_id, first.transaction_id);
+    assert_eq!(
+        send(&node, take).await.unwrap_err().reason,
+        "CONDITION_FAILED"
+    );
+
+    let mut future = give;
+    let id = future
+        .options
+        .as_mut()
+        .unwrap()
+        .request_id
+        .as_mut()
+        .unwrap();
+    (id.seq, id.issued_hlc) = (2, u64::MAX);
+    assert_eq!(
+        send(&node, future).await.unwrap_err().reason,
+        "CLOCK_OUT_OF_BOUNDS"
+    );
+    assert_eq!(read(&node, "profiles", "a").await, "5");
+}
+
+#[tokio::test]
+async fn large_transactions_and_their_errors_stay_within_the_limits() {
+    let node = start().await;
+    assert_eq!(
+        rejection(&node, many(101, json!({"read": true}))).await,
+        "INVALID items"
+    );
+    let puts = |count, bytes| {
+        let mut request = request(many(count, json!({})));
+        for item in &mut request.items {
+            item.change = Some(v1::transact_item::Change::Put(vec![b'x'; bytes].into()));
+        }
+        request
+    };
+    assert_eq!(
+        send(&node, puts(100, 42_000)).await.unwrap_err().field,
+        "items"
+    );
+    assert_eq!(
+        send(&node, puts(1, 2 << 20)).await.unwrap_err().field,
+        "items[0].put"
+    );
+    let mut kv = node.kv().await;
+    kv.transact(puts(100, 41_900)).await.unwrap();
+    let too_much = many(100, json!({"read": true, "delete": true}));
+    assert_eq!(rejection(&node, too_much).await, "REPLY_TOO_LARGE items");
+
+    let failing = request(many(100, json!({"found": false})));
+    let error = send(&node, failing.clone()).await.unwrap_err();
+    assert!(error.encoded_len() < MESSAGE_BYTES_MAX);
+    assert!(error.failed_items[0].current.is_some() && error.failed_items[99].current.is_none());
+    let status = kv.transact(failing).await.unwrap_err();
+    let mut items = error.failed_items;
+    items.iter_mut().for_each(|it| it.current = None);
+    let listed = crate::cipher::hex(&v1::FailedItems { items }.encode_to_vec());
+    assert_eq!(
+        status.get_details_error_info().unwrap().metadata["failed_items"],
+        listed
+    );
+    let trailers = status.into_http::<()>();
+    let bytes: usize = trailers
+        .headers()
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + 32)
+        .sum();
+    assert!(bytes < 8192, "{bytes}");
+}
+
+#[tokio::test]
+async fn each_item_of_a_transaction_needs_its_own_permissions() {
+    let node = start().await;
+    let rules = r#"users.anonymous.roles = ["r"]
+        roles.r = [
+            { may = ["get", "put"], keyspace = "profiles", prefix = "own/" },
+            { may = ["get"], keyspace = "profiles", prefix = "weak/", levels = ["eventual"] },
+            { may = ["put"], keyspace = "locks" },
+        ]"#;
+    let mut rules: Rules = toml::from_str(rules).unwrap();
+    rules.version = 1;
+    node.edge.access().take(&rules).unwrap();
+    let own = json!({"key": "own/a", "add": 1});
+    for item in [
+        json!({"key": "other", "put": "x"}),
+        json!({"key": "own/b", "delete": true}),
+        json!({"key": "weak/a", "read": true}),
+        json!({"keyspace": "locks", "key": "a", "add": 0}),
+        json!({"keyspace": "locks", "key": "a", "put": "x", "read": true}),
+        json!({"keyspace": "locks", "key": "a", "put": "x", "found": false}),
+    ] {
+        assert_eq!(
+            rejection(&node, json!([own, item])).await,
+            "ACCESS_DENIED items[1]"
+        );
+    }
+    let reply = commit(
+        &node,
+        json!([own, {"keyspace": "locks", "key": "a", "put": "x"}]),
+    )
+    .await;
+    assert_eq!(text(&reply.written[0]), "1");
+}
+
+#[tokio::test]
+async fn transactions_store_ciphertext_and_treat_erased_values_as_absent() {
+    let node = start().await;
+    let ada = |mut item: Value| {
+        (item["keyspace"], item["key"]) = (json!("patients"), json!("ada"));
+        item
+    };
+    commit(
+        &node,
+        json!([
+            ada(json!({"add": 40})),
+            ada(json!({"sort": "town", "put": "Lyon"}))
+        ]),
+    )
+    .await;
+    let items = json!([ada(json!({"add": 2, "read": true})), ada(json!({"sort": "town", "value": "Lyon"})), {"key": "plain", "add": 1}]);
+    let reply = commit(&node, items).await;
+    assert_eq!(
+        [&reply.rows[0], &reply.written[0], &reply.written[2]].map(text),
+        ["40", "42", "1"]
+    );
+    let error = send(&node, request(json!([ada(json!({"at_least": 43}))])))
+        .await
+        .unwrap_err();
+    assert_eq!(text(error.failed_items[0].current.as_ref().unwrap()), "42");
+    let stored = node
+        .edge
+        .get(get("patients", b"ada"), None)
+        .await
+        .unwrap()
+        .content;
+    assert!(matches!(stored, Some(Content::Value(it)) if crate::subjects::is_encrypted(&it)));
+    let mut kv = node.kv().await;
+    let served = kv.get(get("patients", b"ada")).await.unwrap().into_inner();
+    assert_eq!(served.content, Some(Content::Value("42".into())));
+    let key =
+        json!([{"key": "a", "read": true}, {"keyspace": "people", "key": "ada", "read": true}]);
+    assert_eq!(rejection(&node, key).await, "ACCESS_DENIED items[1]");
+
+    let erase = v1::EraseRequest {
+        keys: "people".into(),
+        subject: "ada".into(),
+        step: v1::EraseStep::Destroy.into(),
+        ..Default::default()
+    };
+    let asker = node.edge.identify(&anybody()).await;
+    node.edge.erase(&asker, erase, None).await.unwrap();
+    let erased = async {
+        while read(&node, "patients", "ada").await != "absent" {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), erased)
+        .await
+        .unwrap();
+    let reply = commit(
+        &node,
+        json!([ada(json!({"found": false, "add": 1, "read": true}))]),
+    )
+    .await;
+    assert_eq!(
+        [&reply.rows[0], &reply.written[0]].map(text),
+        ["absent", "1"]
+    );
+}

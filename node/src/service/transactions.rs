@@ -1,0 +1,206 @@
+//! Transactions across keys. The protocol is in the core (`consistency/src/unstable/transaction.rs`), and this directory runs it.
+//!
+//! `Edge::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
+//!
+//! 1. *Admission* rejects it if its caller already has too many transactions.
+//! 2. It waits for the *latches* of the rows that it writes, and holds them until its reply.
+//! 3. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
+//!
+//! It then runs in its own task, so a client that disconnects does not leave rows locked. Its steps are exempt from the caller's limits.
+//!
+//! # Reading order
+//!
+//! 1. `transactions/items.rs`: `Kv.Transact`.
+//! 2. This file: running a transaction.
+//! 3. `transactions/admission.rs` and `transactions/latches.rs`: the first two limits.
+//! 4. `transactions/host.rs`: the protocol's access to the node, and recovery.
+//! 5. `transactions/evaluator.rs`: encrypted rows, and errors of the function.
+//! 6. `transactions/purge.rs`: waiting for transactions before a keyspace is purged.
+
+mod admission;
+mod evaluator;
+mod host;
+mod items;
+mod latches;
+mod purge;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::transaction::{
+    self, AttemptIds, Call, Committed, Observed, Verdict,
+};
+use hansa_consistency::unstable::{Command, Reason};
+use hansa_proto::v1;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use self::admission::{Admission, Admitted};
+use self::evaluator::NodeEvaluator;
+use self::host::NodeHost;
+use self::latches::{Latched, Latches};
+use super::Edge;
+use crate::driver::Caller;
+use crate::failure::Failure;
+use crate::limits::{TRANSACTION_UNIT_BYTES, TRANSACTION_UNITS_RUNNING_MAX};
+use crate::lock::lock;
+use crate::settings::Names;
+
+/// A transaction stops waiting this long before its deadline, or halfway if that is later. If it started at the last moment, its outcome
+/// would be unknown.
+const TIME_TO_COMMIT: Duration = Duration::from_secs(1);
+
+/// The part of an [`Edge`] that coordinates transactions.
+pub(super) struct TransactionState {
+    admission: Admission,
+    latches: Latches,
+    capacity: Arc<Semaphore>,
+    /// The sources of attempt IDs that no transaction is using.
+    idle_ids: Mutex<Vec<AttemptIds>>,
+}
+
+impl Default for TransactionState {
+    fn default() -> TransactionState {
+        TransactionState {
+            admission: Admission::default(),
+            latches: Latches::default(),
+            capacity: Arc::new(Semaphore::new(TRANSACTION_UNITS_RUNNING_MAX)),
+            idle_ids: Mutex::default(),
+        }
+    }
+}
+
+impl Edge {
+    /// Runs a transaction whose rows the caller has validated and authorized. `bytes` is the size of its keys and values.
+    ///
+    /// `evaluate` may run several times, and its error ends the call. Values are never encrypted in `evaluate` or in the result.
+    pub(crate) async fn run_transaction(
+        self: &Arc<Edge>,
+        call: Call,
+        bytes: usize,
+        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+    ) -> Result<Committed, Failure> {
+        let caller = Caller::current();
+        let started = self.start_transaction(caller, &call, bytes).await;
+        let (admitted, latched, capacity) =
+            started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
+        let (edge, (reply_to, reply)) = (Arc::clone(self), oneshot::channel());
+        tokio::spawn(async move {
+            let host = NodeHost {
+                edge: &edge,
+                caller,
+            };
+            let mut ids = lock(&edge.transactions.idle_ids).pop().unwrap_or_default();
+            let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, evaluate);
+            let ended = transaction::transact(&host, &call, &mut ids, &mut evaluator).await;
+            let result = evaluator.into_result(ended.result, ended.attempts);
+            let outcome = match &result {
+                Ok(committed) if committed.replayed => "replayed",
+                Ok(_) => "committed",
+                Err(failure) => failure.reason,
+            };
+            edge.metrics
+                .transactions
+                .count_call(outcome, ended.attempts);
+            drop(latched);
+            // An error means that the client has stopped waiting.
+            let _ = reply_to.send(result);
+            if let Err(refusal) = ended.cleanup.run(&host).await {
+                tracing::debug!(
+                    reason = refusal.reason.name(),
+                    "cannot unlock the rows of a transaction; leaving them to recovery"
+                );
+            }
+            lock(&edge.transactions.idle_ids).push(ids);
+            drop((admitted, capacity));
+        });
+        let ended =
+            |_| Failure::internal("internal error: the transaction's task ended without a result");
+        reply.await.map_err(ended)?
+    }
+
+    /// Checks that this node may run the transaction, and waits for its turn.
+    async fn start_transaction(
+        &self,
+        caller: Caller,
+        call: &Call,
+        bytes: usize,
+    ) -> Result<(Admitted, Latched, OwnedSemaphorePermit), Failure> {
+        self.check_joined()?;
+        let mut keyspaces: Vec<KeyspaceId> = call
+            .targets
+            .iter()
+            .map(|it| it.row.shard().keyspace)
+            .collect();
+        keyspaces.sort_unstable();
+        keyspaces.dedup();
+        check_residency(&self.names(), &keyspaces)?;
+        self.check_transaction_at_site(&keyspaces, call.deadline)
+            .await?;
+        for target in &call.targets {
+            self.hot_keys().note(&Command::Get(target.row.clone()));
+        }
+        let state = &self.transactions;
+        // The transaction's record counts as one row.
+        let units = call.targets.len() + 1 + bytes / TRANSACTION_UNIT_BYTES;
+        let admitted = state.admission.admit(caller, units, keyspaces)?;
+        let left = call.deadline.saturating_sub(self.driver.monotonic());
+        let start_by = Instant::now() + left.saturating_sub(TIME_TO_COMMIT.min(left / 2));
+        let latched = state
+            .latches
+            .acquire(&call.targets, start_by)
+            .await
+            .map_err(contended)?;
+        let capacity = Arc::clone(&state.capacity).acquire_many_owned(units as u32);
+        match timeout_at(start_by, capacity).await {
+            Ok(Ok(capacity)) => Ok((admitted, latched, capacity)),
+            _ => Err(admission::overloaded()),
+        }
+    }
+
+    /// Whether a transaction or its cleanup is running.
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.transactions.capacity.available_permits() < TRANSACTION_UNITS_RUNNING_MAX
+    }
+}
+
+/// The error for a transaction that did not get the latch of the target at `index`.
+fn contended(index: usize) -> Failure {
+    let message = format!(
+        "earlier transactions kept the row of items[{index}] busy for too long, so nothing was written; retry, allow more time, or \
+         spread the writes over more keys"
+    );
+    let item = v1::FailedItem {
+        index: index as u32,
+        reason: Reason::Contended.name().to_owned(),
+        current: None,
+    };
+    Failure::rejected(Reason::Contended, message).with_failed_items(vec![item])
+}
+
+/// The transaction's record lists all keys, and can be stored in any of its keyspaces. A restricted keyspace can therefore be combined
+/// only with keyspaces in the same regions.
+fn check_residency(names: &Names, keyspaces: &[KeyspaceId]) -> Result<(), Failure> {
+    let is_restricted = |id: KeyspaceId| names.keyspace_names(id).is_some_and(|it| it.restricted);
+    let Some(restricted) = keyspaces.iter().copied().find(|it| is_restricted(*it)) else {
+        return Ok(());
+    };
+    // During a rebalancing, a keyspace is also stored in its previous regions.
+    let regions = |id: KeyspaceId| {
+        let before = names.under_way().and_then(|it| it.from.keyspace(id));
+        let mut regions = names.holders(id).to_vec();
+        regions.extend(before.iter().flat_map(|it| &it.regions));
+        regions.sort_unstable();
+        regions.dedup();
+        regions
+    };
+    let allowed = regions(restricted);
+    match keyspaces.iter().find(|it| regions(**it) != allowed) {
+        Some(other) => Err(Failure::mixed_residency(
+            names.keyspace_name(restricted),
+            names.keyspace_name(*other),
+        )),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,100 @@
+//! Gives the core's coordinator access to this node, and recovers the attempts that other coordinators have abandoned.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::transaction::{self, Abandoned, Host, Recovered};
+use hansa_consistency::unstable::{Refusal, Reply, Request};
+use tokio::time::Instant;
+
+use crate::driver::Caller;
+use crate::limits::RECOVERIES_RUNNING_MAX;
+use crate::service::Edge;
+
+/// The shortest time between two log lines about failed recoveries.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct NodeHost<'a> {
+    pub(super) edge: &'a Edge,
+    pub(super) caller: Caller,
+}
+
+impl Host for NodeHost<'_> {
+    async fn send(&self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
+        let keyspaces: Vec<KeyspaceId> = requests
+            .iter()
+            .map(|it| it.command.shard().keyspace)
+            .collect();
+        let results = self
+            .edge
+            .driver
+            .submit_admitted(self.caller, requests)
+            .await;
+        let results = results.into_iter().zip(keyspaces);
+        results
+            .map(|(result, id)| result.map_err(|it| self.edge.name_lost_keyspace(id, it)))
+            .collect()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+
+    fn now(&self) -> Duration {
+        self.edge.driver.monotonic()
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn is_purged(&self, keyspace: KeyspaceId) -> bool {
+        super::purge::is_purged(&self.edge.names(), keyspace)
+    }
+}
+
+impl Edge {
+    /// Recovers the attempts that the replica reports, until the future is dropped.
+    pub(crate) async fn recover_transactions(&self) {
+        let (mut running, mut log_at) = (FuturesUnordered::new(), Instant::now());
+        loop {
+            let has_capacity = running.len() < RECOVERIES_RUNNING_MAX && !self.is_stopping();
+            tokio::select! {
+                attempt = self.driver.intents().begin_recovery(), if has_capacity => running.push(self.recover_attempt(attempt)),
+                Some(result) = running.next() => log_failure(result, &mut log_at),
+                else => return,
+            }
+        }
+    }
+
+    async fn recover_attempt(&self, attempt: Abandoned) -> Result<Recovered, Refusal> {
+        let host = NodeHost {
+            edge: self,
+            caller: Caller::NODE,
+        };
+        let result = transaction::recover(&host, &attempt).await;
+        self.driver.intents().end_recovery(attempt.id);
+        self.metrics.transactions.count_recovery(match result {
+            Ok(Recovered::Committed) => "committed",
+            Ok(Recovered::Released) => "released",
+            Err(_) => "failed",
+        });
+        result
+    }
+}
+
+/// Logs a failed recovery, but not before `log_at`.
+fn log_failure(result: Result<Recovered, Refusal>, log_at: &mut Instant) {
+    if let Err(refusal) = result
+        && *log_at <= Instant::now()
+    {
+        *log_at = Instant::now() + FAILURE_LOG_INTERVAL;
+        tracing::warn!(
+            reason = refusal.reason.name(),
+            why = refusal.message,
+            "cannot recover a transaction, so its rows stay locked; retrying"
+        );
+    }
+}
