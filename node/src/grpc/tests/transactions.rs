@@ -66,7 +66,8 @@ async fn send(
     node: &Running,
     request: v1::TransactRequest,
 ) -> Result<v1::TransactReply, Box<v1::Error>> {
-    let (body, shown) = (v1::pipe_request::Body::Transact(request), anybody());
+    let body = v1::pipe_request::Body::Transact(request);
+    let shown = Credentials::secured(Who::User("ada".into()), None);
     match node
         .edge
         .serve(body, RequestContext::alone(&shown, None))
@@ -278,10 +279,7 @@ async fn a_repeated_transaction_gets_its_first_outcome() {
         .as_mut()
         .unwrap();
     (id.seq, id.issued_hlc) = (2, u64::MAX);
-    assert_eq!(
-        send(&node, future).await.unwrap_err().reason,
-        "CLOCK_OUT_OF_BOUNDS"
-    );
+    assert_eq!(send(&node, future).await.unwrap_err().reason, "INVALID");
     assert_eq!(read(&node, "profiles", "a").await, "5");
 }
 
@@ -336,7 +334,7 @@ async fn large_transactions_and_their_errors_stay_within_the_limits() {
 #[tokio::test]
 async fn each_item_of_a_transaction_needs_its_own_permissions() {
     let node = start().await;
-    let rules = r#"users.anonymous.roles = ["r"]
+    let rules = r#"users.ada.roles = ["r"]
         roles.r = [
             { may = ["get", "put"], keyspace = "profiles", prefix = "own/" },
             { may = ["get"], keyspace = "profiles", prefix = "weak/", levels = ["eventual"] },
