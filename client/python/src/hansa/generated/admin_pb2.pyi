@@ -657,7 +657,7 @@ class ReadLogRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., cursor: _Optional[str] = ..., by_region: bool = ...) -> None: ...
 
 class ReadLogReply(_message.Message):
-    __slots__ = ("changes", "cursor", "more", "through_ms", "waits_for", "lost", "regions", "earliest_ms", "has_cursor")
+    __slots__ = ("changes", "cursor", "more", "through_ms", "waits_for", "lost", "regions", "earliest_ms", "has_cursor", "last_transaction_ms")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
@@ -667,6 +667,7 @@ class ReadLogReply(_message.Message):
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     EARLIEST_MS_FIELD_NUMBER: _ClassVar[int]
     HAS_CURSOR_FIELD_NUMBER: _ClassVar[int]
+    LAST_TRANSACTION_MS_FIELD_NUMBER: _ClassVar[int]
     changes: ShardPage
     cursor: str
     more: bool
@@ -676,7 +677,8 @@ class ReadLogReply(_message.Message):
     regions: _containers.RepeatedCompositeFieldContainer[RegionProgress]
     earliest_ms: int
     has_cursor: bool
-    def __init__(self, changes: _Optional[_Union[ShardPage, _Mapping]] = ..., cursor: _Optional[str] = ..., more: bool = ..., through_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[LostWrites, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[RegionProgress, _Mapping]]] = ..., earliest_ms: _Optional[int] = ..., has_cursor: bool = ...) -> None: ...
+    last_transaction_ms: int
+    def __init__(self, changes: _Optional[_Union[ShardPage, _Mapping]] = ..., cursor: _Optional[str] = ..., more: bool = ..., through_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[LostWrites, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[RegionProgress, _Mapping]]] = ..., earliest_ms: _Optional[int] = ..., has_cursor: bool = ..., last_transaction_ms: _Optional[int] = ...) -> None: ...
 
 class RegionProgress(_message.Message):
     __slots__ = ("region", "through_ms")
