@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use self::waiters::{Waiter, Waiters};
-use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};
+use crate::driver::{ChangeSource, Demand, DriverHandle, NewestTip, Tip};
 use crate::limits::{FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
 use crate::lock::lock;
 
@@ -44,6 +44,8 @@ pub(crate) struct Feed {
     was_asked: AtomicBool,
     /// Notified at every tip.
     pub(crate) moved: Notify,
+    /// The prefixes of the open calls. The driver defers the tips of other writes.
+    pub(crate) demand: Arc<Demand>,
 }
 
 struct FeedState {
@@ -77,6 +79,7 @@ impl Feeds {
                 ends: ends.then(RwLock::default),
                 was_asked: AtomicBool::new(false),
                 moved: Notify::new(),
+                demand: Arc::default(),
             });
             let all = Feeds(Arc::clone(&self.0));
             tokio::spawn(all.keep((source, ends), Arc::clone(&feed), driver.clone()));
@@ -88,7 +91,8 @@ impl Feeds {
     }
 
     async fn keep(self, name: (ChangeSource, bool), feed: Arc<Feed>, driver: DriverHandle) {
-        let (mut tips, mut used_at) = (driver.listen(name.0), Instant::now());
+        let mut tips = driver.listen(name.0, Arc::clone(&feed.demand));
+        let mut used_at = Instant::now();
         while tips.changed().await.is_ok() {
             let newest = tips.borrow_and_update().clone();
             let stops = match newest {
@@ -142,6 +146,26 @@ impl Feed {
         let tip = state.tail.tip().cloned().map(Ok);
         let cached = cursor.and_then(|it| state.tail.cached(it, PAGE_BYTES_MAX / 2));
         (tip.or_else(|| state.refusal.clone().map(Err)), cached)
+    }
+
+    /// Whether the feed has a tip that meets a condition, or an error instead of a tip.
+    pub(crate) fn has_tip(&self, condition: impl Fn(&Tip) -> bool) -> bool {
+        let newest = self.look(None).0;
+        newest.is_some_and(|tip| tip.map_or(true, |it| condition(&it)))
+    }
+
+    /// Waits until [`Feed::has_tip`] holds, or until `until`.
+    pub(crate) async fn await_tip(
+        &self,
+        condition: impl Fn(&Tip) -> bool,
+        until: tokio::time::Instant,
+    ) {
+        loop {
+            let moved = self.moved.notified();
+            if self.has_tip(&condition) || tokio::time::timeout_at(until, moved).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Subscribes to the changes of the rows whose storage key has this prefix after the bytes of the shard.

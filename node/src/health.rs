@@ -23,7 +23,7 @@ use hansa_proto::v1::{Standing, StatusReply};
 
 use self::membership::NodesByName;
 
-pub(crate) use self::hub::HubProblems;
+pub(crate) use self::hub::{HubProblems, SITE_ID_PREFIX, is_site_id};
 pub use self::membership::{Membership, Role};
 
 /// The name or address of a queried node, and either its status or a description of why the query failed.
@@ -72,6 +72,8 @@ pub struct Health {
     pub nodes: usize,
     /// The number of voters that are up: they are currently able to vote, and reach a majority of regions.
     pub nodes_up: usize,
+    /// Whether the cluster is an edge site, whose single region means nothing to its operator.
+    is_site: bool,
 }
 
 impl Health {
@@ -94,6 +96,9 @@ impl Health {
             }
         }
         findings.extend(membership.newest.and_then(number_shortage));
+        let is_site = membership
+            .newest
+            .is_some_and(|it| is_site_id(&it.cluster_id));
         let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
         if !replies().any(|reply| reply.strong_available && !is_closed(reply)) {
             let what = match (replies().next(), replies().all(is_closed)) {
@@ -102,6 +107,7 @@ impl Health {
                     "every responding node is drained or is a witness"
                 }
                 (_, true) => "every responding node is drained",
+                _ if is_site => "the site cannot serve strong requests",
                 _ => "no responding node that serves clients can reach a majority of regions",
             };
             findings.push((Severity::Critical, what.to_owned()));
@@ -127,6 +133,7 @@ impl Health {
         Health {
             narrowest: counted.min_by_key(|(_, all, up)| spare(*all, *up)),
             findings,
+            is_site,
             regions: all,
             regions_up: up,
             nodes: voters.len(),
@@ -149,6 +156,13 @@ impl Health {
 
     /// Describes [`Health::spare_regions`] in one sentence.
     pub fn can_lose(&self) -> String {
+        if self.is_site {
+            let state = match self.nodes_up {
+                0 => "is not fully available",
+                _ => "is up",
+            };
+            return format!("the edge site {state}");
+        }
         let (up, all) = (self.regions_up, self.regions);
         let mut there = format!("{up} of {all} regions are up");
         if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
@@ -223,7 +237,7 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
             "{node} is not in the cluster's topology: add it, or stop it and remove its endpoint"
         ));
     }
-    if !reply.strong_available {
+    if !reply.strong_available && !is_site_id(&reply.cluster_id) {
         wrong.push(format!("{node} cannot reach a majority of regions"));
     }
     // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is reported
@@ -378,6 +392,18 @@ mod tests {
         assert_eq!(severity(&site), Severity::Warning);
         site.hub_failures.push("full".to_owned());
         assert_eq!(severity(&site), Severity::Critical);
+    }
+
+    #[test]
+    fn the_health_of_a_site_does_not_mention_regions() {
+        for (reached, summary) in [(&[1][..], "is up"), (&[], "is not fully available")] {
+            let mut site = says(0, reached).1.unwrap();
+            (site.cluster_id, site.peers) = ("site-0123456789abcdef".to_owned(), Vec::new());
+            let health = Health::of(&[(String::new(), Ok(site))], STALE);
+            assert_eq!(health.can_lose(), format!("the edge site {summary}"));
+            assert_eq!(health.severity() == Severity::Critical, reached.is_empty());
+            assert!(health.findings.iter().all(|it| !it.1.contains("region")));
+        }
     }
 
     #[test]

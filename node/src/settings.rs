@@ -265,3 +265,6 @@ impl FromStr for Dial {
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod legacy_tests;

@@ -7,6 +7,10 @@
 //! batch of writes that share one sync. A commit thread takes the snapshot after that group's sync and before the next batch. The
 //! timestamps and the snapshot are published when the group's replies are sent. A stream therefore never reports a change that a crash
 //! could undo, and the driver thread does no reads for it.
+//!
+//! A write that no open call follows does not get a tip of its own (`tips/demand.rs`).
+
+mod demand;
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -14,14 +18,15 @@ use std::time::Duration;
 
 use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, Page};
 use hansa_consistency::clock::{Hlc, Now};
-use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::port::Reader;
+use hansa_consistency::key::{KeyspaceId, ShardId};
+use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::Refusal;
 use hansa_consistency::unstable::site::Unsent;
 use tokio::sync::watch;
 
+pub(crate) use self::demand::Demand;
 use super::wanted::CancellableReader;
 use crate::limits::{PAGE_BYTES_MAX, TIP_IDLE};
 use crate::store::View;
@@ -56,9 +61,9 @@ impl Tip {
         Some(self.resolved.staleness? + now.monotonic.saturating_sub(self.at))
     }
 
-    /// Whether the timestamps were taken after this time.
-    pub(crate) fn is_after(&self, time: Now) -> bool {
-        self.at >= time.monotonic
+    /// Whether the timestamps were taken after this time on the monotonic clock.
+    pub(crate) fn is_after(&self, time: Duration) -> bool {
+        self.at >= time
     }
 
     /// Returns a copy of this tip for a continuous backup whose cursor has the timestamps `from`.
@@ -153,6 +158,47 @@ struct Listener {
     idle_until: Duration,
     /// A tip is also due when this region's resolved timestamp has reached this time.
     awaited: Option<Hlc>,
+    demand: Arc<Demand>,
+    /// Calls may need the entries up to these timestamps. No tip is deferred until one has covered them.
+    needed: Context,
+    /// Whether the keyspace may have writes that the last tip does not cover.
+    has_new_writes: bool,
+}
+
+impl Listener {
+    fn has_covered(&self, times: &Context) -> bool {
+        times
+            .iter()
+            .all(|(region, time)| self.told.get(region) >= time)
+    }
+
+    fn due(&mut self, replica: &Replica, now: Now, may_have_moved: bool) -> Option<PendingTip> {
+        let ((keyspace, level), is_idle) = (self.source, now.monotonic >= self.idle_until);
+        if !is_idle && (level == ChangeLevel::Stable || !may_have_moved) {
+            return None;
+        }
+        let may_defer = !is_idle && self.awaited.is_none() && self.has_covered(&self.needed);
+        let deferral = (may_defer && self.has_new_writes).then_some(now.monotonic);
+        let is_urgent = self.demand.take_urgency(deferral);
+        if may_defer && !is_urgent {
+            return None;
+        }
+        let resolved = replica.resolved_times(now, keyspace, level);
+        let known = resolved.as_ref().ok();
+        if let Some(known) = known.filter(|_| is_urgent) {
+            self.needed.clone_from(known.applied());
+        }
+        let is_reached = |time: &mut Hlc| known.is_none_or(|it| it.has_local_writes_until(*time));
+        let was_awaited = self.awaited.take_if(is_reached).is_some();
+        if !is_idle && !was_awaited && !known.is_some_and(|it| it.has_news(&self.told)) {
+            return None;
+        }
+        self.told = known.map(|it| it.times.clone()).unwrap_or_default();
+        self.has_new_writes = known.is_some_and(|it| !self.has_covered(it.applied()));
+        self.idle_until = now.monotonic + TIP_IDLE;
+        let (to, at) = (self.to.clone(), now.monotonic);
+        Some(PendingTip { to, resolved, at })
+    }
 }
 
 /// The subscribers to tips.
@@ -164,14 +210,42 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) fn add(&mut self, source: ChangeSource, to: watch::Sender<NewestTip>) {
+    pub(super) fn add(
+        &mut self,
+        source: ChangeSource,
+        demand: Arc<Demand>,
+        to: watch::Sender<NewestTip>,
+    ) {
         self.all.push(Listener {
             source,
             to,
             told: Context::new(),
             idle_until: Duration::ZERO,
             awaited: None,
+            demand,
+            needed: Context::new(),
+            has_new_writes: false,
         });
+    }
+
+    /// Records the writes of one step.
+    pub(super) fn note_writes(&mut self, writes: &[Write]) {
+        self.may_have_moved = true;
+        for listener in &mut self.all {
+            let shards = ShardId::all_of(listener.source.0);
+            let shards = shards.start().prefix()..=shards.end().prefix();
+            for write in writes {
+                if matches!(write.family, Family::Data | Family::Log)
+                    && let Some((shard, key)) = write.key.split_first_chunk::<4>()
+                    && shards.contains(shard)
+                {
+                    listener.has_new_writes = true;
+                    if write.family == Family::Data {
+                        listener.demand.note_change(key);
+                    }
+                }
+            }
+        }
     }
 
     pub(super) fn await_time(&mut self, source: ChangeSource, time: Hlc) {
@@ -195,30 +269,7 @@ impl Listeners {
     pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<PendingTip> {
         self.all.retain(|it| !it.to.is_closed());
         let may_have_moved = std::mem::take(&mut self.may_have_moved);
-        let due = |listener: &mut Listener| {
-            let ((keyspace, level), is_idle) =
-                (listener.source, now.monotonic >= listener.idle_until);
-            if !is_idle && (level == ChangeLevel::Stable || !may_have_moved) {
-                return None;
-            }
-            let resolved = replica.resolved_times(now, keyspace, level);
-            let is_reached = |time: &mut Hlc| {
-                let resolved = resolved.as_ref().ok();
-                resolved.is_none_or(|it| it.has_local_writes_until(*time))
-            };
-            let has_news = |it: &Resolved| it.has_news(&listener.told);
-            let was_awaited = listener.awaited.take_if(is_reached).is_some();
-            if !is_idle && !was_awaited && !resolved.as_ref().is_ok_and(has_news) {
-                return None;
-            }
-            listener.told = resolved
-                .as_ref()
-                .map(|it| it.times.clone())
-                .unwrap_or_default();
-            listener.idle_until = now.monotonic + TIP_IDLE;
-            let (to, at) = (listener.to.clone(), now.monotonic);
-            Some(PendingTip { to, resolved, at })
-        };
+        let due = |it: &mut Listener| it.due(replica, now, may_have_moved);
         self.all.iter_mut().filter_map(due).collect()
     }
 

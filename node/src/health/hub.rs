@@ -5,6 +5,15 @@
 
 use hansa_proto::v1::HubStatus;
 
+/// A site's cluster ID is this prefix and [`SITE_ID_DIGITS`] hexadecimal digits.
+pub(crate) const SITE_ID_PREFIX: &str = "site-";
+const SITE_ID_DIGITS: usize = 16;
+
+pub(crate) fn is_site_id(cluster_id: &str) -> bool {
+    let digits = cluster_id.strip_prefix(SITE_ID_PREFIX).unwrap_or_default();
+    digits.len() == SITE_ID_DIGITS && digits.bytes().all(|it| it.is_ascii_hexdigit())
+}
+
 /// The problems of a site's link, as the fields of `StatusReply` report them.
 #[derive(Default)]
 pub(crate) struct HubProblems {

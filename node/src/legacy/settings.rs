@@ -11,7 +11,7 @@ use crate::configuration::initial_names;
 use crate::provider::Provider;
 use crate::server::{Listeners, ServeError, run};
 use crate::settings::{
-    Console, HttpSettings, Join, LogFormat, Names, Origin, Partial, Plain, Protections,
+    Console, HttpSettings, Join, LogFormat, Names, Origin, Partial, Plain, Problem, Protections,
     SettingsError, StorageSettings, TopologySettings, TopologySpec, Zones,
 };
 use crate::store::Engine;
@@ -75,6 +75,20 @@ pub struct Loaded {
     pub origins: Vec<(&'static str, String, Origin)>,
 }
 
+/// Rejects the settings of an edge site, because the node would run without its link.
+fn without_hub(settings: new::Settings) -> Result<new::Settings, SettingsError> {
+    if settings.hub.is_none() {
+        return Ok(settings);
+    }
+    let what = "the settings describe an edge site, which this type cannot represent";
+    Err(Problem::new(
+        "hub",
+        what,
+        "start the site with `hansa serve`, or remove `hub`",
+    )
+    .into())
+}
+
 impl Settings {
     pub fn new(
         node: &str,
@@ -90,7 +104,7 @@ impl Settings {
         file: Partial,
     ) -> Result<Loaded, SettingsError> {
         let origins = Partial::merge(flags.clone(), environment.clone(), file.clone()).origins();
-        let settings = new::Settings::load(flags, environment, file)?;
+        let settings = without_hub(new::Settings::load(flags, environment, file)?)?;
         settings.topology_file().without_zones()?;
         Ok(Loaded {
             settings: Settings::of(settings),
@@ -106,6 +120,8 @@ impl Settings {
         let origins = Partial::merge(flags.clone(), environment.clone(), file.clone()).origins();
         let settings = new::Settings::load_joining(flags, environment, file)?;
         Ok(settings
+            .map(without_hub)
+            .transpose()?
             .map(Settings::of)
             .map(|settings| Loaded { settings, origins }))
     }
@@ -176,7 +192,9 @@ impl ServerSettings {
         environment: Partial,
         file: Partial,
     ) -> Result<ServerSettings, SettingsError> {
-        new::Settings::load(flags, environment, file).map(ServerSettings::of)
+        new::Settings::load(flags, environment, file)
+            .and_then(without_hub)
+            .map(ServerSettings::of)
     }
 
     pub fn load_joining(
@@ -184,7 +202,11 @@ impl ServerSettings {
         environment: Partial,
         file: Partial,
     ) -> Result<Option<ServerSettings>, SettingsError> {
-        Ok(new::Settings::load_joining(flags, environment, file)?.map(ServerSettings::of))
+        let settings = new::Settings::load_joining(flags, environment, file)?;
+        Ok(settings
+            .map(without_hub)
+            .transpose()?
+            .map(ServerSettings::of))
     }
 
     pub fn topology(&self) -> TopologySpec {

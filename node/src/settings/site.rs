@@ -14,6 +14,7 @@ use super::{
     Join, KeyspaceSettings, NodeSettings, Partial, Problem, RegionSettings, SettingsError,
     TopologySettings, TopologySpec, address_problem,
 };
+use crate::health::{SITE_ID_PREFIX, is_site_id};
 use crate::store::Engine;
 use crate::store::directory::{make_durable, replace_file};
 
@@ -32,10 +33,6 @@ const REGION: &str = "site";
 
 /// A local keyspace that every site starts with. A cluster without a keyspace cannot store its own settings, or the state of its link.
 const FIRST_KEYSPACE: &str = "site-local";
-
-/// A site's cluster ID is this prefix and [`ID_DIGITS`] hexadecimal digits.
-const ID_PREFIX: &str = "site-";
-const ID_DIGITS: usize = 16;
 
 /// A topology requires a peer address, but nothing connects to that of a site.
 const PEER_ADDRESS: &str = "unused.invalid:7201";
@@ -224,7 +221,7 @@ struct SavedSite {
     node: String,
 }
 
-/// Reads the site's file in a data directory. Returns `None` if there is no such file.
+/// Reads the site's file in a data directory. Returns `None` if the file does not exist.
 fn saved(dir: &Path) -> io::Result<Option<SavedSite>> {
     let path = dir.join(FILE);
     let text = match fs::read_to_string(&path) {
@@ -232,8 +229,7 @@ fn saved(dir: &Path) -> io::Result<Option<SavedSite>> {
         read => read?,
     };
     let site = |topology: TopologySettings| {
-        let digits = topology.cluster_id.strip_prefix(ID_PREFIX)?;
-        let is_site = digits.len() == ID_DIGITS && digits.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_site = is_site_id(&topology.cluster_id);
         let (_, node) = topology.nodes().next().filter(|_| is_site)?;
         Some(SavedSite {
             cluster_id: topology.cluster_id.clone(),
@@ -312,7 +308,7 @@ pub(super) fn topology(settings: &Settings) -> Result<TopologySpec, Problem> {
                 "give this site an empty data directory, or remove `hub` to run that node",
             ));
         }
-        None => format!("{ID_PREFIX}{:016x}", rand::random::<u64>()),
+        None => format!("{SITE_ID_PREFIX}{:016x}", rand::random::<u64>()),
     };
     Ok(TopologySpec::from(TopologySettings {
         cluster_id,

@@ -196,9 +196,9 @@ impl Site {
         self.cut(Cut::Open);
     }
 
-    /// Delays the site's requests.
-    pub(crate) fn delay_requests(&self, delay: Duration) {
-        self.set(Direction::Forward, Cut::Open, delay);
+    /// Delays the hub's replies.
+    pub(crate) fn delay_replies(&self, delay: Duration) {
+        self.set(Direction::Backward, Cut::Open, delay);
     }
 
     /// Discards the hub's replies. The affected connections do not recover until they are reset.
@@ -228,7 +228,9 @@ impl Site {
     /// Returns the names that directly precede `marker` anywhere in the site's data files.
     pub(crate) fn stored_names(&self, names: &[String], marker: &str) -> Result<BTreeSet<String>> {
         let mut found = BTreeSet::new();
-        for path in data::files(&self.data)? {
+        let files = data::files(&self.data)?.into_iter();
+        // The ballast is large, and contains only zeros.
+        for path in files.filter(|it| !it.ends_with("ballast")) {
             // The running site may have deleted the file.
             let bytes = fs::read(path).unwrap_or_default();
             let text = String::from_utf8_lossy(&bytes);

@@ -29,7 +29,7 @@ fn told(tips: &watch::Receiver<NewestTip>) -> usize {
 pub(super) async fn a_change_waits_for_its_sync(fixture: Fixture) {
     let driver = fixture.start();
     let handle = driver.handle();
-    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual));
+    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual), Arc::default());
     put(&handle, "first", Level::Eventual).await.unwrap();
     while told(&tips) < 1 {
         tips.changed().await.unwrap();
@@ -74,7 +74,7 @@ async fn reading_a_change_does_not_scan_the_metadata() {
     let fixture = Fixture::with(with_history());
     let driver = fixture.start();
     let handle = driver.handle();
-    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual));
+    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual), Arc::default());
     put(&handle, "first", Level::Eventual).await.unwrap();
     while told(&tips) < 1 {
         tips.changed().await.unwrap();
@@ -91,4 +91,29 @@ async fn reading_a_change_does_not_scan_the_metadata() {
 #[tokio::test]
 async fn a_change_is_not_published_before_its_sync() {
     a_change_waits_for_its_sync(Fixture::with(with_history())).await;
+}
+
+#[tokio::test]
+async fn only_a_followed_write_gets_a_tip_of_its_own() {
+    let fixture = Fixture::with(with_history());
+    let driver = fixture.start();
+    let (handle, demand) = (driver.handle(), Arc::new(Demand::default()));
+    let _interest = demand.follow("shop/".into());
+    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual), Arc::clone(&demand));
+    let mut puts = 0;
+    // A write can coincide with a periodic tip.
+    while demand.deferred_at().is_zero() {
+        assert!(puts < 1000, "every write gets a tip");
+        put(&handle, "other", Level::Eventual).await.unwrap();
+        puts += 1;
+    }
+    while told(&tips) < puts {
+        tips.changed().await.unwrap();
+    }
+    for _ in 0..10 {
+        put(&handle, "shop/1", Level::Eventual).await.unwrap();
+        handle.flush().await;
+        puts += 1;
+        assert_eq!(told(&tips), puts);
+    }
 }

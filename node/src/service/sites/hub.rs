@@ -34,14 +34,14 @@ impl Edge {
         &self,
         shown: &Credentials,
     ) -> Result<v1::DescribeSiteReply, Failure> {
-        let asker = self.identify(shown).await;
-        let described = self.links_of(&asker);
+        let user = self.identify(shown).await;
+        let described = self.links_of(&user);
         let outcome = described.as_ref().map_or_else(|it| it.reason, |_| "ok");
-        self.count(&asker, "describe_site", None, outcome);
+        self.count(&user, "describe_site", None, outcome);
         let ((rules_version, links), status) = (described?, self.driver.status());
         Ok(v1::DescribeSiteReply {
             cluster_id: self.names().cluster_id().to_owned(),
-            name: asker.name.to_string(),
+            name: user.name.to_string(),
             links,
             server_hlc: match status.writable && status.strong_available {
                 true => crate::service::now(&self.driver).0,
@@ -52,28 +52,28 @@ impl Edge {
     }
 
     /// The version of the access rules and the caller's links. Fails unless the caller is a user of those rules and this node serves clients.
-    fn links_of(&self, asker: &Asker) -> Result<(u64, Vec<v1::KeyspaceLink>), Failure> {
+    fn links_of(&self, user: &Asker) -> Result<(u64, Vec<v1::KeyspaceLink>), Failure> {
         let names = self.names();
         self.check_accepts_clients()?;
         self.check_not_witness(&names)?;
-        let (version, links) = asker.links(&names);
-        if version == 0 || *asker.name == *crate::access::ANONYMOUS {
-            asker.check(&names, Need::to(Verb::Link))?;
+        let (version, links) = user.links(&names);
+        if version == 0 || *user.name == *crate::access::ANONYMOUS {
+            user.check(&names, Need::to(Verb::Link))?;
             let why = "an edge site must connect as a user of the hub's access rules; add a user with `download` or `upload` grants, \
                        and give the site that user's token";
             return Err(Denial::NotGranted(why.to_owned()).into());
         }
-        asker.spend(self.driver.monotonic())?;
+        user.spend(self.driver.monotonic())?;
         Ok((version, links))
     }
 
     /// Rejects a call from the data of another site, or for a keyspace whose link has become invalid since it was granted.
-    fn check_link(&self, asker: &Asker, site: &str, keyspace: &str) -> Result<(), Failure> {
-        let (_, links) = self.links_of(asker)?;
-        if site != &*asker.name {
+    fn check_link(&self, user: &Asker, site: &str, keyspace: &str) -> Result<(), Failure> {
+        let (_, links) = self.links_of(user)?;
+        if site != &*user.name {
             return Err(Denial::NotGranted(format!(
                 "the token belongs to `{}`, but the data directory belongs to another site. Give the site its own token, or an empty directory",
-                asker.name
+                user.name
             )).into());
         }
         match links
@@ -88,14 +88,14 @@ impl Edge {
     /// Returns the keyspace or part that stores a key or prefix, if the caller has the permission for it.
     fn linked_target(
         &self,
-        asker: &Asker,
+        user: &Asker,
         verb: Verb,
         keyspace: &str,
         key: &[u8],
     ) -> Result<Target, Failure> {
         let names = self.names();
         let part = part_for(&names, wire::target(&names, keyspace)?.id, key)?;
-        self.permit(asker, Need::to(verb).of(part, key))?;
+        self.permit(user, Need::to(verb).of(part, key))?;
         wire::target(&names, names.keyspace_name(part))
     }
 
@@ -116,7 +116,7 @@ impl Edge {
     /// Serves `Sites.Reset`.
     pub(crate) async fn reset_site(
         self: &Arc<Edge>,
-        asker: &Asker,
+        user: &Asker,
         request: &v1::ResetSiteRequest,
     ) -> Result<v1::ResetSiteReply, Failure> {
         let name = &request.name;
@@ -136,7 +136,7 @@ impl Edge {
                 .await
         };
         let (record, _) = self
-            .recorded(asker, "reset_site", None, name.clone(), reset)
+            .recorded(user, "reset_site", None, name.clone(), reset)
             .await?;
         Ok(v1::ResetSiteReply {
             site: Some(record.status(name.clone(), self.driver.now().wall_ms)),

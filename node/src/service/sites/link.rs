@@ -1,6 +1,6 @@
 //! The site's side: the *link* to its hub.
 //!
-//! Four kinds of task run the link, and share one [`View`] with the requests of applications. Each task owns the registers in which it
+//! Several kinds of task run the link, and share one [`View`] with the requests of applications. Each task owns the registers in which it
 //! stores its state, so that state is encrypted and verified like any other data.
 //!
 //! | File | Contents |
@@ -8,22 +8,28 @@
 //! | `link/keyspaces.rs` | The task that follows the grants, creates the keyspaces, and starts the downloads |
 //! | `link/download.rs` | The task that copies one prefix. `link/sweep.rs` removes the rows that the hub no longer has. |
 //! | `link/upload.rs` | The task that sends pages. `link/outbox.rs` stores them, and `link/held.rs` those of withdrawn grants. |
+//! | `link/chunks.rs`, `link/pace.rs` | The storage and the size of a page |
+//! | `link/ballast.rs` | The task that holds disk space for uploads |
 //! | `link/backlog.rs` | The task that counts the unsent writes |
 //! | `link/gate.rs` | The rules for the requests of applications |
 //! | `link/connection.rs` | The connection to the hub |
 //! | `link/view.rs` | The shared state, and the status that operators see |
 
 mod backlog;
+mod ballast;
+mod chunks;
 mod connection;
 mod download;
 mod gate;
 mod held;
 mod keyspaces;
 mod outbox;
+mod pace;
 mod sweep;
 mod upload;
 mod view;
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -48,6 +54,9 @@ use crate::unstable::Settings;
 /// The time limit for the link's reads and writes at the site itself.
 const LOCAL_WITHIN: Duration = Duration::from_secs(30);
 
+/// How often the link's metrics are refreshed.
+const METRICS_EVERY: Duration = Duration::from_secs(1);
+
 /// The link of a site to its hub.
 pub(in crate::service) struct Link {
     connection: Connection,
@@ -56,12 +65,15 @@ pub(in crate::service) struct Link {
     backlog_limit: u64,
     /// The address that the site's topology must report to clients.
     client_address: String,
+    data_dir: PathBuf,
     /// When the link started, on the monotonic clock.
     started: Duration,
     /// Becomes true when the view has the stored links. Requests wait for it.
     is_loaded: watch::Sender<bool>,
     /// Notified when an application may have written a linked row.
     written: Notify,
+    /// Notified when the count of the unsent writes has caught up.
+    counted: Notify,
     /// Notified when there are unsent writes.
     has_unsent: Notify,
     /// Notified when the hub first accepts the site, so that the keyspaces can be created.
@@ -105,9 +117,11 @@ impl Edge {
                 client_address: node
                     .map(|it| it.1.client_address.clone())
                     .unwrap_or_default(),
+                data_dir: settings.data_dir.clone(),
                 started: self.driver.monotonic(),
                 is_loaded: watch::Sender::new(false),
                 written: Notify::new(),
+                counted: Notify::new(),
                 has_unsent: Notify::new(),
                 accepted: Notify::new(),
                 refresh: watch::Sender::new(()),
@@ -122,9 +136,26 @@ impl Edge {
 
     /// Runs the link, if this node is a site, until the future is dropped.
     pub(in crate::service) async fn run_link(self: Arc<Edge>) {
-        let Some(link) = self.link.get() else {
-            return;
-        };
+        if let Some(link) = self.link.get() {
+            tokio::join!(
+                self.synchronize(link),
+                self.export_link_metrics(link),
+                link.keep_ballast()
+            );
+        }
+    }
+
+    async fn export_link_metrics(&self, link: &Link) {
+        loop {
+            self.metrics
+                .sites
+                .set_hub(&link.status(self.driver.monotonic()));
+            sleep(METRICS_EVERY).await;
+        }
+    }
+
+    /// Loads the link's state, and then runs the downloads and uploads.
+    async fn synchronize(self: &Arc<Edge>, link: &Arc<Link>) {
         let mut backoff = Backoff::default();
         let (outbox, links) = loop {
             match tokio::try_join!(self.load_outbox(link), self.load_links()) {

@@ -26,6 +26,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
@@ -211,6 +212,13 @@ impl Edge {
             self.driver.resolve_now();
         }
         let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
+        // A strong read waits for a timestamp, which a write to any row can advance.
+        let _interest = feed.demand.follow(match asked.strong_read {
+            Some(_) => Bytes::new(),
+            None => wanted.filter.prefix.clone(),
+        });
+        self.await_deferred_writes(&feed, asked.source, wanted.covered_by)
+            .await;
         if matches!(wanted.start, Start::Rows) && asked.source.1 == ChangeLevel::Eventual {
             self.await_recent_writes(&feed, asked.source, wanted.covered_by)
                 .await;
@@ -227,17 +235,21 @@ impl Edge {
     async fn await_recent_writes(&self, feed: &Feed, source: ChangeSource, until: Instant) {
         let arrived = self.driver.now();
         let time = Hlc::from_ms(arrived.wall_ms);
-        let is_recent =
-            |tip: &Tip| tip.is_after(arrived) && tip.resolved.has_local_writes_until(time);
+        let is_recent = |tip: &Tip| {
+            tip.is_after(arrived.monotonic) && tip.resolved.has_local_writes_until(time)
+        };
+        self.driver.resolve_now();
         self.driver.request_tip(source, time);
-        loop {
-            let moved = feed.moved.notified();
-            let newest = feed.look(None).0;
-            if newest.is_some_and(|tip| tip.map_or(true, |it| is_recent(&it)))
-                || timeout_at(until, moved).await.is_err()
-            {
-                return;
-            }
+        feed.await_tip(is_recent, until).await;
+    }
+
+    /// Waits until the feed has the writes whose tips the driver has deferred so far, or until `until`. A new call may follow those rows.
+    async fn await_deferred_writes(&self, feed: &Feed, source: ChangeSource, until: Instant) {
+        let deferred_at = feed.demand.deferred_at();
+        let is_recent = |tip: &Tip| tip.is_after(deferred_at);
+        if !deferred_at.is_zero() && !feed.has_tip(is_recent) {
+            self.driver.request_tip(source, Hlc::ZERO);
+            feed.await_tip(is_recent, until).await;
         }
     }
 
@@ -274,6 +286,9 @@ impl Edge {
             let closing = self.streams.changes.closing.notified();
             self.check_accepts_clients()?;
             let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
+            // A write to any row can bring this node up to the cursor.
+            let _interest =
+                matches!(look, FeedRead::Behind(..)).then(|| feed.demand.follow(Bytes::new()));
             let (bell, until) = match look {
                 FeedRead::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),
                 FeedRead::NoTip(_) => (moved, wanted.deadline),

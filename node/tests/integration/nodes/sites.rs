@@ -1,6 +1,7 @@
 //! Tests of an edge site and its hub. The harness's `sites` run covers several regions, faults and security.
 
 mod fixture;
+mod limits;
 
 use std::time::{Duration, SystemTime};
 
@@ -263,10 +264,12 @@ async fn a_reload_and_a_withdrawn_grant_remove_exactly_the_rows_that_the_site_mu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_of_a_withdrawn_prefix_wait_for_their_grant_and_block_no_others() {
     let upload = |prefix| json!({"may": ["upload"], "keyspace": "things", "prefix": prefix});
-    let mut shop = Shop::with_grants(json!([upload("a/"), upload("b/")]), |_| {}).await;
+    let mut shop =
+        Shop::with_grants(json!([upload("a/"), upload("b/"), upload("c/")]), |_| {}).await;
     let mut site = shop.start_site(&[]).await;
     shop.settled().await;
     shop.hub.stop(0).await;
+    site.put_for("c/1", "v", 0).await.unwrap();
     for (key, value) in [("a/1", "v"), ("b/1", "old"), ("a/2", "v"), ("b/1", "new")] {
         site.put_for(key, value, 0).await.unwrap();
     }
@@ -288,6 +291,12 @@ async fn writes_of_a_withdrawn_prefix_wait_for_their_grant_and_block_no_others()
     shop.start_site(&[]).await;
     let sent = async || hub.get("b/1", Level::Strong, &[]).await.unwrap();
     becomes(Some("new".to_owned()), sent).await;
+    // The rows of `b/` did not wait for the other prefix in their page, or later writes could have overtaken them.
+    assert!(hub.rows("things", "c/").await.is_empty());
+
+    shop.grant(json!([upload("c/")])).await;
+    shop.start_site(&[]).await;
+    becomes(1, async || hub.rows("things", "c/").await.len()).await;
     shop.settled().await;
     assert_eq!(shop.status().await.keyspaces[0].error, "");
     assert_eq!(hub.history("a/").await.len(), 3);

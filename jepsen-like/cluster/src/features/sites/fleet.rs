@@ -174,7 +174,10 @@ impl Fleet {
     /// # Errors
     /// Fails if a row cannot be written or does not arrive.
     pub async fn measure_short_outage(&self, flow: Flow, rows: usize) -> Result<Traffic> {
-        let site = self.sites.first().context("there is no site")?;
+        let site = self
+            .sites
+            .first()
+            .context("the fleet does not have a site")?;
         let (keyspace, source, destination) = match flow {
             Flow::Download => (CATALOG, self.first_node()?, &site.client),
             Flow::Upload => (ORDERS, &site.client, self.first_node()?),

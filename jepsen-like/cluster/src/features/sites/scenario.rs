@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency, Value};
 use hansa_jepsen_check::nemesis::{Action, Clock, NodeIndex};
@@ -33,14 +33,8 @@ const HUB_JUMP_MS: i64 = hansa_consistency::limits::DELETED_MS as i64 + 60_000;
 /// The jump of one site's clock, in milliseconds.
 const SITE_JUMP_MS: i64 = 24 * 3600 * 1000;
 
-/// The delay of a site's requests while its replies are about to be dropped. It keeps a page in flight long enough to cut its reply.
-const REQUEST_DELAY: Duration = Duration::from_millis(400);
-
-/// The times from an order until the cut of the replies. The second time suits a site that first requests a timestamp for its page.
-const REPLY_CUT_AFTER: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(650)];
-
-/// How long replies are dropped.
-const REPLY_CUT_TIME: Duration = Duration::from_millis(1500);
+/// The delays of the hub's replies, within which the run must notice an upload and drop its reply. Only a slow machine needs the later ones.
+const REPLY_DELAYS_MS: [u64; 3] = [1000, 2000, 4000];
 
 /// The staleness bound of the hub's bounded reads. It is shorter than the outage, so a hub that waits for a site cannot meet it.
 const STALENESS: Duration = Duration::from_secs(2);
@@ -286,34 +280,48 @@ impl<'a> Scenario<'a> {
     async fn drop_replies(&self) -> Result<()> {
         let (sites, shops) = (self.online_sites(), &self.shops[self.offline..]);
         let mut applied = 0;
-        for wait in REPLY_CUT_AFTER {
-            for site in sites {
-                await_idle(site).await?;
-            }
-            for site in sites {
-                site.delay_requests(REQUEST_DELAY);
-            }
-            let keys = try_join_all(shops.iter().map(Writer::order)).await?;
-            let count_arrived = || {
-                let stream = lock(&self.stream);
-                let arrived = keys.iter().filter(|it| stream.etags.contains_key(*it));
-                arrived.count()
-            };
-            sleep(wait).await;
-            for site in sites {
-                site.drop_replies();
-            }
-            let before = count_arrived();
-            sleep(REPLY_CUT_TIME).await;
-            applied += count_arrived() - before;
-            for site in sites {
-                site.cut(Cut::Reset);
-                site.heal();
+        for delay in REPLY_DELAYS_MS.map(Duration::from_millis) {
+            let attempts = sites.iter().zip(shops);
+            let attempts = attempts.map(|(site, shop)| self.drop_reply(site, shop, delay));
+            applied = try_join_all(attempts)
+                .await?
+                .into_iter()
+                .filter(|it| *it)
+                .count();
+            if applied > 0 {
+                break;
             }
         }
-        let evidence = format!("{applied} orders reached the hub while its replies were dropped");
+        ensure!(
+            applied > 0,
+            "the hub's reads were too slow to drop the reply to any upload"
+        );
+        let evidence = format!("{applied} orders reached the hub, and their replies were dropped");
         self.report("dropped_replies", &evidence);
         Ok(())
+    }
+
+    /// Writes an order, and drops the delayed replies once the hub has it. Returns whether that certainly included the order's reply.
+    async fn drop_reply(&self, site: &Site, shop: &Writer, delay: Duration) -> Result<bool> {
+        await_idle(site).await?;
+        site.delay_replies(delay);
+        let mut unanswered_at = Instant::now();
+        let key = shop.order().await?;
+        // A strong read finds every row of an answered page, so the hub had not answered when a read without a result began.
+        retry(async || {
+            let (began, get) = (Instant::now(), self.hub.client.get(ORDERS, key.as_str()));
+            if get.level(Consistency::Strong).await?.bytes().is_none() {
+                unanswered_at = began;
+                bail!("the hub lacks the order {key}");
+            }
+            Ok(())
+        })
+        .await?;
+        site.drop_replies();
+        let is_dropped = unanswered_at.elapsed() < delay;
+        site.cut(Cut::Reset);
+        site.heal();
+        Ok(is_dropped)
     }
 
     /// Sets a site's clock ahead, and kills an offline site, an online site and a hub node. Scales the hub in meanwhile, if planned.

@@ -62,20 +62,20 @@ impl Edge {
         shown: &Credentials,
         request: &v1::DownloadRequest,
     ) -> Result<v1::DownloadReply, Failure> {
-        let asker = self.identify(shown).await;
+        let user = self.identify(shown).await;
         let served = async {
-            self.check_link(&asker, &request.name, &request.keyspace)?;
+            self.check_link(&user, &request.name, &request.keyspace)?;
             let target =
-                self.linked_target(&asker, Verb::Download, &request.keyspace, &request.prefix)?;
-            let reply = self.download(&asker, target, request).await?;
-            let asker = self.identify(shown).await;
-            self.linked_target(&asker, Verb::Download, &request.keyspace, &request.prefix)?;
+                self.linked_target(&user, Verb::Download, &request.keyspace, &request.prefix)?;
+            let reply = self.download(&user, target, request).await?;
+            let user = self.identify(shown).await;
+            self.linked_target(&user, Verb::Download, &request.keyspace, &request.prefix)?;
             Ok(reply)
         };
-        let served: Result<_, Failure> = asker.caller.asks(served).await;
+        let served: Result<_, Failure> = user.caller.asks(served).await;
         let keyspace = self.names().keyspace(&request.keyspace).map(|it| it.0);
         self.count(
-            &asker,
+            &user,
             "download",
             keyspace,
             served.as_ref().map_or_else(|it| it.reason, |_| "ok"),
@@ -85,7 +85,7 @@ impl Edge {
 
     async fn download(
         &self,
-        asker: &Asker,
+        user: &Asker,
         target: Target,
         request: &v1::DownloadRequest,
     ) -> Result<v1::DownloadReply, Failure> {
@@ -147,7 +147,7 @@ impl Edge {
             self.cursor_times(&changes)?
         };
         if target.policy.value_type == ValueType::Counter {
-            let writer = SiteWriter::new(&asker.name, request.site_id, request.instance);
+            let writer = SiteWriter::new(&user.name, request.site_id, request.instance);
             let (deadline, times) = (self.after(READ_WITHIN), &times);
             let rows = stream::iter(std::mem::take(&mut reply.rows)).map(|it| async move {
                 let row = target.any_row(&it.key, &it.sort, None)?;

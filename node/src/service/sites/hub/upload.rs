@@ -52,41 +52,41 @@ impl Edge {
     /// Serves `Sites.Upload`. The page is completed even if the site disconnects, so that only the failure of a node leaves it unrecorded.
     pub(crate) async fn serve_upload(
         self: &Arc<Edge>,
-        asker: Asker,
+        user: Asker,
         request: v1::UploadRequest,
     ) -> Result<v1::UploadReply, Failure> {
         let edge = Arc::clone(self);
-        let task = tokio::spawn(async move { edge.count_upload(&asker, &request).await });
+        let task = tokio::spawn(async move { edge.count_upload(&user, &request).await });
         task.await
             .map_err(|error| Failure::internal(error.to_string()))?
     }
 
     async fn count_upload(
         &self,
-        asker: &Asker,
+        user: &Asker,
         request: &v1::UploadRequest,
     ) -> Result<v1::UploadReply, Failure> {
-        let applied = asker.caller.asks(self.apply_page(asker, request)).await;
+        let applied = user.caller.asks(self.apply_page(user, request)).await;
         let names = self.names();
         let keyspace = request
             .page
             .as_ref()
             .and_then(|it| names.keyspace(&it.keyspace));
         let outcome = applied.as_ref().map_or_else(|it| it.reason, |()| "ok");
-        self.count(asker, "upload", keyspace.map(|it| it.0), outcome);
+        self.count(user, "upload", keyspace.map(|it| it.0), outcome);
         if REJECTIONS.contains(&outcome) {
-            self.metrics.sites.count_rejection(&asker.name, outcome);
+            self.metrics.sites.count_rejection(&user.name, outcome);
         }
         applied.map(|()| v1::UploadReply {})
     }
 
-    async fn apply_page(&self, asker: &Asker, request: &v1::UploadRequest) -> Result<(), Failure> {
+    async fn apply_page(&self, user: &Asker, request: &v1::UploadRequest) -> Result<(), Failure> {
         let page = request
             .page
             .as_ref()
             .ok_or_else(|| Failure::invalid("page", "an upload requires a page"))?;
-        self.check_link(asker, &request.name, &page.keyspace)?;
-        let (name, deadline) = (&*asker.name, self.after(APPLY_WITHIN));
+        self.check_link(user, &request.name, &page.keyspace)?;
+        let (name, deadline) = (&*user.name, self.after(APPLY_WITHIN));
         let names = self.names();
         let counters = names
             .keyspace(&page.keyspace)
@@ -97,7 +97,7 @@ impl Edge {
         if claim(&read.0)?.is_none() && read.0.has_applied(page) {
             return Ok(());
         }
-        let groups = self.checked_groups(asker, page)?;
+        let groups = self.checked_groups(user, page)?;
         if !groups.is_empty() {
             read = self
                 .change_upload_record(name, read, deadline, claim)
@@ -118,7 +118,7 @@ impl Edge {
     }
 
     /// Checks the page's timestamp, and the permission, type and size of every row.
-    fn checked_groups(&self, asker: &Asker, page: &v1::UploadPage) -> Result<Vec<Group>, Failure> {
+    fn checked_groups(&self, user: &Asker, page: &v1::UploadPage) -> Result<Vec<Group>, Failure> {
         let invalid = |what: &str| Failure::invalid("page", format!("{what}; nothing was applied"));
         if page.rows.is_empty() != page.keyspace.is_empty() || page.rows.len() > PAGE_ROWS_MAX {
             return Err(invalid(&format!(
@@ -139,7 +139,7 @@ impl Edge {
         }
         let (names, mut hlc, mut groups) = (self.names(), page.hlc, Vec::new());
         for rows in atomic_groups(&page.rows) {
-            let target = self.linked_target(asker, Verb::Upload, &page.keyspace, &rows[0].key)?;
+            let target = self.linked_target(user, Verb::Upload, &page.keyspace, &rows[0].key)?;
             let (mut writes, mut distinct, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
             for it in rows {
                 let write = match (target.policy.value_type, &it.content, &it.element) {

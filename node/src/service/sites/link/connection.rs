@@ -24,8 +24,11 @@ use crate::limits::MESSAGE_BYTES_MAX;
 use crate::lock::lock;
 use crate::settings::HubSettings;
 
-/// The time limit for connecting, and for a call without rows.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for connecting.
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+
+/// The time limit for a call without rows. On a slow link, it waits behind the pages of other calls.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5 * 60);
 
 /// The time limit for a call with rows. Pings detect a dead connection much sooner, so this only has to allow for the slowest link.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(15 * 60);
@@ -128,10 +131,19 @@ struct Session {
 
 #[derive(Default)]
 struct State {
-    /// The number of connections that were given up. It selects the URL.
+    /// The number of connections that were abandoned. It selects the URL.
     generation: usize,
     session: Option<Session>,
     contact: Contact,
+    /// After the site has left a node that answers, the number of other nodes that may fail before the hub counts as unreachable.
+    alternatives: usize,
+}
+
+impl State {
+    fn select_next_url(&mut self, alternatives: usize) {
+        (self.generation, self.session) = (self.generation.wrapping_add(1), None);
+        self.alternatives = alternatives;
+    }
 }
 
 pub(super) struct Connection {
@@ -174,7 +186,7 @@ impl Connection {
         let endpoint = Endpoint::from_shared(url.replacen("https://", "http://", 1))
             .map_err(|it| it.to_string())?;
         let endpoint = endpoint
-            .connect_timeout(ANSWER_WITHIN)
+            .connect_timeout(CONNECT_WITHIN)
             .http2_keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(pong_within)
             .keep_alive_while_idle(true);
@@ -243,6 +255,10 @@ impl Connection {
         if generation != state.generation {
             return;
         }
+        let alternatives = std::mem::take(&mut state.alternatives);
+        if is_silent && alternatives > 0 {
+            return state.select_next_url(alternatives - 1);
+        }
         let is_unauthenticated = error.is_some_and(|it| it.has_reason("UNAUTHENTICATED"));
         let next = error.filter(|_| is_silent || is_unauthenticated).cloned();
         let url = self.url(generation);
@@ -263,8 +279,11 @@ impl Connection {
         );
         let may_need_new_token = error
             .is_some_and(|it| it.has_reason("SITE_DIVERGED") || it.has_reason("ACCESS_DENIED"));
-        if is_silent || is_unauthenticated || (is_node_failing && self.settings.urls.len() > 1) {
-            (state.generation, state.session) = (generation.wrapping_add(1), None);
+        let is_in_wrong_region = error.is_some_and(|it| it.has_reason("RESIDENCY"));
+        if is_silent || is_unauthenticated {
+            state.select_next_url(0);
+        } else if (is_node_failing || is_in_wrong_region) && self.settings.urls.len() > 1 {
+            state.select_next_url(self.settings.urls.len() - 1);
         } else if may_need_new_token {
             state.session = None;
         }
@@ -274,7 +293,7 @@ impl Connection {
     pub(super) fn try_next_node(&self) {
         let mut state = lock(&self.state);
         if self.settings.urls.len() > 1 {
-            (state.generation, state.session) = (state.generation.wrapping_add(1), None);
+            state.select_next_url(self.settings.urls.len() - 1);
         }
     }
 
@@ -302,14 +321,13 @@ impl Connection {
         .await
     }
 
-    /// Sends a page. A ping waits behind the page, so on a slow link the page can outlast the ping's time limit. The limit therefore grows
-    /// once the same page has been `interrupted` repeatedly.
+    /// Sends a page. `patience` multiplies the time limit for a ping, which waits behind the page.
     pub(super) async fn upload(
         &self,
         request: v1::UploadRequest,
-        interrupted: u32,
+        patience: u32,
     ) -> Result<(), LinkError> {
-        let pong_within = PONG_WITHIN * 4u32.pow(interrupted.saturating_sub(1).min(3));
+        let pong_within = PONG_WITHIN * patience;
         let sent = self.call(
             request,
             TRANSFER_WITHIN,
@@ -317,5 +335,39 @@ impl Connection {
             |mut hub, it| async move { hub.upload(it).await },
         );
         sent.await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_that_looks_for_a_better_node_is_offline_only_if_all_nodes_are_silent() {
+        for (code, reason) in [
+            (Code::Unavailable, "QUORUM_UNREACHABLE"),
+            (Code::FailedPrecondition, "RESIDENCY"),
+        ] {
+            let connection = Connection::new(HubSettings {
+                urls: ["a", "b", "c"].map(str::to_owned).to_vec(),
+                token_file: "token".into(),
+                certs: "certs".into(),
+            });
+            let (reason, message) = (reason.to_owned(), String::new());
+            connection.record(
+                0,
+                Some(&LinkError::Hub {
+                    code,
+                    reason,
+                    message,
+                }),
+            );
+            for (generation, url) in [(1, "b"), (2, "c"), (3, "a")] {
+                let contact = connection.contact();
+                assert!(contact.url == url && contact.error.is_none(), "{contact:?}");
+                connection.record(generation, Some(&LinkError::Unreachable(String::new())));
+            }
+            assert!(connection.contact().error.is_some());
+        }
     }
 }

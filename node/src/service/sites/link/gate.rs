@@ -14,6 +14,7 @@ use hansa_proto::v1;
 use tokio::time::{sleep, timeout};
 
 use super::Link;
+use super::keyspaces::name_conflict;
 use super::view::{Download, Linked};
 use crate::access::Denial;
 use crate::failure::Failure;
@@ -56,15 +57,6 @@ fn denied(why: String) -> Failure {
     Denial::NotGranted(why).into()
 }
 
-/// Tells the link about a write when the request ends, even if it is cancelled.
-struct Writing<'a>(&'a Link);
-
-impl Drop for Writing<'_> {
-    fn drop(&mut self) {
-        self.0.written.notify_one();
-    }
-}
-
 impl Edge {
     pub(in crate::service) async fn ask_at_site(
         &self,
@@ -75,17 +67,11 @@ impl Edge {
         if id == KeyspaceId::SYSTEM || request.command.row().is_some_and(Row::is_internal) {
             return self.submit(request).await;
         }
-        if !*link.is_loaded.borrow() {
-            let (mut is_loaded, left) = (
-                link.is_loaded.subscribe(),
-                request.deadline.saturating_sub(self.driver.monotonic()),
-            );
-            let waited = timeout(left, is_loaded.wait_for(|it| *it)).await;
-            waited.map(drop).map_err(|_| Failure::late(Applied::No))?;
-        }
+        self.await_links(link, request.deadline).await?;
         let names = self.names();
         let name = names.keyspace_name(id);
         if !link.view().keyspaces.contains_key(name) {
+            check_local_request(link, name, &request.command)?;
             return self.submit(request).await;
         }
         check_request(link, &names, &request)?;
@@ -93,7 +79,7 @@ impl Edge {
             return self.ask_during_first_load(&names, request).await;
         }
         if !request.command.is_read() {
-            let _writing = Writing(link);
+            let _reservation = self.reserve_backlog(link, &request).await?;
             return self.submit(request).await;
         }
         let (command, bound) = (request.command.clone(), request.max_staleness.take());
@@ -130,6 +116,43 @@ impl Edge {
             .zip(lag)
             .map(|(own, lag)| own.max(lag));
         Ok(reply)
+    }
+
+    /// Waits until the view has the stored links.
+    async fn await_links(&self, link: &Link, deadline: Duration) -> Result<(), Failure> {
+        if *link.is_loaded.borrow() {
+            return Ok(());
+        }
+        let mut is_loaded = link.is_loaded.subscribe();
+        let left = deadline.saturating_sub(self.driver.monotonic());
+        let waited = timeout(left, is_loaded.wait_for(|it| *it)).await;
+        waited.map(drop).map_err(|_| Failure::late(Applied::No))
+    }
+
+    /// At a site, rejects a transaction that includes a linked keyspace. Its rows would not reach the hub atomically.
+    pub(in crate::service) async fn check_transaction_at_site(
+        &self,
+        keyspaces: &[KeyspaceId],
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let Some(link) = self.link.get() else {
+            return Ok(());
+        };
+        self.await_links(link, deadline).await?;
+        let (names, view) = (self.names(), link.view());
+        for name in keyspaces.iter().map(|it| names.keyspace_name(*it)) {
+            if view.shadowed.contains_key(name) {
+                return Err(shadowed(name));
+            }
+            if view.keyspaces.contains_key(name) {
+                let why = format!(
+                    "keyspace `{name}` is linked to the hub, so a transaction at this site cannot include it; nothing was applied. Use an \
+                     atomic write under one key, or send the transaction to the hub"
+                );
+                return Err(Failure::level_not_supported(why));
+            }
+        }
+        Ok(())
     }
 
     /// Serves only the rows that have arrived. A missing row, a short scan or a counter without the hub's part would be a wrong answer.
@@ -185,9 +208,9 @@ impl Edge {
         let Some(link) = self.link.get() else {
             return Ok(());
         };
-        let refused = |why: String| Err(Failure::change_refused(why));
+        let rejected = |why: String| Err(Failure::change_refused(why));
         if !next.members().map(|it| it.0).eq([self.node]) {
-            return refused(
+            return rejected(
                 "an edge site has exactly one node; to add a node, change the topology of the hub"
                     .to_owned(),
             );
@@ -199,7 +222,7 @@ impl Edge {
                 if backlog
                     .is_some_and(|it| it.unsent_bytes() > it.held_bytes && it.error.is_empty())
                 {
-                    return refused(format!(
+                    return rejected(format!(
                         "keyspace `{name}` has writes that the hub has not received; drop it after they are sent"
                     ));
                 }
@@ -211,17 +234,36 @@ impl Edge {
                 && !may_expire
                 && now.keyspace(name).is_none_or(|it| it.1.ttl != policy.ttl)
             {
-                return refused(format!(
+                return rejected(format!(
                     "keyspace `{name}` is linked to the hub, and only a keyspace of uploaded registers can have its own `ttl` at a site"
                 ));
             }
             if next.parts(id).next().is_some() {
-                return refused(format!(
+                return rejected(format!(
                     "keyspace `{name}` is linked to the hub, so it cannot have parts at a site"
                 ));
             }
         }
         Ok(())
+    }
+}
+
+fn shadowed(name: &str) -> Failure {
+    let conflict = name_conflict(name);
+    denied(format!(
+        "nothing was written, because keyspace `{name}` cannot be uploaded: {conflict}"
+    ))
+}
+
+/// Rejects a write that the hub expects, but that would stay in a local keyspace with the same name.
+fn check_local_request(link: &Link, name: &str, command: &Command) -> Result<(), Failure> {
+    let view = link.view();
+    let mut uploads = view.shadowed.get(name).into_iter().flatten();
+    // Transactions from before the grant must still be able to finish.
+    let is_write = !command.is_read() && !matches!(command, Command::Intent(..));
+    match is_write && uploads.any(|it| touches(command, it)) {
+        true => Err(shadowed(name)),
+        false => Ok(()),
     }
 }
 
@@ -288,14 +330,6 @@ fn check_request(link: &Link, names: &Names, request: &Request) -> Result<(), Fa
             "this site is still setting up keyspace `{name}`; nothing was written, so retry shortly"
         );
         return Err(Failure::rejected(Reason::Overloaded, why));
-    }
-    if view.unsent_bytes() >= link.backlog_limit {
-        let why = format!(
-            "this site has reached its limit of {} bytes of writes that the hub has not received; nothing was written. Restore the link, \
-             which `hansa site list` shows, or raise `history_bytes`",
-            link.backlog_limit
-        );
-        return Err(Failure::rejected(Reason::BacklogFull, why));
     }
     Ok(())
 }

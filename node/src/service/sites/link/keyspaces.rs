@@ -39,6 +39,9 @@ const SHARDS: u16 = 4;
 pub(super) struct Links {
     #[prost(btree_map = "string, message", tag = "1")]
     keyspaces: BTreeMap<String, StoredLink>,
+    /// The links with upload prefixes that cannot be set up, because a local keyspace has their name.
+    #[prost(message, repeated, tag = "2")]
+    shadowed: Vec<v1::KeyspaceLink>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -70,6 +73,20 @@ impl StoredLink {
     }
 }
 
+fn purge_advice(name: &str) -> String {
+    format!(
+        "save its rows if you need them, and run `hansa keyspace drop {name} --purge` at the site"
+    )
+}
+
+/// The problem of a granted keyspace whose name a local keyspace has.
+pub(super) fn name_conflict(name: &str) -> String {
+    format!(
+        "the site has a local keyspace with this name; {}",
+        purge_advice(name)
+    )
+}
+
 impl Links {
     /// Applies the hub's description. `exists` tells whether the site has a keyspace. Returns the keyspaces that cannot be linked, with the reasons.
     fn update(
@@ -79,6 +96,7 @@ impl Links {
     ) -> BTreeMap<String, String> {
         let mut conflicts = BTreeMap::new();
         self.keyspaces.retain(|name, _| exists(name));
+        self.shadowed.clear();
         for (name, stored) in self
             .keyspaces
             .iter_mut()
@@ -93,9 +111,7 @@ impl Links {
         }
         for link in granted {
             let name = &link.keyspace;
-            let purge = format!(
-                "save its rows if you need them, and run `hansa keyspace drop {name} --purge` at the site"
-            );
+            let purge = purge_advice(name);
             match self.keyspaces.get_mut(name) {
                 Some(stored) if !link.problem.is_empty() => {
                     stored.link.problem.clone_from(&link.problem)
@@ -108,10 +124,12 @@ impl Links {
                 None if !link.problem.is_empty() => {
                     drop(conflicts.insert(name.clone(), link.problem.clone()))
                 }
-                None if exists(name) => drop(conflicts.insert(
-                    name.clone(),
-                    format!("the site has a local keyspace with this name; {purge}"),
-                )),
+                None if exists(name) => {
+                    conflicts.insert(name.clone(), name_conflict(name));
+                    if !link.uploads.is_empty() {
+                        self.shadowed.push(link.clone());
+                    }
+                }
                 None => self
                     .keyspaces
                     .entry(name.clone())
@@ -196,6 +214,10 @@ impl Follower<'_> {
     /// Lists the keyspaces in the view, so that applications cannot write one before it is set up.
     fn announce(&self) {
         let mut view = self.link.view();
+        let shadowed = self.links.shadowed.iter();
+        view.shadowed = shadowed
+            .map(|it| (it.keyspace.clone(), it.uploads.clone()))
+            .collect();
         view.keyspaces
             .retain(|name, _| self.links.keyspaces.contains_key(name));
         for (name, stored) in &self.links.keyspaces {

@@ -1,19 +1,19 @@
 //! The *outbox*: the site's identity, its position in each keyspace's log, and the pages that the hub has not acknowledged.
 //!
-//! A page is stored before it is sent, so that a repeat after a crash has the same ID, timestamp and rows. A page can exceed the size of a
-//! value, so its bytes are in registers of their own. They are written first, and count only once the outbox refers to them.
+//! A page is stored before it is sent, so that a repeat after a crash has the same ID, timestamp and rows. Its chunks (`chunks.rs`) are
+//! written first, and count only once the outbox refers to them.
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::limits::VALUE_BYTES_MAX;
 use hansa_consistency::unstable::site::link_row;
 use hansa_proto::v1;
 use prost::Message as _;
 
 use super::Link;
+use super::chunks::{chunks_of, damaged_page};
 use super::view::Backlog;
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -52,18 +52,15 @@ pub(super) struct Lane {
     /// The IDs of the last acknowledged page, and of every page that was stored since.
     #[prost(fixed64, repeated, tag = "3")]
     pub(super) pages: Vec<u64>,
-    /// The number of registers that hold the pending page, or 0 if there is none.
+    /// The number of registers that hold the pending page, or 0 without a pending page.
     #[prost(uint32, tag = "4")]
     pub(super) chunks: u32,
     /// The size with which the pending page counts toward the backlog.
     #[prost(uint64, tag = "5")]
     pub(super) pending_bytes: u64,
-    /// The pages that wait for a withdrawn grant, with ascending numbers.
+    /// The pages that wait for a withdrawn grant, in the order in which to send them.
     #[prost(message, repeated, tag = "6")]
     pub(super) held: Vec<HeldPage>,
-    /// Whether the pending page was a held page, so that it must keep its timestamp.
-    #[prost(bool, tag = "7")]
-    pub(super) was_held: bool,
 }
 
 /// Refers to a page that `held.rs` has set aside.
@@ -83,10 +80,6 @@ impl Lane {
     pub(super) fn held_bytes(&self) -> u64 {
         self.held.iter().map(|it| it.bytes).sum()
     }
-}
-
-pub(super) fn damaged_page() -> Failure {
-    Failure::internal("a stored page is damaged; export the site's data, and replace its directory")
 }
 
 impl Outbox {
@@ -112,7 +105,8 @@ impl Outbox {
     }
 }
 
-fn chunk_row(keyspace: &str, index: u32) -> Row {
+/// The register of one chunk of a keyspace's pending page.
+pub(super) fn pending_row(keyspace: &str, index: u32) -> Row {
     link_row(&format!("page/{keyspace}/{index}"))
 }
 
@@ -160,42 +154,47 @@ impl Edge {
         Ok(())
     }
 
-    /// Call this before writing the registers of a page, and clear `is_outbox_in_doubt` once the outbox refers to them.
-    pub(super) async fn begin_storing(&self, link: &Link, outbox: &Outbox) -> Result<(), Failure> {
+    /// Stores the chunks of pages, and then the change that makes the outbox refer to them.
+    pub(super) async fn store_chunks(
+        &self,
+        link: &Link,
+        outbox: &mut Outbox,
+        chunks: Vec<(Row, Bytes)>,
+        change: impl FnOnce(&mut Outbox),
+    ) -> Result<(), Failure> {
         // An earlier attempt may have reached the disk although it failed. Replace it, so that the outbox never refers to mixed registers.
         if link.view().is_outbox_in_doubt {
             self.save_register(link_row("outbox"), Some(outbox.encode_to_vec().into()))
                 .await?;
         }
         link.view().is_outbox_in_doubt = true;
+        for (row, value) in chunks {
+            self.save_register(row, Some(value)).await?;
+        }
+        self.change_outbox(link, outbox, change).await?;
+        link.view().is_outbox_in_doubt = false;
         Ok(())
     }
 
-    /// Stores a page as the pending page of `lane`, which must already have the position after the page.
+    /// Stores a page as the pending page of `lane`, which must already have the position after the page. `held` has the chunks of a
+    /// held page that is new in the lane.
     pub(super) async fn store_page(
         &self,
         link: &Link,
         outbox: &mut Outbox,
         mut lane: Lane,
         page: &v1::UploadPage,
+        held: Vec<(Row, Bytes)>,
     ) -> Result<(), Failure> {
-        self.begin_storing(link, outbox).await?;
-        for chunk in page.encode_to_vec().chunks(VALUE_BYTES_MAX) {
-            self.save_register(
-                chunk_row(&page.keyspace, lane.chunks),
-                Some(Bytes::copy_from_slice(chunk)),
-            )
-            .await?;
-            lane.chunks += 1;
-        }
+        let chunks = chunks_of(page, |it| pending_row(&page.keyspace, it));
+        lane.chunks = chunks.len() as u32;
         lane.pages.push(page.id);
         let store = |it: &mut Outbox| {
             it.next_hlc = it.next_hlc.max(page.hlc + page.rows.len() as u64);
             it.lanes.insert(page.keyspace.clone(), lane);
         };
-        self.change_outbox(link, outbox, store).await?;
-        link.view().is_outbox_in_doubt = false;
-        Ok(())
+        self.store_chunks(link, outbox, [held, chunks].concat(), store)
+            .await
     }
 
     pub(super) async fn pending_page(
@@ -203,13 +202,8 @@ impl Edge {
         keyspace: &str,
         lane: &Lane,
     ) -> Result<v1::UploadPage, Failure> {
-        let mut bytes = BytesMut::new();
-        for index in 0..lane.chunks {
-            bytes.extend(self.load_register(chunk_row(keyspace, index)).await?);
-        }
-        let page = v1::UploadPage::decode(bytes)
-            .ok()
-            .filter(|it| lane.pages.last() == Some(&it.id));
+        let page = self.load_page(lane.chunks, |it| pending_row(keyspace, it));
+        let page = Some(page.await?).filter(|it| lane.pages.last() == Some(&it.id));
         page.ok_or_else(damaged_page)
     }
 
@@ -225,21 +219,14 @@ impl Edge {
             (it.is_accepted, it.diverged) = (true, None);
             let lane = it.lanes.entry(page.keyspace.clone()).or_default();
             chunks = std::mem::take(&mut lane.chunks);
-            (lane.pages, lane.pending_bytes, lane.was_held) = (vec![page.id], 0, false);
+            (lane.pages, lane.pending_bytes) = (vec![page.id], 0);
         };
         self.change_outbox(link, outbox, finish).await?;
         if !page.rows.is_empty() {
-            self.delete_page(&page.keyspace, chunks).await;
+            self.delete_page(chunks, |it| pending_row(&page.keyspace, it))
+                .await;
         }
         Ok(())
-    }
-
-    /// Deletes the registers of a former pending page, so that its rows do not outlive their time to live there. If a delete fails, the next
-    /// page overwrites the register.
-    pub(super) async fn delete_page(&self, keyspace: &str, chunks: u32) {
-        for index in 0..chunks {
-            let _ = self.save_register(chunk_row(keyspace, index), None).await;
-        }
     }
 }
 

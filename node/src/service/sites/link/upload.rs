@@ -16,8 +16,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::backlog::size_of;
 use super::connection::LinkError;
-use super::held::{is_granted, split};
+use super::held::is_granted;
 use super::outbox::{Lane, Outbox};
+use super::pace::Pace;
 use super::view::show_error;
 use super::{Backoff, Link};
 use crate::failure::Failure;
@@ -30,22 +31,14 @@ const CONTACT_EVERY: Duration = Duration::from_secs(30);
 /// How often the site asks whether the grant of its held pages has returned.
 const HELD_EVERY: Duration = Duration::from_secs(10);
 
-/// The bounds for the size of a page, in bytes of log entries. A single write can be larger. Pages shrink while the link interrupts them.
-const PAGE_BYTES_LEAST: usize = 16 << 10;
-const PAGE_BYTES_MOST: usize = 256 << 10;
-
-/// Pages grow again while one takes less than this time.
-const QUICK_PAGE: Duration = Duration::from_secs(2);
-
 /// When a lane is served next.
 struct Schedule {
     backoff: Backoff,
     /// After a failure, the lane waits until this time even if it has writes.
     is_paused: bool,
     due: Instant,
-    /// How often the connection has failed during the pending page.
-    interrupted: u32,
-    /// The upload prefixes that were last found to cover none of the held pages.
+    pace: Pace,
+    /// The upload prefixes that were last found to cover none of the held rows.
     insufficient: Option<Vec<Bytes>>,
 }
 
@@ -53,7 +46,6 @@ struct Uploader<'a> {
     edge: &'a Edge,
     link: &'a Link,
     outbox: Outbox,
-    page_bytes: usize,
 }
 
 /// Converts writes to the rows of a page. A counter's totals include its earlier totals, so a single write that a later one follows is left out.
@@ -98,7 +90,6 @@ impl Edge {
             edge: self,
             link,
             outbox,
-            page_bytes: PAGE_BYTES_MOST,
         };
         // The lane without a keyspace comes first. It tells whether the hub accepts the site at all.
         let mut schedules: BTreeMap<Option<KeyspaceId>, Schedule> = BTreeMap::new();
@@ -118,7 +109,7 @@ impl Edge {
                     backoff: Backoff::default(),
                     is_paused: false,
                     due: Instant::now(),
-                    interrupted: 0,
+                    pace: Pace::new(),
                     insufficient: None,
                 });
                 let is_diverged = uploader.outbox.diverged.is_some();
@@ -194,8 +185,14 @@ impl Uploader<'_> {
         let (edge, link) = (self.edge, self.link);
         let mut lane = self.outbox.lane(keyspace, id.map_or(0, |it| it.0.into()));
         let (mut rows, is_pending) = (Vec::new(), lane.chunks > 0);
-        if !is_pending && self.release(keyspace, &lane, schedule).await? {
-            return Ok(true);
+        let mut described = None;
+        if lane.held.is_empty() {
+            schedule.insufficient = None;
+        } else if !is_pending {
+            let hub = described.insert(link.connection.describe().await?);
+            if self.release(hub, keyspace, &lane, schedule).await? {
+                return Ok(true);
+            }
         }
         if let Some(id) = id.filter(|_| !is_pending) {
             let starts = link
@@ -205,7 +202,7 @@ impl Uploader<'_> {
                 .and_then(|it| it.starts)
                 .unwrap_or_default();
             let unsent = edge
-                .read_unsent(id, starts.max(Hlc(lane.until)), self.page_bytes)
+                .read_unsent(id, starts.max(Hlc(lane.until)), schedule.pace.page_bytes())
                 .await?;
             (rows, lane.until, lane.pending_bytes) = (
                 page_rows(&unsent.writes)?,
@@ -219,7 +216,10 @@ impl Uploader<'_> {
             }
         }
         // This small call also keeps a large page from being sent into an outage.
-        let hub = link.connection.describe().await?;
+        let hub = match described {
+            Some(hub) => hub,
+            None => link.connection.describe().await?,
+        };
         if !self.outbox.is_accepted {
             edge.change_outbox(link, &mut self.outbox, |it| it.name.clone_from(&hub.name))
                 .await?;
@@ -231,26 +231,38 @@ impl Uploader<'_> {
                 id: rand::random(),
                 keyspace: keyspace.to_owned(),
                 instance: lane.instance,
-                hlc: self.page_time(&hub, &rows)?,
+                hlc: match rows.is_empty() {
+                    true => 0,
+                    false => self.page_time(&hub)?,
+                },
                 rows,
             },
         };
-        if let Some(uploads) = self.uploads(&hub, keyspace)
-            && !page.rows.iter().all(|it| is_granted(it, uploads))
-        {
-            let pages = match lane.was_held {
-                true => vec![page],
-                false => split(&page, uploads, self.page_time(&hub, &page.rows)?),
-            };
-            schedule.insufficient = None;
-            edge.hold_pages(link, &mut self.outbox, keyspace, lane, &pages)
+        let mut must_hold = match self.uploads(&hub, keyspace) {
+            Some(uploads) => !page.rows.iter().all(|it| is_granted(it, uploads)),
+            // The page blocks nothing, but it must not overtake a held page.
+            None => !lane.held.is_empty(),
+        };
+        if !is_pending && !must_hold {
+            edge.store_page(link, &mut self.outbox, lane.clone(), &page, Vec::new())
                 .await?;
+        }
+        // Send a pending page in any case. If the hub applied it before the grant was withdrawn, the hub acknowledges the repeat.
+        if is_pending || !must_hold {
+            match self.send(&page, bytes, schedule).await {
+                Ok(()) => must_hold = false,
+                Err(error)
+                    if must_hold
+                        && hub.name == self.outbox.name
+                        && error.has_reason("ACCESS_DENIED") => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if must_hold {
+            schedule.insufficient = None;
+            edge.hold_page(link, &mut self.outbox, lane, &page).await?;
             return Ok(true);
         }
-        if !is_pending {
-            edge.store_page(link, &mut self.outbox, lane, &page).await?;
-        }
-        self.send(&page, bytes, schedule).await?;
         edge.finish_page(link, &mut self.outbox, &page).await?;
         if let Some(backlog) = link
             .view()
@@ -262,30 +274,27 @@ impl Uploader<'_> {
         Ok(true)
     }
 
-    /// The prefixes of a keyspace that the hub lets this site upload. `None` if there are none, so that there is nothing to separate.
+    /// The prefixes of a keyspace that the hub lets this site upload. `None` if the site cannot upload any.
     fn uploads<'a>(&self, hub: &'a v1::DescribeSiteReply, keyspace: &str) -> Option<&'a [Bytes]> {
         let link = hub.links.iter().find(|it| it.keyspace == keyspace)?;
         let is_usable = hub.name == self.outbox.name && link.problem.is_empty();
         Some(&*link.uploads).filter(|it| is_usable && !it.is_empty())
     }
 
-    /// Makes a held page the pending page if the hub would accept it. Returns whether it did.
+    /// Makes held rows the pending page if the hub would accept them. Returns whether it did.
     async fn release(
         &mut self,
+        hub: &v1::DescribeSiteReply,
         keyspace: &str,
         lane: &Lane,
         schedule: &mut Schedule,
     ) -> Result<bool, LinkError> {
-        if lane.held.is_empty() {
-            schedule.insufficient = None;
-            return Ok(false);
-        }
         let (edge, link) = (self.edge, self.link);
-        let hub = link.connection.describe().await?;
-        let uploads = self.uploads(&hub, keyspace).unwrap_or_default();
+        let uploads = self.uploads(hub, keyspace).unwrap_or_default();
+        let hlc = self.page_time(hub)?;
         let is_released = schedule.insufficient.as_deref() != Some(uploads)
             && edge
-                .release_page(link, &mut self.outbox, lane.clone(), uploads)
+                .release_page(link, &mut self.outbox, lane.clone(), uploads, hlc)
                 .await?;
         schedule.insufficient = (!is_released).then(|| uploads.to_vec());
         Ok(is_released)
@@ -323,13 +332,8 @@ impl Uploader<'_> {
         Ok(more)
     }
 
-    fn page_time(
-        &self,
-        hub: &v1::DescribeSiteReply,
-        rows: &[v1::SiteRow],
-    ) -> Result<u64, LinkError> {
+    fn page_time(&self, hub: &v1::DescribeSiteReply) -> Result<u64, LinkError> {
         match hub.server_hlc {
-            _ if rows.is_empty() => Ok(0),
             0 => {
                 self.link.connection.try_next_node();
                 Err(LinkError::Hub {
@@ -348,36 +352,25 @@ impl Uploader<'_> {
         bytes: u64,
         schedule: &mut Schedule,
     ) -> Result<(), LinkError> {
-        let (status, began) = (
-            self.link.status(self.edge.driver.monotonic()),
-            Instant::now(),
-        );
+        let (unsent_bytes, began) = (self.link.view().unsent_bytes(), Instant::now());
         let request = v1::UploadRequest {
             site_id: self.outbox.site_id,
             name: self.outbox.name.clone(),
             page: Some(page.clone()),
             positions: self.outbox.positions(),
-            unsent_bytes: status.unsent_bytes.saturating_sub(bytes),
-            lag_ms: status.lag_ms,
+            unsent_bytes: unsent_bytes.saturating_sub(bytes),
+            lag_ms: self.link.lag(self.edge.driver.monotonic()).as_millis() as u64,
         };
         let sent = self
             .link
             .connection
-            .upload(request, schedule.interrupted)
+            .upload(request, schedule.pace.patience(bytes))
             .await;
         match &sent {
             _ if page.rows.is_empty() => {}
-            Err(LinkError::Unreachable(_)) => {
-                schedule.interrupted += 1;
-                self.page_bytes = PAGE_BYTES_LEAST.max(self.page_bytes / 2);
-            }
+            Err(LinkError::Unreachable(_)) => schedule.pace.record_interruption(),
             Err(_) => {}
-            Ok(()) => {
-                schedule.interrupted = 0;
-                if began.elapsed() < QUICK_PAGE {
-                    self.page_bytes = PAGE_BYTES_MOST.min(self.page_bytes * 2);
-                }
-            }
+            Ok(()) => schedule.pace.record_success(bytes, began.elapsed()),
         }
         sent
     }

@@ -30,6 +30,12 @@ pub(super) struct View {
     pub(super) keyspaces: BTreeMap<String, Linked>,
     /// The granted keyspaces that could not be linked, with the reason.
     pub(super) conflicts: BTreeMap<String, String>,
+    /// The upload prefixes of the granted keyspaces whose name a local keyspace has.
+    pub(super) shadowed: BTreeMap<String, Vec<Bytes>>,
+    /// The size of the admitted writes that are in progress.
+    pub(super) writing_bytes: u64,
+    /// The size of the finished writes that `backlogs` may not include yet.
+    pub(super) uncounted_bytes: u64,
     /// The keyspaces that have or had upload prefixes.
     pub(super) backlogs: BTreeMap<KeyspaceId, Backlog>,
 }
@@ -130,6 +136,23 @@ impl View {
 }
 
 impl Link {
+    fn lag_of(&self, download: &Download, now: Duration) -> Duration {
+        match download.complete_at {
+            Some(at) => now.saturating_sub(at),
+            None => now.saturating_sub(self.started) + download.lag_at_start,
+        }
+    }
+
+    /// The greatest lag of any download. `now` is on the monotonic clock.
+    pub(super) fn lag(&self, now: Duration) -> Duration {
+        let view = self.view();
+        let downloads = view.keyspaces.values().flat_map(|it| it.downloads.values());
+        downloads
+            .map(|it| self.lag_of(it, now))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// `now` is on the monotonic clock.
     pub(super) fn status(&self, now: Duration) -> v1::HubStatus {
         let (contact, view) = (self.connection.contact(), self.view());
@@ -140,17 +163,14 @@ impl Link {
             (Some(why), _) => ("diverged", why.clone()),
             (_, Some(error)) if is_denied(&error) => ("rejected", error.to_string()),
             (_, Some(error)) if view.name.is_empty() => ("connecting", error.to_string()),
-            (_, Some(error @ LinkError::Local(_))) => ("online", error.to_string()),
-            (_, Some(error)) => ("offline", error.to_string()),
+            (_, Some(error @ LinkError::Unreachable(_))) => ("offline", error.to_string()),
+            (_, Some(error)) => ("online", error.to_string()),
             _ if view.name.is_empty() || contact.answered_at.is_none() => {
                 ("connecting", view.local_error.clone())
             }
             _ => ("online", String::new()),
         };
-        let lag = |it: &Download| match it.complete_at {
-            Some(at) => now.saturating_sub(at),
-            None => now.saturating_sub(self.started) + it.lag_at_start,
-        };
+        let lag = |it: &Download| self.lag_of(it, now);
         let linked = view
             .keyspaces
             .iter()

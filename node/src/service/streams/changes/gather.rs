@@ -221,6 +221,10 @@ impl Edge {
             cursor.ok_or_else(|| Failure::invalid("until", "this field requires a cursor"))?;
         let feed = self.feed(&asked);
         let covered_by = Instant::now() + GATHERED_WITHIN;
+        // A write to any row can bring this node up to `until`.
+        let _interest = feed.demand.follow(bytes::Bytes::new());
+        self.await_deferred_writes(&feed, asked.source, covered_by)
+            .await;
         wanted.start = Start::Now;
         let tip = loop {
             let (moved, is_over) = (feed.moved.notified(), Instant::now() >= covered_by);
@@ -236,7 +240,7 @@ impl Edge {
         };
         let room = (share.room as usize).min(PAGE_BYTES_MAX);
         let tip = tip.between(&cursor.times, &until.times, room);
-        let page = self.read_store(feed, tip.clone(), cursor, &wanted);
+        let page = self.read_store(feed.clone(), tip.clone(), cursor, &wanted);
         let mut page = page.await?;
         page.changes.retain(|it| it.current || !wanted.current_only);
         Ok(self.served(&asked, page, &tip))

@@ -1,6 +1,7 @@
 //! A one-node hub and one edge site in this process.
 
 use std::fmt::Debug;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use hansa_node::access::Token;
@@ -22,6 +23,7 @@ use crate::nodes::support::{Client, Cluster, PATIENCE, Running};
 pub(super) struct Shop {
     pub(super) hub: Cluster,
     pub(super) token: String,
+    pub(super) data_dir: PathBuf,
     stored_token: Token,
     dir: TempDir,
     site: Option<(Running, String)>,
@@ -66,11 +68,13 @@ impl Shop {
             .put_when_there_is_a_quorum("first", "")
             .await;
         let (stored_token, token) = Token::fresh("shop", u64::from(u32::MAX));
+        let dir = tempfile::tempdir().unwrap();
         let shop = Shop {
             hub,
             token,
             stored_token,
-            dir: tempfile::tempdir().unwrap(),
+            data_dir: dir.path().join("data"),
+            dir,
             site: None,
         };
         std::fs::write(shop.dir.path().join("token"), &shop.token).unwrap();
@@ -104,6 +108,10 @@ impl Shop {
         channel(&self.hub.settings(0).listen.to_string())
     }
 
+    pub(super) fn site_channel(&self) -> Channel {
+        channel(&self.site.as_ref().unwrap().1)
+    }
+
     /// Starts the site, or restarts it, with these further settings.
     pub(super) async fn start_site(&mut self, more: &[(&'static str, &str)]) -> Client {
         self.stop_site().await;
@@ -111,7 +119,7 @@ impl Shop {
         let flags = [
             ("hub", format!("http://{}", self.hub.settings(0).listen)),
             ("token_file", path("token")),
-            ("data_dir", path("data")),
+            ("data_dir", self.data_dir.display().to_string()),
             ("listen", "127.0.0.1:0".to_owned()),
             ("metrics_listen", "off".to_owned()),
         ];
@@ -136,7 +144,7 @@ impl Shop {
     }
 
     pub(super) async fn status(&self) -> v1::HubStatus {
-        let mut sites = SitesClient::new(channel(&self.site.as_ref().unwrap().1));
+        let mut sites = SitesClient::new(self.site_channel());
         sites
             .list(v1::ListSitesRequest {})
             .await

@@ -1,0 +1,108 @@
+//! The rows that a listener's open calls follow.
+//!
+//! A tip costs a snapshot and wakes several threads, which takes about as much CPU time as a write. The driver therefore *defers* the tip of
+//! a write that none of the calls follows, until the next periodic tip. This affects only the timing, because a tip covers all earlier writes.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::lock::lock;
+
+/// The state that a listener's calls share with the driver. Without any call, the driver defers nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Demand(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The number of calls, by the length of their prefix and by their prefix.
+    calls: BTreeMap<usize, HashMap<Bytes, usize>>,
+    /// Whether a call has arrived, or a followed row has changed, since the driver last took this flag.
+    is_urgent: bool,
+    /// When the driver last deferred a write, on the monotonic clock.
+    deferred_at: Duration,
+}
+
+/// One call's entry in a [`Demand`], which lasts until it is dropped.
+pub(crate) struct Interest<'a> {
+    demand: &'a Demand,
+    prefix: Bytes,
+}
+
+impl Demand {
+    /// Requests prompt tips for the rows whose storage key has this prefix after the bytes of the shard.
+    pub(crate) fn follow(&self, prefix: Bytes) -> Interest<'_> {
+        let mut state = lock(&self.0);
+        let of_length = state.calls.entry(prefix.len()).or_default();
+        *of_length.entry(prefix.clone()).or_default() += 1;
+        state.is_urgent = true;
+        Interest {
+            demand: self,
+            prefix,
+        }
+    }
+
+    /// A tip from before this time, on the monotonic clock, may lack a deferred write.
+    pub(crate) fn deferred_at(&self) -> Duration {
+        lock(&self.0).deferred_at
+    }
+
+    /// Records a change of the row whose storage key is `key` after the bytes of the shard.
+    pub(super) fn note_change(&self, key: &[u8]) {
+        let state = &mut *lock(&self.0);
+        let mut lengths = state.calls.range(..=key.len());
+        state.is_urgent =
+            state.is_urgent || lengths.any(|(length, it)| it.contains_key(&key[..*length]));
+    }
+
+    /// Returns whether a call may need the entries that are applied so far. If not, and `deferral` is given, records a deferral at that time.
+    /// Both happen under one lock, so a new call either prevents the deferral or sees it.
+    pub(super) fn take_urgency(&self, deferral: Option<Duration>) -> bool {
+        let mut state = lock(&self.0);
+        let is_urgent = std::mem::take(&mut state.is_urgent) || state.calls.is_empty();
+        if let Some(at) = deferral.filter(|_| !is_urgent) {
+            state.deferred_at = at;
+        }
+        is_urgent
+    }
+}
+
+impl Drop for Interest<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.demand.0);
+        let of_length = state.calls.entry(self.prefix.len()).or_default();
+        match of_length.get_mut(&self.prefix) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(of_length.remove(&self.prefix)),
+        }
+        if of_length.is_empty() {
+            state.calls.remove(&self.prefix.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn demand_defers_only_the_writes_that_no_open_call_follows() {
+        let demand = Demand::default();
+        let is_urgent = |key: &str, second| {
+            demand.note_change(key.as_bytes());
+            demand.take_urgency(Some(Duration::from_secs(second)))
+        };
+        let [first, second, other] = ["a/", "a/", "long/"].map(|it| demand.follow(it.into()));
+        assert!(is_urgent("x", 1), "a new call may need earlier writes");
+        assert!(!is_urgent("a", 2));
+        drop(first);
+        assert!(is_urgent("a/1", 3) && is_urgent("long/", 4));
+        assert_eq!(demand.deferred_at().as_secs(), 2);
+        drop(second);
+        assert!(!is_urgent("a/1", 5));
+        drop(other);
+        assert!(is_urgent("x", 6));
+    }
+}
