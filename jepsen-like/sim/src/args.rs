@@ -38,6 +38,9 @@ pub struct SimArgs {
     /// Write the history of the first failing run, or of the last run if none fails, to this file as JSON lines.
     #[arg(long)]
     history: Option<PathBuf>,
+    /// Write the transactions of the same run to this file as JSON lines. Requires --focus transactions.
+    #[arg(long)]
+    transaction_history: Option<PathBuf>,
     /// Enable this mutant, with the simulation profile that exposes it.
     #[cfg(feature = "mutants")]
     #[arg(long)]
@@ -52,6 +55,15 @@ impl SimArgs {
     /// # Errors
     /// Fails if a file cannot be read or written, or the mutant does not exist.
     pub fn run(self) -> anyhow::Result<bool> {
+        anyhow::ensure!(
+            self.transaction_history.is_none() || self.focus == Some(Focus::Transactions),
+            "--transaction-history needs a run with transactions; add --focus transactions"
+        );
+        let transactions = self
+            .transaction_history
+            .as_deref()
+            .map(create)
+            .transpose()?;
         let file = self.history.as_deref().map(create).transpose()?;
         let default_count = if self.seed.is_some() { 1 } else { 100 };
         let seeds = Seeds {
@@ -68,7 +80,7 @@ impl SimArgs {
         );
         match self.planned.runs(&seeds) {
             Some(runs) => commands::planned::planned(&runs, file),
-            None => commands::sim_focused(&seeds, self.focus, file),
+            None => commands::sim_with_exports(&seeds, self.focus, file, transactions),
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::matrix::is_led_to;
 use crate::model::{self, ModelOptions};
 use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
+use crate::sim::transactions::{Counts, Report};
 use crate::sim::{self, Run};
 
 pub mod matrix;
@@ -62,6 +63,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Reference), 2),
     (None, Some(Focus::Outages), 30),
     (None, Some(Focus::Backups), 30),
+    (None, Some(Focus::Transactions), 2),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -164,23 +166,39 @@ pub fn sim_focused(
     focus: Option<Focus>,
     history: Option<File>,
 ) -> anyhow::Result<bool> {
+    sim_with_exports(seeds, focus, history, None)
+}
+
+/// Like [`sim_focused`], but can also write the transactions of the same run.
+pub(crate) fn sim_with_exports(
+    seeds: &Seeds,
+    focus: Option<Focus>,
+    history: Option<File>,
+    transactions: Option<File>,
+) -> anyhow::Result<bool> {
     let begun = Instant::now();
     sim::quiet_panics();
     let mut totals = Totals::default();
-    let mut kept: Option<Run> = None;
+    let mut kept: Option<(Run, Option<Report>)> = None;
     let all = all_series(seeds, focus);
     for series in &all {
         let (Seeds { first, count, .. }, series_begun) = (&series.seeds, Instant::now());
-        for run in parallel::in_parallel(*first, *count, runner(series)?) {
+        for (run, report) in parallel::in_parallel(*first, *count, runner(series)?) {
             totals.add(&run);
+            if let Some(report) = &report {
+                totals.transactions.merge(&report.counts);
+            }
             if !run.violations.is_empty() {
                 print_violations(&run, series);
             }
             if seeds.count == 1 {
                 println!("seed {} trace {:016x}", run.seed, run.trace);
             }
-            if kept.as_ref().is_none_or(|kept| kept.violations.is_empty()) {
-                kept = Some(run);
+            if kept
+                .as_ref()
+                .is_none_or(|kept| kept.0.violations.is_empty())
+            {
+                kept = Some((run, report));
             }
         }
         if all.len() > 1 {
@@ -188,8 +206,11 @@ pub fn sim_focused(
             println!("{seconds:>6.1} s  --seeds {count}{}", series.options());
         }
     }
-    if let (Some(run), Some(file)) = (kept, history) {
+    if let (Some((run, _)), Some(file)) = (&kept, history) {
         run.history.write(file)?;
+    }
+    if let (Some((_, Some(report))), Some(file)) = (&kept, transactions) {
+        report.history.write(file)?;
     }
     totals.print(begun.elapsed().as_secs_f64());
     let idle = totals.idle();
@@ -201,28 +222,37 @@ pub fn sim_focused(
 
 /// Returns a function that runs one seed of a series.
 #[cfg(not(feature = "mutants"))]
-fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
+fn runner(
+    series: &Series,
+) -> anyhow::Result<impl Fn(u64) -> (Run, Option<Report>) + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
     Ok(move |seed| run_without_mutant(seed, shape, focus, readers))
 }
 
 /// Returns a function that runs one seed of a series.
 #[cfg(feature = "mutants")]
-fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
+fn runner(
+    series: &Series,
+) -> anyhow::Result<impl Fn(u64) -> (Run, Option<Report>) + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
     let candidate = match &series.seeds.mutant {
         Some(name) => Some(mutants::named(name)?.with_focus(focus)),
         None => None,
     };
     Ok(move |seed| match &candidate {
-        Some(candidate) => candidate.run(seed, shape),
+        Some(candidate) => candidate.run_with_report(seed, shape),
         None => run_without_mutant(seed, shape, focus, readers),
     })
 }
 
 /// Runs one seed without a mutant.
-fn run_without_mutant(seed: u64, shape: Option<Shape>, focus: Option<Focus>, readers: bool) -> Run {
-    sim::run_focused(seed, Rules::default(), shape, focus, |profile| {
+fn run_without_mutant(
+    seed: u64,
+    shape: Option<Shape>,
+    focus: Option<Focus>,
+    readers: bool,
+) -> (Run, Option<Report>) {
+    sim::run_with_report(seed, Rules::default(), shape, focus, |profile| {
         if readers {
             profile.add_readers();
         }
@@ -283,6 +313,7 @@ struct Totals {
     notes: BTreeMap<Note, u64>,
     virtual_us: u64,
     steps: u64,
+    transactions: Counts,
 }
 
 impl Totals {
@@ -320,7 +351,7 @@ impl Totals {
             let kind = if *writes { "writes" } else { "reads" };
             format!("only {done} of {asked} {kind} at level {level:?} succeeded")
         });
-        named.collect()
+        named.chain(self.transactions.shortfalls()).collect()
     }
 
     fn print(&self, seconds: f64) {
@@ -333,6 +364,9 @@ impl Totals {
             self.steps
         );
         println!("operations: {:?}", self.operations);
+        if !self.transactions.is_empty() {
+            println!("transactions: {}", self.transactions);
+        }
         let count = |note: &Note| self.notes.get(note).copied().unwrap_or(0);
         if self.runs >= PROBES_JUDGED_FROM {
             let by_name: BTreeMap<&str, u64> =

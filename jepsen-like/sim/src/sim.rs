@@ -45,6 +45,7 @@
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/reference.rs`: values, expiry, clears and listings match a model of the documented rules.
+//! - `sim/transactions.rs`: transactions are atomic and strictly serializable, and are recovered.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
 //! - `sim/mutants.rs`: deliberate bugs that the checks must detect.
 //!
@@ -84,6 +85,7 @@ pub mod several;
 mod shares;
 pub mod sizes;
 mod stores;
+pub(crate) mod transactions;
 mod unrecoverable;
 mod wire;
 pub mod world;
@@ -102,6 +104,7 @@ use focus::{Focus, Setup};
 use profile::{Profile, Shape};
 use scenario::Scenario;
 use sizes::Sizes;
+use transactions::Report;
 use world::World;
 
 #[doc(hidden)]
@@ -173,15 +176,34 @@ pub fn run_focused(
     focus: Option<Focus>,
     adjust: impl Fn(&mut Profile),
 ) -> Run {
+    run_with_report(seed, rules, shape, focus, adjust).0
+}
+
+/// Like [`run_focused`], but also returns the run's transactions, if it has any and does not panic.
+pub(crate) fn run_with_report(
+    seed: u64,
+    rules: Rules,
+    shape: Option<Shape>,
+    focus: Option<Focus>,
+    adjust: impl Fn(&mut Profile),
+) -> (Run, Option<Report>) {
     let mut setup = match focus {
         Some(focus) => focus.setup(seed, shape),
         None => Setup::from(Profile::of(seed, shape)),
     };
     adjust(&mut setup.profile);
-    if let Some(focus) = focus.filter(|it| it.uses_reference_model()) {
-        return guarded(seed, || reference::simulate(seed, focus, setup, rules));
-    }
-    guarded(seed, || simulate(seed, setup, rules, &[]))
+    let mut report = None;
+    let run = guarded(seed, || {
+        match focus.filter(|it| it.uses_reference_model()) {
+            Some(focus) => reference::simulate(seed, focus, setup, rules),
+            None => {
+                let (run, transactions) = simulate_with_report(seed, setup, rules, &[]);
+                report = transactions;
+                run
+            }
+        }
+    });
+    (run, report)
 }
 
 /// Runs a scenario, after `disk` has adjusted its profile.
@@ -216,8 +238,17 @@ fn guarded(seed: u64, run: impl FnOnce() -> Run) -> Run {
 }
 
 fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
+    simulate_with_report(seed, setup, rules, planned).0
+}
+
+fn simulate_with_report(
+    seed: u64,
+    setup: Setup,
+    rules: Rules,
+    planned: &[Planned],
+) -> (Run, Option<Report>) {
     let load_us = setup.profile.load_us;
-    let mut world = World::with_sizes(seed, setup.profile, rules, setup.sizes);
+    let mut world = World::create(seed, setup.profile, rules, setup.sizes, setup.transactions);
     if setup.interrupts {
         world.allow_interruptions(seed);
     }
@@ -242,6 +273,11 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     if setup.interrupts {
         world.end_interruptions();
         world.run_until(world.now_us + RECONNECTED_WITHIN_US);
+        converge(&mut world, deadline);
+    }
+    if setup.transactions.is_some() && world.converged() {
+        transactions::finish(&mut world);
+        let deadline = world.now_us + limit_us;
         converge(&mut world, deadline);
     }
     let unrecovered = match !setup.sizes.is_default() && world.converged() {
@@ -328,12 +364,13 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
             .map(|v| named("fences", v)),
     );
     violations.extend(world.observer.violations().map(|v| named("wire", v)));
+    let report = transactions::report(&mut world, &mut violations);
     // This check loses data, so it comes last.
     if let Some(versions) = versions.filter(|_| violations.is_empty()) {
         let unmerged = repair::differences::check(&mut world, &versions, seed);
         violations.extend(unmerged.iter().map(|text| named("differences", text)));
     }
-    Run {
+    let run = Run {
         seed,
         trace: world.trace(),
         virtual_us: world.now_us,
@@ -342,7 +379,8 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         refused: world.faults.refused,
         history: world.history,
         violations,
-    }
+    };
+    (run, report)
 }
 
 /// Runs the world until the replicas have converged, or until the deadline.

@@ -487,6 +487,8 @@ pub(crate) fn fill(record: &mut Record, answer: &Answer) {
             }
         }
         Answer::Written { etag: version, .. } => record.etag = etag(version),
+        // Only a coordinator gets this answer.
+        Answer::Intent(_) => {}
         Answer::Page { rows, .. } if record.op == Op::Page => {
             record.value = Some(Datum::Rows(several::page(rows)));
         }

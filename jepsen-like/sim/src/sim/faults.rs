@@ -275,6 +275,7 @@ impl World {
             }
             Scheduled::Release(node, life, _)
             | Scheduled::Task(node, life, _)
+            | Scheduled::Host(node, life, _)
             | Scheduled::Wake(node, life)
             | Scheduled::Tick(node, life) => {
                 let current = self.nodes.get(node).is_some_and(|n| n.life == *life);

@@ -17,6 +17,7 @@ use super::profile::{Profile, Shape};
 use super::reference;
 use super::session_shapes;
 use super::sizes::Sizes;
+use super::transactions;
 
 /// The behavior that a run concentrates on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -44,6 +45,8 @@ pub enum Focus {
     Outages,
     /// Continuous backups meet tombstone collection and lost strong writes, and idle regions are evicted.
     Backups,
+    /// Clients run list-append or bank transactions, while steps stall and recoveries compete with live coordinators.
+    Transactions,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -57,6 +60,8 @@ pub(super) struct Setup {
     pub(super) differs: bool,
     /// Faults that begin early in the run, and last until everything heals.
     pub(super) outage: Vec<Action>,
+    /// `None` if the run has no transactions.
+    pub(super) transactions: Option<transactions::Settings>,
 }
 
 impl From<Profile> for Setup {
@@ -67,6 +72,7 @@ impl From<Profile> for Setup {
             interrupts: false,
             differs: false,
             outage: Vec::new(),
+            transactions: None,
         }
     }
 }
@@ -165,6 +171,7 @@ impl Focus {
             Focus::Caps => small_caps(profile(&CAPS_SHAPES), random),
             Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
             Focus::Outages => outages::setup(profile(&[Shape::Busy]), seed, random),
+            Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
             Focus::Backups => match seed % 3 {
                 0 => backup_shapes::idle_regions(profile(&[Shape::Evicting])).into(),
                 1 => backup_shapes::collections(profile(&[Shape::Forgetting]), random).into(),
@@ -211,6 +218,7 @@ fn background(mut profile: Profile, random: &mut Random) -> Setup {
         interrupts: true,
         differs: false,
         outage: Vec::new(),
+        transactions: None,
     }
 }
 
@@ -232,6 +240,7 @@ fn many_shards(mut profile: Profile, random: &mut Random) -> Setup {
         interrupts: true,
         differs: false,
         outage: Vec::new(),
+        transactions: None,
     }
 }
 

@@ -130,6 +130,15 @@ impl Forgotten {
         before.map(|(_, version)| *version).max().unwrap_or(0)
     }
 
+    /// Whether a replica has collected a tombstone of this row at or after a time.
+    pub(super) fn was_collected_since(&self, row: &Row, since_ns: u64) -> bool {
+        self.0
+            .get(row)
+            .into_iter()
+            .flatten()
+            .any(|it| it.0 >= since_ns)
+    }
+
     /// Returns the old and the new version of a write that must be renumbered.
     fn renumbered(&self, (write, etag): (&Record, &String)) -> Option<(String, String)> {
         let is_written = is_written_by(write);

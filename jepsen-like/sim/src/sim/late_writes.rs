@@ -72,6 +72,7 @@ impl Late {
     pub fn logged(&mut self, at_ns: u64, writes: &[Write]) {
         let writes = writes.iter().filter(|_| !self.registers.is_empty());
         let entries = writes.filter_map(|it| Entry::from_record(it.value.as_ref()?).ok());
+        let entries = entries.filter(|it| it.transaction().is_none());
         for entry in entries.collect::<Vec<_>>() {
             // A client's write has the same clock value as its entry, unlike a merged write.
             let is_merged = |it: &&Change| {

@@ -10,7 +10,8 @@ use hansa_jepsen_check::workload::{Mix, Workload};
 use super::focus::Focus;
 use super::profile::{Profile, Shape};
 use super::scenario::Scenario;
-use super::{Run, run_focused, run_scenario};
+use super::transactions::Report;
+use super::{Run, run_scenario, run_with_report};
 
 /// A mutant to detect in simulated runs.
 #[derive(Clone)]
@@ -104,6 +105,11 @@ impl Candidate {
     /// Runs one seed with the mutant, in the given shape or else in the shape that exposes the mutant.
     #[must_use]
     pub fn run(&self, seed: u64, shape: Option<Shape>) -> Run {
+        self.run_with_report(seed, shape).0
+    }
+
+    /// Like [`Candidate::run`], but also returns the run's transactions.
+    pub(crate) fn run_with_report(&self, seed: u64, shape: Option<Shape>) -> (Run, Option<Report>) {
         self.run_under(self.rules, seed, shape, self.disk)
     }
 
@@ -114,12 +120,12 @@ impl Candidate {
         seed: u64,
         shape: Option<Shape>,
         disk: fn(&mut Profile),
-    ) -> Run {
+    ) -> (Run, Option<Report>) {
         let setting = self.setting;
         if let Some(scenario) = self.scenario.filter(|_| shape.is_none()) {
-            return run_scenario(&scenario(seed), rules, disk);
+            return (run_scenario(&scenario(seed), rules, disk), None);
         }
-        run_focused(seed, rules, shape.or(self.shape), self.focus, |profile| {
+        run_with_report(seed, rules, shape.or(self.shape), self.focus, |profile| {
             setting(profile);
             disk(profile);
         })
@@ -146,7 +152,7 @@ impl Candidate {
             };
             let mut also: Vec<String> = properties.filter(|other| *other != by).collect();
             also.dedup();
-            let control = self.run_under(Rules::default(), seed, None, |_| {});
+            let control = self.run_under(Rules::default(), seed, None, |_| {}).0;
             if control.violations.is_empty() {
                 let after = seed;
                 return Some(Caught {
@@ -301,6 +307,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::ProgressIgnoresWriters
         | Mutant::ProgressNotByKeyspace => Some(Focus::Outages),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
+        Mutant::WriteIgnoresIntent | Mutant::ReadIgnoresIntent => Some(Focus::Transactions),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
@@ -401,7 +408,7 @@ mod tests {
     fn violates(mutant: Mutant, property: &str, seeds: u64) -> bool {
         let candidate = Candidate::of(mutant);
         (1..=seeds).any(|seed| {
-            let control = || candidate.run_under(Rules::default(), seed, None, |_| {});
+            let control = || candidate.run_under(Rules::default(), seed, None, |_| {}).0;
             let run = candidate.run(seed, None);
             run.violations.iter().any(|it| it.0 == property) && control().violations.is_empty()
         })

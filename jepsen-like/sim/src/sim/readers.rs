@@ -63,6 +63,7 @@ use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;
 
 use self::backups::Backup;
+pub(super) use self::backups::SavedRows;
 use self::dating::Writes;
 pub(super) use self::facts::Facts;
 use self::feeds::{FeedKey, Feeds};
@@ -468,6 +469,16 @@ impl Readers {
         }
         self.violations.append(&mut self.feeds.violations);
         self.violations
+    }
+
+    /// Returns the backup of each keyspace, if it is complete.
+    pub(super) fn archives(&mut self, world: &Surroundings<'_>) -> Vec<Option<SavedRows>> {
+        let keyspaces = self.keyspaces(world);
+        let archive = |keyspace: KeyspaceId| {
+            let mut backups = self.backups.iter_mut().filter(|it| it.keyspace == keyspace);
+            backups.find_map(|it| it.archive(world, &self.facts))
+        };
+        keyspaces.into_iter().map(archive).collect()
     }
 
     /// Lets a backup read to the end, and checks R15 and R16. Returns all of its violations.

@@ -27,7 +27,16 @@ pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
         return Vec::new();
     }
     let pick = |place: u64| voting[(place % voting.len() as u64) as usize];
-    let (victim, leader) = (pick(chance), pick(chance / 7));
+    let (victim, mut leader) = (pick(chance), pick(chance / 7));
+    // A node compares only the shards that it stores.
+    let mut rows = world.nodes[&victim]
+        .disk
+        .records()
+        .into_keys()
+        .filter_map(Row::from_bytes);
+    if rows.any(|it| !world.should_hold(leader, it.shard())) {
+        leader = victim;
+    }
     let Some(node) = world.nodes.get_mut(&victim) else {
         return Vec::new();
     };

@@ -204,15 +204,16 @@ fn needless_entry(world: &World, node: &Node) -> Option<String> {
     })
 }
 
-/// Describes a tombstone, if the run collects tombstones immediately.
+/// Describes a tombstone or an expired value, if the run collects tombstones immediately.
 fn old_tombstone(world: &World, node: &Node) -> Option<String> {
     if world.profile.retention.deleted > Duration::from_secs(1) {
         return None;
     }
+    let now = Hlc::from_ms(node.now(world.now_us).wall_ms);
     find_record(&node.disk, Family::Data, &[], |key, record| {
         let record = Record::from_record(record).ok()?;
         let is_tombstone = matches!(record.state, State::Register(_) | State::Element(_))
-            && !record.state.is_found(Hlc(u64::MAX));
+            && !record.state.is_found(now);
         is_tombstone.then(|| {
             format!(
                 "has not collected the tombstone {}: {record:?}",
@@ -263,7 +264,7 @@ fn shards_under(disk: &Disk, family: Family, prefix: &[u8]) -> BTreeSet<ShardId>
 }
 
 /// Returns the first result of `find` for the records from a key on. The search ends at a damaged record, which other checks report.
-fn find_record<T>(
+pub(super) fn find_record<T>(
     disk: &Disk,
     family: Family,
     from: &[u8],

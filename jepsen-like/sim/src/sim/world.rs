@@ -50,6 +50,7 @@ use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
 use super::sizes::Sizes;
+use super::transactions::{self, Transactions};
 use super::wire::Observer;
 
 #[doc(hidden)]
@@ -130,6 +131,8 @@ pub struct World {
     pub(super) fences: Fences,
     pub(super) observer: Observer,
     readers: Option<Readers>,
+    /// `None` if the run has no transactions.
+    pub(super) transactions: Option<Box<Transactions>>,
     /// The log entries that disks lost.
     pub losses: Losses,
     /// The writes that only outdated stores had.
@@ -192,8 +195,22 @@ impl World {
     /// Like [`World::new`], with another number of shards or other batch sizes.
     #[must_use]
     pub fn with_sizes(seed: u64, profile: Profile, rules: Rules, sizes: Sizes) -> World {
+        World::create(seed, profile, rules, sizes, None)
+    }
+
+    pub(super) fn create(
+        seed: u64,
+        profile: Profile,
+        rules: Rules,
+        sizes: Sizes,
+        transactions: Option<transactions::Settings>,
+    ) -> World {
         let mut random = Random::new(seed);
-        let topology = Arc::new(configure::topology(&profile, sizes.shards));
+        let mut topology = configure::topology(&profile, sizes.shards);
+        if let Some(settings) = &transactions {
+            settings.adapt(&mut topology);
+        }
+        let topology = Arc::new(topology);
         let layout = Layout {
             regions: profile.regions.into(),
             nodes_per_region: profile.replicas.into(),
@@ -244,6 +261,7 @@ impl World {
             invariants: Invariants::default(),
             fences: Fences::default(),
             readers: None,
+            transactions: None,
             losses: Losses::default(),
             late: Late::default(),
             renewals: Renewals::default(),
@@ -257,6 +275,9 @@ impl World {
         };
         world.begin();
         world.begin_reading(seed);
+        if let Some(settings) = transactions {
+            world.begin_transactions(seed, settings);
+        }
         world
     }
 
@@ -357,6 +378,8 @@ impl World {
             Scheduled::Noticed(from, to) => self.notice(from, to),
             Scheduled::Rot(node, place) => self.rot(node, place),
             Scheduled::Healed => self.note_healed(),
+            Scheduled::Client(event) => self.on_client_event(event),
+            Scheduled::Host(node, life, event) => self.on_host_event(node, life, *event),
             Scheduled::Compare => self.compare(),
             Scheduled::Read => self.read_changes(),
             Scheduled::Configure => self.configure(),
@@ -632,6 +655,7 @@ impl World {
         self.note_reply(number, &result);
         self.late_answered(number, &result);
         self.final_write_answered(number, &result);
+        self.transaction_request_answered(number, &result);
         if let Some(record) = self.finals.remove(&number) {
             self.finish_final(record, &result);
             return;
@@ -710,6 +734,10 @@ impl World {
     #[must_use]
     pub fn shards(&self) -> u16 {
         self.sizes.shards
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        self.rules
     }
 
     /// Returns the newest topology.

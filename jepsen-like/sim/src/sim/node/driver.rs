@@ -163,7 +163,7 @@ impl Node {
                     leaves
                 }
                 Effect::Reply { waits, .. } => early.allows_reply(*waits, self),
-                Effect::Task(_) => true,
+                Effect::Task(_) | Effect::Recover(_) => true,
                 // The simulator reacts to some notes, and must not learn of a state that a crash can lose.
                 Effect::Note(_) => !read_pending,
                 Effect::Dispensable { .. } | Effect::Outdated(_) => false,

@@ -18,17 +18,17 @@ use super::{Surroundings, page_bytes, stable};
 use crate::sim::node::Node;
 
 /// A change in a backup.
-#[derive(Debug)]
-pub(super) struct Saved {
-    pub(super) change: LoggedChange,
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct Saved {
+    pub(in crate::sim) change: LoggedChange,
     /// The region that logged the change.
     pub(super) region: RegionId,
     /// The timestamp of the log entry.
-    pub(super) entry: Hlc,
+    pub(in crate::sim) entry: Hlc,
 }
 
 /// The changes of each row, in the order in which they were read.
-pub(super) type SavedRows = BTreeMap<Row, Vec<Saved>>;
+pub(in crate::sim) type SavedRows = BTreeMap<Row, Vec<Saved>>;
 
 /// One backup of one keyspace.
 #[derive(Debug)]
@@ -39,6 +39,8 @@ pub(super) struct Backup {
     at: NodeId,
     cursor: Option<Cursor>,
     pub(super) rows: SavedRows,
+    /// Whether a page has reported lost writes.
+    has_gap: bool,
     pub(super) violations: Vec<String>,
 }
 
@@ -65,6 +67,7 @@ impl Backup {
             at: NodeId(0),
             cursor: None,
             rows: BTreeMap::new(),
+            has_gap: false,
             violations: Vec::new(),
         }
     }
@@ -101,6 +104,12 @@ impl Backup {
         tips.find(|it| world.is_sound(it) && self.read_page(world, facts, it, usize::MAX))
     }
 
+    /// Reads to the end of the idle cluster. Returns all changes, unless a restore would report that some are missing.
+    pub(super) fn archive(&mut self, world: &Surroundings<'_>, facts: &Facts) -> Option<SavedRows> {
+        self.catch_up(world, facts)?;
+        (!self.has_gap).then(|| self.rows.clone())
+    }
+
     /// Returns whether the node has served a page.
     fn read_page(
         &mut self,
@@ -119,6 +128,7 @@ impl Backup {
             return false;
         };
         self.cursor = Some(page.cursor);
+        self.has_gap |= !page.lost.is_empty();
         for change in page.changes {
             self.take(world, facts, change);
         }

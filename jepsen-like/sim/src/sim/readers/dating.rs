@@ -54,19 +54,32 @@ impl Writes {
                 }
                 return;
             }
+            // A transaction counts from its start, so its client records the writes.
+            Command::Intent(..) => return,
             Command::Put(_, value) => Some(value.clone()),
             Command::CompareAndSet(_, _, value) => value.clone(),
             _ => None,
         };
         if let Some(row) = command.row().filter(|_| !command.is_read()) {
-            let sent_ms = true_ms(now_us);
-            let attempts = self.attempts.entry(row.clone()).or_default();
-            attempts.push(Attempt {
-                number,
-                sent_ms,
-                value,
-            });
+            self.attempted(number, row, value, now_us);
         }
+    }
+
+    /// Records a write to one row.
+    pub(in crate::sim) fn attempted(
+        &mut self,
+        number: u64,
+        row: &Row,
+        value: Option<Bytes>,
+        now_us: u64,
+    ) {
+        let sent_ms = true_ms(now_us);
+        let attempts = self.attempts.entry(row.clone()).or_default();
+        attempts.push(Attempt {
+            number,
+            sent_ms,
+            value,
+        });
     }
 
     /// Records a reply.

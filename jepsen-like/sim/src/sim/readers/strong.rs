@@ -2,7 +2,8 @@
 //!
 //! - R8: a row's versions only increase, unless `again` is set, the change history is too short to know, or tombstones
 //!   were collected.
-//! - R9: a row is delivered only if some version of it was chosen.
+//! - R9: a row is delivered only if some version of it was chosen, or if the change is the write of a transaction.
+//!   Invariant T1 checks that such a write is committed.
 //! - R10: every acknowledged strong write, or a newer version of its row, is delivered.
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::ChangeLevel;
+use hansa_consistency::unstable::transaction::TransactionNumber;
 use hansa_consistency::version::Ballot;
 use hansa_jepsen_check::random::Random;
 
@@ -117,7 +119,12 @@ impl StrongReader {
             }
             let stored = node.disk.get(Family::Data, row.as_bytes()).ok().flatten();
             let record = stored.and_then(|it| Record::from_record(&it).ok());
-            if record.is_some_and(|it| it.chosen == Ballot::ZERO) && !is_inexact && !world.forgets {
+            let is_published = TransactionNumber::of_etag(&change.etag).is_some();
+            if record.is_some_and(|it| it.chosen == Ballot::ZERO)
+                && !is_published
+                && !is_inexact
+                && !world.forgets
+            {
                 let text = format!("R9: node {} tells {change:?}, never chosen", node.id.0);
                 self.violations.push(text);
             }

@@ -54,6 +54,12 @@ impl World {
         Arc::new(topology)
     }
 
+    /// Returns an unused operation number.
+    pub(in crate::sim) fn next_operation(&mut self) -> u64 {
+        self.next_op += 1;
+        self.next_op
+    }
+
     /// Sends a request to a node, and returns the number that its answer will have.
     pub(in crate::sim) fn send_request(&mut self, node: NodeId, request: Request) -> u64 {
         self.next_op += 1;

@@ -96,7 +96,12 @@ impl World {
                 self.ask_final(&key, *id);
             }
         }
-        self.run_until(self.now_us + 5_000_000);
+        let deadline_us = self.now_us + 5_000_000;
+        // Other runs wait for the whole time, so that their seeds keep their traces.
+        while self.now_us < deadline_us && (self.transactions.is_none() || self.reads_at_end() > 0)
+        {
+            self.run_until(self.now_us + 100_000);
+        }
         self.give_up_reads_at_end();
     }
 

@@ -364,9 +364,9 @@ impl World {
     }
 
     /// Returns whether a node should store a shard.
-    pub(super) fn should_hold(&self, node: NodeId, shard: ShardId) -> bool {
+    pub(in crate::sim) fn should_hold(&self, node: NodeId, shard: ShardId) -> bool {
         let replicas = self.topology.replicas(shard);
-        self.profile.move_us == 0 || replicas.values().any(|it| it.contains(&node))
+        replicas.values().any(|it| it.contains(&node))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Connects the [change stream readers](crate::sim::readers) to the event loop.
 
+use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{FORMAT_3, Placement, Stage};
 use hansa_consistency::key::{NodeId, Row};
@@ -15,6 +16,7 @@ use super::{Scheduled, World};
 use crate::sim::clients::{Asked, Open};
 use crate::sim::node::Node;
 use crate::sim::readers::{Facts, Readers, StableProgress, Surroundings};
+use crate::sim::transactions;
 
 /// How long it takes until heartbeats have resolved the last write everywhere, microseconds.
 const RESOLVED_WITHIN_US: u64 = 4_000_000;
@@ -137,13 +139,37 @@ impl World {
         }
     }
 
+    /// Notes that a client has started a transaction that may write this row. Recovery can log the write again at any later time, so R16
+    /// treats its outcome as unknown.
+    pub(in crate::sim) fn note_transaction_sent(&mut self, row: &Row) {
+        let number = self.next_operation();
+        if let Some(readers) = &mut self.readers {
+            readers.writes.attempted(number, row, None, self.now_us);
+        }
+    }
+
+    /// Shows an acknowledged strong write of a register to the readers and to the checker of fencing numbers.
+    pub(in crate::sim) fn note_strong_write(&mut self, row: &Row, etag: &Bytes, began_ns: u64) {
+        let now_ns = self.now_ns();
+        self.fences.replied(row, etag, true, began_ns, now_ns);
+        if let Some(readers) = &mut self.readers {
+            readers.acknowledged(row, etag, true);
+        }
+    }
+
     /// Lets the readers read to the end after the replicas have converged, and returns the violations.
     pub fn finish_readers(&mut self) -> Vec<String> {
         if self.readers.is_some() {
             self.run_until(self.now_us + RESOLVED_WITHIN_US);
         }
-        let readers = self.readers.take();
-        readers.map_or_else(Vec::new, |it| self.surround(|world| it.finish(world)))
+        let Some(mut readers) = self.readers.take() else {
+            return Vec::new();
+        };
+        if self.transactions.is_some() {
+            let archives = self.surround(|world| readers.archives(world));
+            transactions::check_restores(self, &archives);
+        }
+        self.surround(|world| readers.finish(world))
     }
 
     fn is_register(&self, row: &Row) -> bool {

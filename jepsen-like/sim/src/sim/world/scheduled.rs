@@ -6,6 +6,7 @@ use hansa_consistency::unstable::{Envelope, Refusal, Reply, Request};
 use hansa_jepsen_check::nemesis::Action;
 
 use crate::sim::node::Batch;
+use crate::sim::transactions::{ClientEvent, HostEvent};
 
 /// A scheduled event.
 #[derive(Debug)]
@@ -56,4 +57,8 @@ pub(crate) enum Scheduled {
     MergeLate(NodeId, u64),
     /// The change stream readers read.
     Read,
+    /// A client of transactions acts.
+    Client(ClientEvent),
+    /// A node starts or continues a coordinator or a recovery.
+    Host(NodeId, u64, Box<HostEvent>),
 }

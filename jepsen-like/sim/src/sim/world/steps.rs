@@ -8,6 +8,7 @@ use hansa_consistency::unstable::{Effect, Event};
 use super::{CLIENT_US, STORE_CHECK_US, Scheduled, World, fingerprint};
 use crate::sim::node::Batch;
 use crate::sim::stores;
+use crate::sim::transactions::HostEvent;
 
 /// The longest wait of a background task for records that are in memory, and for records on the disk, in microseconds.
 const CACHED_TASK_US: u64 = 300;
@@ -44,6 +45,7 @@ impl World {
         }
         self.forgotten
             .note(now * 1000, std::mem::take(&mut node.forgotten));
+        self.invariants.transactions.logged(&node.logged);
         self.late
             .logged(now * 1000, &std::mem::take(&mut node.logged));
         if let Some(work) = work {
@@ -160,6 +162,7 @@ impl World {
                 let delay_us = self.random.below(longest_us);
                 self.schedule(delay_us, Scheduled::Task(from, life, task));
             }
+            Effect::Recover(attempt) => self.schedule_at_host(0, from, HostEvent::Recover(attempt)),
             Effect::Outdated(eviction) => self.renew(from, eviction),
             Effect::Dispensable {
                 shard,

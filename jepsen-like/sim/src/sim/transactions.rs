@@ -1,0 +1,205 @@
+//! Runs with transactions across keys (`--focus transactions`).
+//!
+//! The nodes run the core's coordinator and recovery. The run has all faults and checks of its shape, and the history of its transactions
+//! goes to the checkers in [`hansa_jepsen_check::transactions`]. A *request* is one transaction of a client, with one request ID. The client
+//! sends it in one or more *calls*, and each call makes *attempts* to lock all rows.
+//!
+//! | Invariant | Statement | File |
+//! | --- | --- | --- |
+//! | T1 | A write is logged, merged or shown only after all prepares of its attempt were chosen, and with only one version. | `ledger.rs` |
+//! | T2 | A committed attempt publishes all of its writes, and the final values are those of exactly the committed requests. | `ledger.rs`, `end.rs` |
+//! | T3 | A request commits at most once. It commits if it is acknowledged, and does not commit if its error says so. | `ledger.rs`, `end.rs` |
+//! | T4 | The writer's session sees its writes in every region. | `replies.rs` |
+//! | T5 | After 30 quiet seconds, no intent, coordinator or recovery remains, and every region can commit. | `end.rs` |
+//! | T6 | A backup has the bank's total at every time, unless its restore reports a problem. | `restores.rs` |
+//!
+//! # Reading order
+//!
+//! 1. `setup.rs`: the parameters of a run.
+//! 2. `workload.rs`: the rows and operations of the list-append and bank workloads.
+//! 3. `clients.rs`: calls and retries.
+//! 4. `hosts.rs`: the coordinators and recoveries on the nodes, and their faults.
+//! 5. The files in the table, and `report.rs`, which counts the events that the runs must reach.
+
+mod clients;
+mod end;
+mod hosts;
+mod ledger;
+mod replies;
+mod report;
+mod restores;
+mod setup;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::collections::BTreeMap;
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::unstable::transaction::{Abandoned, Call, Committed, Failed};
+use hansa_consistency::unstable::{Refusal, Reply, Request};
+use hansa_jepsen_check::random::Random;
+
+use self::clients::{Client, ClientRequest};
+pub(super) use self::end::{finish, report};
+use self::hosts::Hosts;
+pub(super) use self::ledger::Ledger;
+use self::replies::SessionRead;
+pub(crate) use self::report::{Counts, Report};
+pub(super) use self::restores::check_restores;
+pub(super) use self::setup::{SHAPES, Settings, setup};
+use self::workload::Workload;
+use super::world::{Scheduled, World};
+
+/// The clients, coordinators and recoveries of a run.
+#[derive(Debug)]
+pub(super) struct Transactions {
+    settings: Settings,
+    random: Random,
+    workload: Workload,
+    clients: Vec<Client>,
+    /// All requests so far. A request's position is its number.
+    requests: Vec<ClientRequest>,
+    hosts: Hosts,
+    /// The receiver of each pending reply from a replica, by operation number.
+    pending: BTreeMap<u64, Receiver>,
+    counts: Counts,
+    violations: Vec<String>,
+}
+
+/// One call of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallId {
+    request: usize,
+    /// The first call has number 1.
+    number: u32,
+}
+
+/// A scheduled event at a client.
+#[derive(Debug)]
+pub(crate) enum ClientEvent {
+    /// The client with this number starts its next request.
+    Act(usize),
+    /// A coordinator's reply arrives.
+    Reply(CallId, Box<Result<Committed, Failed>>),
+    /// The client stops waiting for a call.
+    Timeout(CallId),
+}
+
+/// A scheduled event at a node. It waits while the node is paused.
+#[derive(Debug)]
+pub(crate) enum HostEvent {
+    /// A call arrives. Its deadline is still relative.
+    Call(CallId, Call),
+    /// The node starts to recover an attempt.
+    Recover(Abandoned),
+    /// The process with this number continues.
+    Resume(u64),
+    /// A step reaches the replica, with its operation number.
+    Step(u64, Request),
+}
+
+/// The receiver of a replica's reply.
+#[derive(Debug)]
+enum Receiver {
+    /// A process, and the position of the step in its round.
+    Step(u64, usize),
+    /// A client that has sent a plain strong operation.
+    Plain(CallId),
+    Session(SessionRead),
+}
+
+impl World {
+    /// Adds the clients of transactions. Call this before the run starts.
+    pub(super) fn begin_transactions(&mut self, seed: u64, settings: Settings) {
+        let mut random = Random::new(seed ^ 0x7a05);
+        for client in 0..settings.clients {
+            let start_us = random.between(300_000, 900_000);
+            self.schedule(start_us, Scheduled::Client(ClientEvent::Act(client)));
+        }
+        self.transactions = Some(Box::new(Transactions {
+            workload: Workload::new(seed, &settings, self.shards()),
+            clients: (0..settings.clients).map(Client::new).collect(),
+            requests: Vec::new(),
+            hosts: Hosts::default(),
+            pending: BTreeMap::new(),
+            counts: Counts::default(),
+            violations: Vec::new(),
+            settings,
+            random,
+        }));
+    }
+
+    /// Calls `change` if the run has transactions. It must not run the event loop.
+    fn with_transactions<T>(
+        &mut self,
+        change: impl FnOnce(&mut Transactions, &mut World) -> T,
+    ) -> Option<T> {
+        let mut transactions = self.transactions.take()?;
+        let result = change(&mut transactions, self);
+        self.transactions = Some(transactions);
+        Some(result)
+    }
+
+    pub(super) fn on_client_event(&mut self, event: ClientEvent) {
+        self.with_transactions(|it, world| match event {
+            ClientEvent::Act(client) => it.act(world, client),
+            ClientEvent::Reply(call, result) => it.transact_answered(world, call, *result),
+            ClientEvent::Timeout(call) => it.retry(world, call, "no reply"),
+        });
+    }
+
+    pub(super) fn on_host_event(&mut self, node: NodeId, life: u64, event: HostEvent) {
+        if self
+            .nodes
+            .get(&node)
+            .is_some_and(|it| it.life == life && it.replica.is_some())
+        {
+            self.with_transactions(|it, world| it.run_host_event(world, node, event));
+        }
+    }
+
+    /// Schedules an event that is dropped if its node crashes first.
+    pub(super) fn schedule_at_host(&mut self, delay_us: u64, node: NodeId, event: HostEvent) {
+        if let Some(life) = self.nodes.get(&node).map(|it| it.life) {
+            self.schedule(delay_us, Scheduled::Host(node, life, Box::new(event)));
+        }
+    }
+
+    /// Handles a replica's reply if this module has sent the request.
+    pub(super) fn transaction_request_answered(
+        &mut self,
+        number: u64,
+        result: &Result<Reply, Refusal>,
+    ) {
+        self.with_transactions(|it, world| match it.pending.remove(&number) {
+            Some(Receiver::Step(process, position)) => {
+                it.step_answered(world, process, position, result.clone())
+            }
+            Some(Receiver::Plain(call)) => it.plain_answered(world, call, result),
+            Some(Receiver::Session(read)) => it.check_session_read(world, &read, result),
+            None => {}
+        });
+    }
+}
+
+impl Transactions {
+    /// Decides whether a fault with this probability occurs. Faults start once the bank is open, and end with the load.
+    fn strikes(&mut self, world: &World, permille: u64) -> bool {
+        (self.workload.is_open || !self.settings.is_bank)
+            && world.now_us < world.profile.load_us
+            && self.random.chance(permille)
+    }
+
+    /// Draws a delay of up to four seconds. Short delays are more likely.
+    fn delay_us(&mut self) -> u64 {
+        let longest_us = 4_000_000 >> self.random.below(5);
+        self.random.below(longest_us)
+    }
+
+    /// Picks a node, even if it is down.
+    fn any_node(&mut self, world: &World) -> NodeId {
+        let nodes: Vec<NodeId> = world.topology().nodes().collect();
+        self.random.pick(&nodes).copied().unwrap_or(NodeId(0))
+    }
+}

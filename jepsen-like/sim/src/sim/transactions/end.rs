@@ -1,0 +1,249 @@
+//! The end of a run: waits for all recoveries, commits in every region (T5), and compares the final values with the commits (T2, T3).
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::layout;
+use hansa_consistency::port::Family;
+use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::replica::Standing;
+use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
+use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, History, Outcome, Transaction};
+
+use super::clients::{ClientRequest, Method};
+use super::report::Count;
+use super::workload::Operation;
+use super::{Ledger, Report, Transactions};
+use crate::sim::stores::find_record;
+use crate::sim::world::World;
+
+/// The time in which a healed cluster must complete all attempts, in microseconds.
+const QUIET_US: u64 = 30_000_000;
+/// The interval between two checks for the end of a request or of all attempts, in microseconds.
+const POLL_US: u64 = 200_000;
+
+/// Completes the transactions of a healed cluster, and reads the final values.
+pub(in crate::sim) fn finish(world: &mut World) {
+    // If too many nodes have lost data, there may be no quorum. The liveness check reports any other node that does not vote.
+    if world
+        .statuses()
+        .iter()
+        .any(|it| it.standing != Standing::Voting)
+        || !await_quiet(world)
+    {
+        return;
+    }
+    let nodes: Vec<NodeId> = world
+        .topology()
+        .regions
+        .values()
+        .filter_map(|it| it.last().copied())
+        .collect();
+    for node in &nodes {
+        if let Some(write) = world.with_transactions(|it, _| it.final_write()) {
+            run_request(world, *node, write);
+        }
+    }
+    for read in world
+        .with_transactions(|it, _| it.final_reads())
+        .unwrap_or_default()
+    {
+        if let Some(number) = run_request(world, nodes[0], read) {
+            world.with_transactions(|it, world| {
+                it.check_final_values(&world.invariants.transactions, number)
+            });
+        }
+    }
+    if await_quiet(world) {
+        world.with_transactions(|it, world| {
+            it.counts.add(Count::Finished);
+            it.violations
+                .extend(world.invariants.transactions.incomplete());
+        });
+    }
+}
+
+/// Waits until no request, process or intent remains. Returns `false` after a violation.
+fn await_quiet(world: &mut World) -> bool {
+    let deadline_us = world.now_us + QUIET_US;
+    while let Some(activity) = activity(world) {
+        if world.now_us >= deadline_us {
+            let text = format!(
+                "T5: after {} quiet seconds, {activity}",
+                QUIET_US / 1_000_000
+            );
+            world.with_transactions(|it, _| it.violations.push(text));
+            return false;
+        }
+        world.run_until(world.now_us + POLL_US);
+    }
+    true
+}
+
+fn activity(world: &World) -> Option<String> {
+    let transactions = world.transactions.as_ref()?;
+    let open = transactions
+        .requests
+        .iter()
+        .find(|it| it.complete_ns.is_none());
+    let open = open.map(|it| format!("a client still waits for {}", it.note));
+    open.or_else(|| transactions.hosts.unfinished(world))
+        .or_else(|| stored_intent(world))
+}
+
+/// Describes an intent on a voter's disk. The replicas' own counts would hide an intent that they have overlooked.
+fn stored_intent(world: &World) -> Option<String> {
+    world.nodes.values().find_map(|node| {
+        find_record(&node.disk, Family::Slot, &[], |key, record| {
+            let (row, _) = layout::slot_row(key).filter(|it| it.1 == layout::ACCEPTED)?;
+            let accepted = Accepted::from_slot_record(record).ok()?;
+            // A replica that has become read-only keeps its last votes, which lock nothing.
+            let is_voter = || world.topology().voters(row.shard()).contains(node.id);
+            let intent = accepted.value.intents().first().filter(|_| is_voter())?;
+            Some(format!(
+                "node {} still has an intent on {row:?}: {intent:?}",
+                node.id.0
+            ))
+        })
+    })
+}
+
+/// Runs a transaction, and returns its request's number if it commits or fails a condition. Any other result is a violation.
+fn run_request(world: &mut World, node: NodeId, operation: Operation) -> Option<usize> {
+    let number = world.with_transactions(|it, world| {
+        it.clients[0].node = node;
+        it.start(world, 0, operation, Method::Transact)
+    })?;
+    while world.transactions.as_ref()?.requests[number]
+        .complete_ns
+        .is_none()
+    {
+        world.run_until(world.now_us + POLL_US);
+    }
+    let transactions = world.transactions.as_mut()?;
+    let request = &transactions.requests[number];
+    if !request.is_evaluated {
+        transactions.violations.push(format!(
+            "T5: a transaction failed in the healed cluster: {}",
+            request.note
+        ));
+    }
+    request.is_evaluated.then_some(number)
+}
+
+/// Ends a run's transactions, and adds their violations. Returns `None` if the run has no transactions.
+pub(in crate::sim) fn report(
+    world: &mut World,
+    violations: &mut Vec<(String, String)>,
+) -> Option<Report> {
+    let (mut transactions, ledger) = (world.transactions.take()?, &world.invariants.transactions);
+    let mut history = History::default();
+    for (number, request) in transactions.requests.into_iter().enumerate() {
+        if request.outcome == Outcome::Fail && ledger.is_committed(number) {
+            transactions.violations.push(format!(
+                "T3: a transaction committed although its error said otherwise: {}",
+                request.note
+            ));
+        }
+        history
+            .transactions
+            .extend(request.operation.body.map(|body| Transaction {
+                client: request.client as u64,
+                invoke_ns: request.invoke_ns,
+                complete_ns: request.complete_ns.unwrap_or(world.now_ns()),
+                outcome: request.outcome,
+                body,
+                note: request.note,
+            }));
+    }
+    for _ in transactions
+        .workload
+        .accounts()
+        .filter(|it| world.forgotten.was_collected_since(it, 0))
+    {
+        transactions.counts.add(Count::AccountCollected);
+    }
+    let broken = ledger
+        .violations
+        .iter()
+        .take(3)
+        .chain(transactions.violations.iter().take(3));
+    violations.extend(broken.map(|it| ("transactions".to_owned(), it.clone())));
+    violations.extend(
+        history
+            .check()
+            .iter()
+            .map(|it| (it.kind.to_owned(), it.render(&history))),
+    );
+    transactions.counts.add(Count::Run);
+    Some(Report {
+        history,
+        counts: transactions.counts,
+    })
+}
+
+impl Transactions {
+    fn final_write(&mut self) -> Operation {
+        let workload = &mut self.workload;
+        match self.settings.is_bank {
+            true if workload.is_open => workload.transfer(&mut self.random),
+            true => workload.opening(),
+            false => loop {
+                let accesses = workload.lists.transaction();
+                if accesses.iter().any(|it| it.append.is_some()) {
+                    break workload.on_lists(accesses);
+                }
+            },
+        }
+    }
+
+    fn final_reads(&self) -> Vec<Operation> {
+        let workload = &self.workload;
+        if self.settings.is_bank {
+            return workload
+                .is_open
+                .then(|| workload.snapshot())
+                .into_iter()
+                .collect();
+        }
+        let reads: Vec<Access> = workload
+            .lists
+            .keys()
+            .map(|key| Access {
+                key,
+                append: None,
+                read: None,
+            })
+            .collect();
+        reads
+            .chunks(TRANSACTION_ITEMS_MAX)
+            .map(|it| workload.on_lists(it.to_vec()))
+            .collect()
+    }
+
+    /// Unlike the checkers of the history, this knows which transactions with an unknown outcome have committed.
+    fn check_final_values(&mut self, ledger: &Ledger, read: usize) {
+        let is_committed = |(number, _): &(usize, &ClientRequest)| ledger.is_committed(*number);
+        let last = &self.requests[read].operation.body;
+        let mut expected = vec![BankWorkload::OPENING_BALANCE; self.settings.keys as usize];
+        for (_, request) in self.requests.iter().enumerate().filter(is_committed) {
+            match (&request.operation.body, last) {
+                (Some(Body::Transfer(transfer)), _) => {
+                    expected[transfer.from as usize] -= transfer.amount;
+                    expected[transfer.to as usize] += transfer.amount;
+                }
+                (Some(Body::Lists(accesses)), Some(Body::Lists(lists))) => {
+                    self.violations.extend(accesses.iter().find_map(|Access { key, append, .. }| {
+                        let (element, list) = ((*append)?, lists.iter().find(|it| it.key == *key)?.read.as_ref()?);
+                        let text = || format!("T2: list {key} ends as {list:?}, without the committed element {element} ({})", request.note);
+                        (!list.contains(&element)).then(text)
+                    }));
+                }
+                _ => {}
+            }
+        }
+        if let Some(Body::Snapshot { balances, .. }) = last
+            && *balances != expected
+        {
+            self.violations.push(format!("T2: the final balances are {balances:?}, but the committed transfers give {expected:?}"));
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Follows every attempt through the votes and the logs, and checks T1 to T3. It does not rely on the decisions of coordinators.
+//!
+//! An attempt is *committed* once one of its writes has left its intent: the write is in a log entry, or in the state of a proposal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::Row;
+use hansa_consistency::port::Write;
+use hansa_consistency::record::Entry;
+use hansa_consistency::register::StrongValue;
+use hansa_consistency::unstable::transaction::{Prepare, TransactionId};
+use hansa_consistency::value::State;
+use hansa_consistency::version::{Ballot, STAMP_BYTES};
+
+/// All attempts of a run.
+#[derive(Debug, Default)]
+pub(in crate::sim) struct Ledger {
+    attempts: BTreeMap<TransactionId, Attempt>,
+    /// The intents in each proposal that is not chosen yet, with the versions that they write. The version of a check is empty.
+    proposals: BTreeMap<(Row, Ballot), Vec<(TransactionId, Bytes)>>,
+    /// The attempt of each version in an intent. A prepare gets another version in each ballot that executes it.
+    writers: BTreeMap<(Row, Bytes), TransactionId>,
+    /// The attempt that has committed the writes of each request.
+    commits: BTreeMap<usize, TransactionId>,
+    pub(super) violations: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+struct Attempt {
+    request: usize,
+    /// Includes the record.
+    rows: BTreeMap<Row, PreparedRow>,
+}
+
+#[derive(Debug, Default)]
+struct PreparedRow {
+    /// Whether this is a write of a client's row.
+    is_written: bool,
+    /// The versions in the attempt's chosen intents. There can be several, because a quorum of an earlier topology also counts.
+    chosen: BTreeSet<Bytes>,
+    /// The version that has left the intent.
+    committed: Option<Bytes>,
+    is_published: bool,
+}
+
+impl Ledger {
+    /// Records a prepare that a coordinator is about to send.
+    pub(super) fn sent(&mut self, request: usize, row: &Row, prepare: &Prepare) {
+        let attempt = self.attempts.entry(prepare.owner.tag.id).or_default();
+        attempt.request = request;
+        attempt.rows.entry(row.clone()).or_default().is_written =
+            prepare.write.is_some() && !row.is_internal();
+    }
+
+    /// Records the value of a ballot.
+    pub(in crate::sim) fn proposed(&mut self, row: &Row, ballot: Ballot, value: &StrongValue) {
+        if self.attempts.is_empty() {
+            return;
+        }
+        for intent in value.intents() {
+            let (id, etag) = (intent.owner.tag.id, intent.write.as_ref().map(State::etag));
+            self.writers
+                .extend(etag.clone().map(|it| ((row.clone(), it), id)));
+            self.proposals
+                .entry((row.clone(), ballot))
+                .or_default()
+                .push((id, etag.unwrap_or_default()));
+        }
+        self.check_version(row, &value.etag(), "merged");
+    }
+
+    /// Records that a quorum has accepted a ballot.
+    pub(in crate::sim) fn chosen(&mut self, row: &Row, ballot: Ballot) {
+        for (id, etag) in self
+            .proposals
+            .remove(&(row.clone(), ballot))
+            .unwrap_or_default()
+        {
+            if let Some(prepared) = self
+                .attempts
+                .get_mut(&id)
+                .and_then(|it| it.rows.get_mut(row))
+            {
+                prepared.chosen.insert(etag);
+            }
+        }
+    }
+
+    /// Checks the log entries that a node has written.
+    pub(in crate::sim) fn logged(&mut self, writes: &[Write]) {
+        if self.attempts.is_empty() {
+            return;
+        }
+        for entry in writes
+            .iter()
+            .filter_map(|it| Entry::from_record(it.value.as_ref()?).ok())
+        {
+            for change in &entry.changes {
+                let writer = self.check_version(&change.row, &change.state.etag(), "logged");
+                let Some(tag) = entry.transaction() else {
+                    continue;
+                };
+                let attempt = self
+                    .attempts
+                    .get_mut(&tag.id)
+                    .filter(|_| writer == Some(tag.id));
+                match attempt.and_then(|it| it.rows.get_mut(&change.row)) {
+                    Some(prepared) => prepared.is_published = true,
+                    None => self.violations.push(format!(
+                        "T1: {change:?} has the tag of attempt {}, which did not write it",
+                        tag.id
+                    )),
+                }
+            }
+        }
+    }
+
+    /// Checks a version outside an intent, and returns the attempt that wrote it, if any. `event` is the verb for a violation.
+    pub(in crate::sim) fn check_version(
+        &mut self,
+        row: &Row,
+        etag: &Bytes,
+        event: &str,
+    ) -> Option<TransactionId> {
+        // The etag of an expired value has a suffix.
+        let etag = etag.slice(..etag.len().min(STAMP_BYTES));
+        let id = *self.writers.get(&(row.clone(), etag.clone()))?;
+        let attempt = self.attempts.get_mut(&id)?;
+        let (request, prepared) = (attempt.request, attempt.rows.get_mut(row)?);
+        let mut report = |invariant: &str, problem: String| {
+            self.violations.push(format!(
+                "{invariant}: version {etag:x} of {row:?} from attempt {id} of request {request} was {event}, but {problem}"
+            ));
+        };
+        match prepared.committed.replace(etag.clone()) {
+            Some(known) if known == etag => return Some(id),
+            Some(known) => report("T1", format!("the same write has version {known:x}")),
+            None if !prepared.chosen.contains(&etag) => {
+                report("T1", "its intent was not chosen".to_owned())
+            }
+            None => {}
+        }
+        if let Some((other, _)) = attempt.rows.iter().find(|it| it.1.chosen.is_empty()) {
+            report("T1", format!("the prepare of {other:?} was not chosen"));
+        }
+        if attempt.rows.values().any(|it| it.is_written) {
+            let first = *self.commits.entry(request).or_insert(id);
+            if first != id {
+                report(
+                    "T3",
+                    format!("attempt {first} has already committed the request"),
+                );
+            }
+        }
+        Some(id)
+    }
+
+    /// Checks the ID in the reply to a request with writes, and returns the written rows and their versions.
+    pub(super) fn acknowledged(
+        &mut self,
+        request: usize,
+        id: Option<TransactionId>,
+    ) -> Vec<(Row, Bytes)> {
+        let committed = self.commits.get(&request).copied();
+        let Some(id) = id.filter(|_| id == committed) else {
+            self.violations.push(format!(
+                "T3: request {request} was acknowledged as {id:?}, but committed as {committed:?}"
+            ));
+            return Vec::new();
+        };
+        self.violations.extend(self.unpublished(id));
+        let written = self.attempts[&id].rows.iter().filter(|it| it.1.is_written);
+        written
+            .filter_map(|(row, it)| Some((row.clone(), it.committed.clone()?)))
+            .collect()
+    }
+
+    pub(super) fn is_committed(&self, request: usize) -> bool {
+        self.commits.contains_key(&request)
+    }
+
+    /// Describes a committed attempt that has not published all of its writes.
+    pub(super) fn incomplete(&self) -> Option<String> {
+        self.commits.values().find_map(|it| self.unpublished(*it))
+    }
+
+    fn unpublished(&self, id: TransactionId) -> Option<String> {
+        let Attempt { request, rows } = self.attempts.get(&id)?;
+        let (row, _) = rows
+            .iter()
+            .find(|it| it.1.is_written && !it.1.is_published)?;
+        Some(format!(
+            "T2: attempt {id} of request {request} is committed, but has not published {row:?}"
+        ))
+    }
+}

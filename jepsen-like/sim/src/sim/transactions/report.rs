@@ -1,0 +1,101 @@
+//! The results of runs with transactions. A core that never commits or recovers would pass the safety checks, so events are counted.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use hansa_jepsen_check::transactions::History;
+
+/// The number of runs from which the counts must reach their minimums. Faults can dominate fewer runs.
+const JUDGED_FROM_RUNS: u64 = 20;
+
+/// The transactions of one run.
+#[derive(Debug)]
+pub(crate) struct Report {
+    pub(crate) history: History,
+    pub(crate) counts: Counts,
+}
+
+/// An event that is counted. [`EVENTS`] describes each.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Count {
+    Run,
+    Finished,
+    Committed,
+    ReadOnly,
+    Plain,
+    ConditionFailed,
+    Rejected,
+    Unknown,
+    Replayed,
+    RecoveryCommitted,
+    RecoveryAborted,
+    SessionRead,
+    AccountCollected,
+    RestoreWhole,
+    RestoreStopped,
+}
+
+/// Each event, its description, and its minimum in 100 runs of any shape.
+const EVENTS: [(Count, &str, u64); 15] = [
+    (Count::Run, "runs", 0),
+    (Count::Finished, "runs with final reads", 50),
+    (Count::Committed, "commits under faults", 100),
+    (Count::ReadOnly, "read-only transactions under faults", 20),
+    (Count::Plain, "plain strong operations", 20),
+    (Count::ConditionFailed, "failed conditions", 0),
+    (Count::Rejected, "other errors", 0),
+    (Count::Unknown, "unknown outcomes", 0),
+    (Count::Replayed, "replayed replies", 5),
+    (Count::RecoveryCommitted, "recoveries that committed", 10),
+    (Count::RecoveryAborted, "recoveries that aborted", 10),
+    (Count::SessionRead, "session reads", 100),
+    (Count::AccountCollected, "collected accounts", 0),
+    (Count::RestoreWhole, "restored times", 5),
+    (Count::RestoreStopped, "restores that reported a problem", 0),
+];
+
+/// The events of one or more runs.
+#[derive(Debug, Default)]
+pub(crate) struct Counts(BTreeMap<Count, u64>);
+
+impl Counts {
+    pub(super) fn add(&mut self, event: Count) {
+        *self.0.entry(event).or_default() += 1;
+    }
+
+    pub(super) fn get(&self, event: Count) -> u64 {
+        self.0.get(&event).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn merge(&mut self, other: &Counts) {
+        for (event, count) in &other.0 {
+            *self.0.entry(*event).or_default() += count;
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Describes the events that were too rare.
+    pub(crate) fn shortfalls(&self) -> Vec<String> {
+        let runs = self.get(Count::Run);
+        let rare = EVENTS.iter().filter(|(event, _, least)| {
+            runs >= JUDGED_FROM_RUNS && self.get(*event) * 100 < least * runs
+        });
+        rare.map(|(event, name, _)| {
+            format!(
+                "{runs} runs with transactions had only {} {name}",
+                self.get(*event)
+            )
+        })
+        .collect()
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = EVENTS.map(|(event, name, _)| format!("{} {name}", self.get(event)));
+        f.write_str(&counts.join(", "))
+    }
+}

@@ -1,0 +1,156 @@
+//! Draws the parameters of a run with transactions.
+
+use std::time::Duration;
+
+use hansa_consistency::replica::Retention;
+use hansa_consistency::topology::{Topology, ValueType};
+use hansa_consistency::unstable::transaction::RECORD_TTL_MS;
+use hansa_jepsen_check::random::Random;
+use hansa_jepsen_check::workload::Workload;
+
+use crate::sim::focus::Setup;
+use crate::sim::profile::{Profile, Shape};
+use crate::sim::sizes::Sizes;
+
+/// The shapes that consecutive seeds use. The length is prime, because [`Profile::of`] also makes choices by the remainder of the seed.
+pub(in crate::sim) const SHAPES: [Shape; 23] = [
+    Shape::Busy,
+    Shape::Crashing,
+    Shape::Moving,
+    Shape::TailLosing,
+    Shape::Torn,
+    Shape::Neighbours,
+    Shape::Wide,
+    Shape::Forgetting,
+    Shape::Flapping,
+    Shape::Sealing,
+    Shape::Homes,
+    Shape::Lossy,
+    Shape::Evicting,
+    Shape::Busy,
+    Shape::Forgetful,
+    Shape::Astray,
+    Shape::ReadOnly,
+    Shape::Away,
+    Shape::Pairs,
+    Shape::Wandering,
+    Shape::Late,
+    Shape::Configured,
+    Shape::TailLosing,
+];
+
+/// The parameters of the transactions in a run.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Settings {
+    pub(super) clients: usize,
+    /// The longest pause of a client between requests, in microseconds.
+    pub(super) think_us: u64,
+    /// Whether the workload is the bank instead of list-append.
+    pub(super) is_bank: bool,
+    /// The number of accounts, or of lists that are in use at a time.
+    pub(super) keys: u64,
+    /// The number of keyspaces that the keys alternate between, 1 or 2.
+    pub(super) keyspaces: u64,
+    pub(super) record_ttl: Duration,
+    pub(super) faults: Faults,
+    /// Whether the last region does not store the second keyspace, so that its nodes forward steps.
+    forwards: bool,
+}
+
+/// The probabilities of the faults that only transactions have, in permille.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Faults {
+    /// A step or a call is delayed by up to four seconds.
+    pub(super) stall: u64,
+    /// A step gets an unknown outcome, and is executed later or never.
+    pub(super) unknown_outcome: u64,
+    /// A coordinator or a recovery stops after it has sent a part of a round.
+    pub(super) abandon: u64,
+    /// Nodes recover an attempt regardless of its coordinator.
+    pub(super) hasty_recovery: u64,
+    /// A client retries before the deadline of its call.
+    pub(super) impatience: u64,
+}
+
+/// Adapts a profile to transactions. One client keeps the ordinary workload, on other keys.
+pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup {
+    let mut pick = |choices: &[u64]| random.pick(choices).copied().unwrap_or(0);
+    // Evictions and rebalancing take many seconds, so those runs are longer and their clients are slower.
+    profile.load_us = match (profile.absences, profile.move_us > 0) {
+        (true, _) => 28_000_000,
+        (false, true) => 12_000_000,
+        (false, false) => 7_000_000,
+    };
+    (profile.processes, profile.think_us) = (1, profile.load_us / 10);
+    (profile.upgraded_us, profile.whole_trace) = (0, false);
+    (profile.idle_shards, profile.stays_connected) = (0, false);
+    // Nine nodes cost several times as much as three, so only the shapes that are about replicas get them.
+    if !(profile.seals || profile.faults.pause > 0) {
+        profile.replicas = 1;
+    }
+    profile.recipe = Workload::Register.recipe();
+    // Transactions need a quorum, which some shapes rarely leave.
+    profile.fault_every_us = profile.fault_every_us.max(500_000);
+    profile.restart_us = profile
+        .restart_us
+        .min(1_500_000 * u64::from(profile.replicas));
+    if !profile.absences {
+        profile.faults.heal += 2 * (profile.faults.one_way + profile.faults.isolate);
+    }
+    profile.faults.pause += 1;
+    // Each transaction adds a record, so pages of one row would make a copy take minutes.
+    profile.retention.page_bytes = profile.retention.page_bytes.max(1000);
+    // Tombstones that were written under a clock far in the future are not collected during the run.
+    if profile.faults.astray == 0 && pick(&[0, 1]) == 1 {
+        profile.retention.deleted = Duration::from_millis(pick(&[1, 1, 600]));
+    }
+    let is_bank = pick(&[0, 1]) == 1;
+    if is_bank {
+        profile.add_readers_with_history(0);
+    }
+    let mut sizes = Sizes {
+        shards: 2,
+        ..Sizes::default()
+    };
+    if pick(&[0, 0, 1]) == 1 {
+        sizes.batches.caps.strong_sessions = pick(&[2, 3, 4]) as usize;
+    }
+    let collects = profile.retention.deleted < Retention::default().deleted;
+    let settings = Settings {
+        clients: pick(&[2, 3, 4]) as usize,
+        think_us: profile.load_us / pick(&[15, 40, 100]),
+        is_bank,
+        keys: pick(if is_bank { &[3, 8, 12] } else { &[4, 12, 24] }),
+        keyspaces: if is_bank { pick(&[1, 2, 2]) } else { 2 },
+        record_ttl: Duration::from_millis(match collects {
+            true => pick(&[1000, 1000, RECORD_TTL_MS]),
+            false => pick(&[1000, RECORD_TTL_MS, RECORD_TTL_MS]),
+        }),
+        faults: Faults {
+            stall: pick(&[0, 3, 20]),
+            unknown_outcome: pick(&[0, 5, 30]),
+            abandon: pick(&[0, 3, 15]),
+            hasty_recovery: pick(&[0, 100, 500]),
+            impatience: pick(&[20, 200]),
+        },
+        forwards: profile.regions > 2 && profile.move_us == 0 && pick(&[0, 0, 0, 1]) == 1,
+    };
+    Setup {
+        sizes,
+        interrupts: pick(&[0, 0, 0, 1]) == 1,
+        transactions: Some(settings),
+        ..Setup::from(profile)
+    }
+}
+
+impl Settings {
+    /// Reduces a topology to one keyspace of registers and one of maps.
+    pub(in crate::sim) fn adapt(&self, topology: &mut Topology) {
+        topology.keyspaces.truncate(2);
+        let maps = &mut topology.keyspaces[1];
+        maps.value_type = ValueType::Map;
+        if self.forwards {
+            maps.regions.pop();
+        }
+    }
+}

@@ -1,0 +1,57 @@
+use hansa_consistency::mutants::Rules;
+
+use super::report::Count;
+use super::{Counts, Report};
+use crate::sim::focus::Focus;
+use crate::sim::profile::Shape;
+use crate::sim::{Run, run_with_report};
+
+fn run(seed: u64) -> (Run, Report) {
+    let (run, report) = run_with_report(
+        seed,
+        Rules::default(),
+        Some(Shape::Busy),
+        Some(Focus::Transactions),
+        |_| {},
+    );
+    assert_eq!(run.violations, [], "seed {seed}");
+    (run, report.unwrap())
+}
+
+#[test]
+fn transactions_commit_and_recover_in_both_workloads() {
+    let mut counts = Counts::default();
+    let needed = [
+        Count::Committed,
+        Count::Plain,
+        Count::RecoveryCommitted,
+        Count::RecoveryAborted,
+        Count::RestoreWhole,
+    ];
+    let has_all = (1..=20).any(|seed| {
+        counts.merge(&run(seed).1.counts);
+        needed.iter().all(|it| counts.get(*it) > 0)
+    });
+    assert!(has_all, "{counts}");
+}
+
+#[test]
+fn transactions_have_the_same_history_for_the_same_seed() {
+    let (first, second) = (run(1), run(1));
+    assert_eq!(first.0.trace, second.0.trace);
+    assert_eq!(first.1.history, second.1.history);
+    assert!(!first.1.history.transactions.is_empty());
+}
+
+#[test]
+fn counts_report_runs_that_never_commit() {
+    let mut counts = Counts::default();
+    (0..19).for_each(|_| counts.add(Count::Run));
+    assert!(counts.shortfalls().is_empty());
+    counts.add(Count::Run);
+    assert!(
+        counts
+            .shortfalls()
+            .contains(&"20 runs with transactions had only 0 commits under faults".to_owned())
+    );
+}
