@@ -31,6 +31,7 @@ Examples:
   hansa-jepsen features                   Test all features together during scaling and faults
   hansa-jepsen sdk                        Test SDK clients during faults and node replacement
   hansa-jepsen sites --rebalance          Test edge sites through a long outage
+  hansa-jepsen transactions               Test transactions across keys during faults and rebalancing
   hansa-jepsen bench --target hansa,etcd  Compare throughput, latency and resource use with etcd
   hansa-jepsen bench repair               Measure the cost of comparing two replicas
   hansa-jepsen check history.jsonl        Check a history from any source
@@ -61,6 +62,8 @@ enum Command {
     Sdk(commands::features::FeaturesArgs),
     /// Test edge sites and their hub on real processes, through a long outage and faults.
     Sites(commands::features::SitesArgs),
+    /// Test transactions across keys on real processes, during faults and rebalancing.
+    Transactions(commands::features::TransactionsArgs),
     /// Measure throughput and latency, and compare them with etcd or Redis.
     ///
     /// With --bars, exits with code 1 if a performance target is missed. See docs/internals/benchmarks.md.
@@ -141,6 +144,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Sites(commands::sites::SitesArgs),
+    /// Measure the latency, throughput, fairness and recovery time of transactions, and compare them with etcd.
+    ///
+    /// Exits with code 1 if a performance target is missed.
+    Transactions(commands::transactions::TransactionsArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -163,6 +170,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Grow(args)) => commands::grow::grow(&args),
         Some(Part::Streams(args)) => commands::streams::streams(&args),
         Some(Part::Sites(args)) => commands::sites::sites(&args),
+        Some(Part::Transactions(args)) => commands::transactions::transactions(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
@@ -179,6 +187,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Features(args) => commands::features::features(args),
         Command::Sdk(args) => commands::features::sdk(args),
         Command::Sites(args) => commands::features::sites(args),
+        Command::Transactions(args) => commands::features::transactions(args),
         Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),

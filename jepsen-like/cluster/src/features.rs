@@ -5,11 +5,13 @@
 //! | --- | --- |
 //! | [`plan`] | The cluster and the steps of a run |
 //! | [`scenario`] | Executes a step, and then waits until all properties hold |
+//! | [`scaling`] | Removes and adds nodes during a fault |
 //! | [`checks`] | The properties, as pure functions |
 //! | [`clients`] | Writers, readers and access probes that run in the background |
 //! | [`cli`] | Operator commands, and retries |
 //! | [`sdk`] | The SDK run, which has its own steps, clients and properties on the same cluster |
 //! | [`sites`] | The site run, which tests edge sites and their hub |
+//! | [`transactions`] | The transaction run, which tests transactions across keys |
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,9 +28,11 @@ mod checks;
 mod cli;
 mod clients;
 mod plan;
+mod scaling;
 mod scenario;
 pub(crate) mod sdk;
 pub(crate) mod sites;
+pub(crate) mod transactions;
 
 use checks::{Record, Scope};
 use cli::{Cli, retry};
@@ -48,7 +52,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The options of a run.
 #[derive(Debug)]
 pub(crate) struct Options {
-    /// Selects the random steps, and the requests of the SDK run.
+    /// Selects the random steps, and the requests of the SDK run and the transaction run.
     pub(crate) seed: u64,
     /// The number of random steps that follow the fixed steps.
     pub(crate) random_steps: usize,
@@ -63,19 +67,23 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    fn spec(&self, name: &str, layout: Layout) -> Spec {
+        Spec {
+            program: self.program.clone(),
+            folder: Some(self.folder.join(name)),
+            secure: true,
+            mutant: self.mutant.clone(),
+            ..Spec::new(layout).with_round_trip(ROUND_TRIP)
+        }
+    }
+
     async fn start_cluster(
         &self,
         name: &str,
         layout: Layout,
         keyspaces: &str,
     ) -> Result<HansaTarget> {
-        let spec = Spec {
-            program: self.program.clone(),
-            folder: Some(self.folder.join(name)),
-            secure: true,
-            mutant: self.mutant.clone(),
-            ..Spec::new(layout).with_round_trip(ROUND_TRIP)
-        };
+        let spec = self.spec(name, layout);
         HansaTarget::attach(Cluster::start_with(spec, Some(keyspaces)).await?).await
     }
 

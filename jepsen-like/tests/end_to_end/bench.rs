@@ -434,3 +434,13 @@ fn heartbeats_and_etags_do_not_grow_with_restarts_and_deletions() {
     let sent = |cluster: &str| json[cluster]["idle_bytes"].as_f64().unwrap();
     assert!(sent("old") < 1.5 * sent("new"), "{json}");
 }
+
+#[test]
+fn transactions_are_measured_in_every_region() {
+    let json = json_of(
+        "bench transactions --parts latency,fairness --samples 1 --time 1",
+        &[],
+    );
+    assert_eq!(json["failures"].as_array().unwrap().len(), 0, "{json}");
+    assert_eq!(json["bars"].as_array().unwrap().len(), 3 * 4 + 1);
+}

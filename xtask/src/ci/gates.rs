@@ -81,6 +81,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("features", Live, Harness(FEATURES)),
     gate("sdk", Live, Harness(SDK)),
     gate("sites", Live, Call(sites)),
+    gate("transactions", Live, Call(transactions)),
     gate("matrix", Live, Call(matrix)),
     gate("documented", Live, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
@@ -98,6 +99,7 @@ pub(super) const GATES: &[Gate] = &[
         Script("deploy/test-manifests.sh", BINARY),
     ),
     gate("sink", Release, Script("sink/ci", &[])),
+    gate("restores", Release, Call(restores)),
     gate(
         "packages",
         Release,
@@ -115,6 +117,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the mutants outside the sample, and the mutants on real processes",
     "the benchmark tests, and the checkers on very long histories",
     "the site run with 20 sites",
+    "the transaction run with random steps and restored times",
     "the damage sweep beyond its fixed sample",
     "rustdoc for crates other than the SDK and the core",
 ];
@@ -199,6 +202,9 @@ const SITES: &[&str] = &[
     "target/jepsen-sites",
     "--replace",
 ];
+
+/// The options that all transaction runs share.
+const TRANSACTIONS: &[&str] = &["transactions", "--seed", "1", "--replace"];
 
 /// Real processes for one minute.
 const RUN: &[&str] = &[
@@ -307,6 +313,26 @@ fn sites(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         // A second run would replace the logs of a failed first run.
         Scope::Full => Ok(run(&[])? && run(&["--rebalance"])?),
     }
+}
+
+fn transactions(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let mut command = harness(root);
+    command
+        .args(TRANSACTIONS)
+        .args(["--out", "target/jepsen-transactions"]);
+    if scope == Scope::Full {
+        command.args(["--random-steps", "40"]);
+    }
+    succeeds(&mut command)
+}
+
+/// Checks the bank of a transaction run at 100 restored times, with the binary that the `sink` gate built.
+fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    let mut command = harness(root);
+    command
+        .args(TRANSACTIONS)
+        .args(["--out", "target/jepsen-restores"]);
+    succeeds(command.arg("--sink-bin").arg(binary(root, "hansa-sink")))
 }
 
 fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {

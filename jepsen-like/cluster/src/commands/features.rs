@@ -1,4 +1,4 @@
-//! `hansa-jepsen features`, `sdk` and `sites`: runs that take a cluster through a list of topology changes and faults.
+//! `hansa-jepsen features`, `sdk`, `sites` and `transactions`: runs that take a cluster through topology changes and faults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use tokio::runtime::Builder;
 
 use crate::features::Options;
 use crate::features::sites::SitesPlan;
+use crate::features::transactions::Restores;
 
 /// The number of threads of the clients in an SDK run. With two, a cancellation can race with a reply.
 const CLIENT_THREADS: usize = 2;
 
-/// Options of `features` and `sdk`.
+/// Options of `features`, `sdk` and `transactions`.
 #[derive(Args, Debug)]
 pub struct FeaturesArgs {
     /// Number of random steps to run after the fixed steps.
@@ -28,7 +29,7 @@ pub struct FeaturesArgs {
     /// Enable this mutant in the nodes; the binary must be built with the `mutants` feature.
     #[arg(long, requires = "bin")]
     mutant: Option<String>,
-    /// Output directory for the nodes' logs and data, and the list of requests (default: jepsen-features or jepsen-sdk).
+    /// Output directory for the nodes' logs and data, and the list of requests (default: jepsen-COMMAND).
     #[arg(long)]
     out: Option<PathBuf>,
     /// Delete the previous run in the output directory first.
@@ -60,6 +61,19 @@ pub struct SitesArgs {
     /// Delete the previous run in the output directory first.
     #[arg(long)]
     replace: bool,
+}
+
+/// Options of `transactions`.
+#[derive(Args, Debug)]
+pub struct TransactionsArgs {
+    #[command(flatten)]
+    common: FeaturesArgs,
+    /// Also run a continuous backup with this `hansa-sink` binary, and check the bank at restored times.
+    #[arg(long)]
+    sink_bin: Option<PathBuf>,
+    /// Number of times to restore.
+    #[arg(long, default_value_t = 100, requires = "sink_bin", value_parser = clap::value_parser!(u16).range(1..))]
+    restores: u16,
 }
 
 /// Executes a feature run and returns whether it passed.
@@ -106,6 +120,34 @@ pub fn sites(args: SitesArgs) -> anyhow::Result<bool> {
     execute(common, "jepsen-sites", async |options: &Options| {
         crate::features::sites::run(options, plan).await
     })
+}
+
+/// Executes a transaction run and returns whether it passed.
+///
+/// # Errors
+/// Fails like [`features`], and also if `libfaketime` or the given `hansa-sink` binary is missing.
+pub fn transactions(args: TransactionsArgs) -> anyhow::Result<bool> {
+    let mut restores = None;
+    if let Some(path) = &args.sink_bin {
+        let program = path.canonicalize().ok().filter(|it| it.is_file());
+        let problem = || {
+            format!(
+                "{} is not a file: pass the path of hansa-sink to --sink-bin",
+                path.display()
+            )
+        };
+        restores = Some(Restores {
+            program: program.with_context(problem)?,
+            count: args.restores.into(),
+        });
+    }
+    execute(
+        args.common,
+        "jepsen-transactions",
+        async |options: &Options| {
+            crate::features::transactions::run(options, restores.as_ref()).await
+        },
+    )
 }
 
 fn execute(

@@ -38,7 +38,7 @@ pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns a client that prefers the region `home` and uses only these nodes.
-async fn connect(
+pub(super) async fn connect(
     cluster: &Cluster,
     token: &str,
     home: usize,

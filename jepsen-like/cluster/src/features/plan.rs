@@ -108,11 +108,11 @@ pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
     steps
 }
 
-fn node(random: &mut Random) -> NodeIndex {
+pub(super) fn node(random: &mut Random) -> NodeIndex {
     random.below(LAYOUT.nodes() as u64) as usize
 }
 
-fn fault(random: &mut Random) -> Fault {
+pub(super) fn fault(random: &mut Random) -> Fault {
     let node = node(random);
     match random.chance(500) {
         true => Fault::Kill(node),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_jepsen_check::nemesis::{Action, Data, NodeIndex, Wire};
+use hansa_jepsen_check::nemesis::{Action, Data, NodeIndex};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -13,9 +13,10 @@ use super::checks::{Answer, DATA_STAYS_HOME, DiskLoss, Record, TOKEN_STAYS_REVOK
 use super::cli::{Cli, PATIENCE, retry};
 use super::clients::{App, Durability, Forbidden, Probe, Reader, Shared, StreamLevel, lock};
 use super::plan::{
-    ACCESS_RULES, BACKUP, CANARY, CLUSTER, EXCLUDED_REGION, Fault, LAYOUT, ORDERS, PATIENTS, Step,
-    is_removable, nodes_serving,
+    ACCESS_RULES, BACKUP, CANARY, EXCLUDED_REGION, Fault, LAYOUT, ORDERS, PATIENTS, Step,
+    nodes_serving,
 };
+use super::scaling::{inject, scale_in, scale_out};
 use crate::cluster::Cluster;
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
@@ -120,8 +121,10 @@ impl<'a> Scenario<'a> {
         sleep(LOAD_TIME).await;
         match step {
             Step::Revoke => self.revoke_around_drop().await?,
-            Step::ScaleIn(fault) => self.scale_in(*fault).await?,
-            Step::ScaleOut(fault) => self.scale_out(*fault).await?,
+            Step::ScaleIn(fault) => scale_in(self.target, &self.cli, *fault, hold_fault()).await?,
+            Step::ScaleOut(fault) => {
+                scale_out(self.target, &self.cli, *fault, hold_fault()).await?
+            }
             Step::LoseDisk(node) => self.lose_disk(*node, first_write).await?,
             Step::Nemesis(requests, fault) => self.run_nemesis(requests, *fault).await?,
             Step::Backup => {
@@ -230,67 +233,15 @@ impl<'a> Scenario<'a> {
         Ok(())
     }
 
-    async fn scale_in(&mut self, fault: Fault) -> Result<()> {
-        let mut command = "topology apply".to_owned();
-        for region in 0..LAYOUT.regions {
-            let region = self.target.region_name(region);
-            command += &format!(" --set regions.{region}.nodes=1");
-        }
-        self.rebalance(&command, fault).await?;
-        for node in (0..LAYOUT.nodes()).filter(|it| is_removable(*it)) {
-            self.target.act(Action::Stop(node)).await?;
-        }
-        Ok(())
-    }
-
-    async fn scale_out(&mut self, fault: Fault) -> Result<()> {
-        for node in (0..LAYOUT.nodes()).filter(|it| is_removable(*it)) {
-            self.target.cluster_mut().begin_anew(node).await?;
-            self.target.act(Action::Start(node)).await?;
-        }
-        let command = format!("topology apply {CLUSTER}/topology.toml");
-        self.rebalance(&command, fault).await
-    }
-
-    /// Starts a move, injects a fault during the move, and waits until the move has finished.
-    async fn rebalance(&mut self, command: &str, fault: Fault) -> Result<()> {
-        self.cli.succeed(command).await?;
-        self.inject(fault).await?;
-        sleep(FAULT_TIME).await;
-        self.target.cluster_mut().heal().await?;
-        self.cli.succeed(&format!("{command} --wait 60s")).await?;
-        Ok(())
-    }
-
     async fn run_nemesis(&mut self, requests: &[(NodeIndex, u8)], fault: Fault) -> Result<()> {
         for (index, &(node, choice)) in requests.iter().enumerate() {
             self.target.act(Action::Topology(node, choice)).await?;
             if index == 1 {
-                self.inject(fault).await?;
+                inject(self.target, fault).await?;
             }
             sleep(LOAD_TIME).await;
         }
         self.target.heal().await
-    }
-
-    async fn inject(&mut self, fault: Fault) -> Result<()> {
-        let mut actions = Vec::new();
-        match fault {
-            Fault::Kill(node) => actions.push(Action::Kill(node)),
-            Fault::Cut(region) => {
-                for inside in LAYOUT.nodes_of(region) {
-                    for outside in (0..LAYOUT.nodes()).filter(|it| LAYOUT.region_of(*it) != region)
-                    {
-                        actions.push(Action::Wire(inside, outside, Wire::Blackhole));
-                        actions.push(Action::Wire(outside, inside, Wire::Blackhole));
-                    }
-                }
-            }
-        }
-        for action in actions {
-            self.target.act(action).await?;
-        }
-        Ok(())
     }
 
     /// Destroys a node's disk. The writes before the index `first_write` are known to be replicated.
@@ -303,9 +254,13 @@ impl<'a> Scenario<'a> {
         lock(&self.record).losses.push(loss);
         self.target.act(Action::Data(node, Data::Wipe)).await?;
         self.target.act(Action::Start(node)).await?;
-        sleep(FAULT_TIME).await;
-        Ok(())
+        hold_fault().await
     }
+}
+
+async fn hold_fault() -> Result<()> {
+    sleep(FAULT_TIME).await;
+    Ok(())
 }
 
 /// Returns the reads of the restricted keyspace that must be denied.
