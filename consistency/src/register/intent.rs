@@ -155,7 +155,10 @@ pub enum IntentAnswer {
     /// The prepare succeeded. The etag is that of the new value, or empty for a check.
     Prepared(Bytes),
     /// An intent or a claim blocked the read or the prepare.
-    Locked,
+    Locked {
+        /// The strong version that the row will probably have when the requests that go first have written it.
+        turn: u32,
+    },
     /// The prepare found another etag.
     Stale,
     /// After the step, the row has the attempt's intent.
@@ -176,7 +179,9 @@ impl IntentAnswer {
     pub(crate) fn etag(&self) -> Bytes {
         match self {
             IntentAnswer::Prepared(etag) | IntentAnswer::Held { etag, .. } => etag.clone(),
-            IntentAnswer::Locked | IntentAnswer::Stale | IntentAnswer::Absent => Bytes::new(),
+            IntentAnswer::Locked { .. } | IntentAnswer::Stale | IntentAnswer::Absent => {
+                Bytes::new()
+            }
         }
     }
 }
@@ -317,7 +322,10 @@ impl Encode for IntentAnswer {
                 out.u8(0);
                 out.bytes(etag);
             }
-            IntentAnswer::Locked => out.u8(1),
+            IntentAnswer::Locked { turn } => {
+                out.u8(1);
+                out.number((*turn).into());
+            }
             IntentAnswer::Stale => out.u8(2),
             IntentAnswer::Held {
                 committed,
@@ -336,7 +344,9 @@ impl Encode for IntentAnswer {
         let what = "answer to a transaction step";
         Ok(match input.u8(what)? {
             0 => IntentAnswer::Prepared(input.bytes("etag")?),
-            1 => IntentAnswer::Locked,
+            1 => IntentAnswer::Locked {
+                turn: input.small("strong version")?,
+            },
             2 => IntentAnswer::Stale,
             3 => IntentAnswer::Held {
                 committed: input.bool("decision")?,

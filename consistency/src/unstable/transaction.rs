@@ -27,12 +27,14 @@
 //! | `register/intent.rs`, `register/strong_value/locks.rs` | The steps on one row |
 //! | `coordinator.rs` | Steps 1 and 2, and transactions without writes |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
+//! | `contention.rs` | Waiting for rows that other requests use |
 //! | `record.rs` | The name and the value of a record |
 //! | `steps.rs` | Sending steps, and combining their receipts |
 //! | `items.rs` | The conditions and changes of the `Transact` API |
 //! | `process.rs` | Running the protocol without an async runtime |
 
 mod completion;
+mod contention;
 mod coordinator;
 mod items;
 mod process;
@@ -56,6 +58,7 @@ pub use crate::limits::transactions::{
 pub use crate::record::transaction::{TransactionId, TransactionNumber, TransactionTag};
 pub use crate::register::intent::{Intent, IntentAnswer, IntentStep, Owner, Prepare, Priority};
 pub use completion::{Abandoned, Cleanup, Recovered, recover};
+pub use contention::KeptClaims;
 pub use coordinator::transact;
 pub use items::{Condition, Item, ItemChange, evaluate};
 pub use process::{Next, Process};
@@ -126,6 +129,8 @@ pub struct Call {
     pub may_be_retry: bool,
     /// The time by which the call must end, on the replica's monotonic clock.
     pub deadline: Duration,
+    /// The node's kept claims, if the client will probably run the transaction again after a failed condition.
+    pub kept_claims: Option<KeptClaims>,
     /// The time to live of the record. Only tests change it.
     pub record_ttl: Duration,
 }
@@ -139,6 +144,7 @@ impl Call {
             request_id: None,
             may_be_retry: false,
             deadline,
+            kept_claims: None,
             record_ttl: Duration::from_millis(RECORD_TTL_MS),
         }
     }

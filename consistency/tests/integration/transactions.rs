@@ -16,9 +16,11 @@ use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::BatchSizes;
 use hansa_consistency::request::Level;
+use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange};
 use hansa_consistency::unstable::{Command, Reason, Request};
 
-use crate::support::Play;
+use crate::support::cluster::Cluster;
+use crate::support::{Play, words};
 
 /// The records of one family on all nodes.
 fn records(play: &Play, family: Family) -> Vec<(Vec<u8>, Bytes)> {
@@ -74,6 +76,51 @@ fn a_strong_value_uses_the_new_encoding_only_while_it_has_locks() {
     );
     play.run("tick 1s");
     assert_eq!(new_encodings(&play), 0);
+}
+
+#[test]
+fn every_region_gets_a_fifth_of_the_commits_with_etag_conditions() {
+    let mut play = Play::new(Rules::default());
+    let cluster = &mut play.cluster;
+    let rows = ["registers/x", "locks/y"].map(|it| words::row(it, None).unwrap());
+    let start = |cluster: &mut Cluster, node, etags: Vec<Bytes>| {
+        let item = |(row, etag): (&Row, Bytes)| Item {
+            row: row.clone(),
+            condition: Some(Condition::Etag(etag)),
+            change: Some(ItemChange::Add(1)),
+            ttl: None,
+            read: false,
+        };
+        let items: Vec<Item> = rows.iter().zip(etags).map(item).collect();
+        assert_eq!(items.len(), 2);
+        let deadline = cluster.now + Duration::from_secs(5);
+        let call = Call::new(items.iter().map(Item::target).collect(), deadline);
+        cluster.transact(node, call, items)
+    };
+    let nodes: Vec<NodeId> = cluster.machines.keys().copied().collect();
+    let mut calls: Vec<_> = nodes
+        .iter()
+        .map(|it| start(cluster, *it, vec![Bytes::new(); 2]))
+        .collect();
+    let mut commits = [0; 3];
+    for _ in 0..6000 {
+        cluster.run_until(cluster.now + Duration::from_millis(5));
+        for (at, call) in calls.iter_mut().enumerate() {
+            match cluster.outcomes.remove(call) {
+                None => continue,
+                Some((_, Ok(_))) => commits[at] += 1,
+                Some((_, Err(error))) => assert_eq!(error.reason, Reason::ConditionFailed),
+            }
+            let etags = cluster.processes.etags.remove(call).unwrap();
+            *call = start(cluster, nodes[at], etags);
+        }
+    }
+    let total: usize = commits.iter().sum();
+    println!("commits in 30 s: {commits:?}");
+    assert!(
+        total >= 30 && commits.iter().all(|it| it * 5 >= total),
+        "{commits:?}"
+    );
 }
 
 #[test]

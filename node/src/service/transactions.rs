@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::transaction::{
-    self, AttemptIds, Call, Committed, Observed, Verdict,
+    self, AttemptIds, Call, Committed, KeptClaims, Observed, Verdict,
 };
 use hansa_consistency::unstable::{Command, Reason};
 use hansa_proto::v1;
@@ -55,6 +55,7 @@ const TIME_TO_COMMIT: Duration = Duration::from_secs(1);
 pub(super) struct TransactionState {
     admission: Admission,
     latches: Latches,
+    kept_claims: KeptClaims,
     capacity: Arc<Semaphore>,
     /// The sources of attempt IDs that no transaction is using.
     idle_ids: Mutex<Vec<AttemptIds>>,
@@ -65,6 +66,7 @@ impl Default for TransactionState {
         TransactionState {
             admission: Admission::default(),
             latches: Latches::default(),
+            kept_claims: KeptClaims::default(),
             capacity: Arc::new(Semaphore::new(TRANSACTION_UNITS_RUNNING_MAX)),
             idle_ids: Mutex::default(),
         }

@@ -1592,6 +1592,7 @@ pub struct Home {
 /// Unary calls return the same information in the gRPC status and its ErrorInfo and RetryInfo details.
 /// ErrorInfo has the reason, the domain `hansa`, and the metadata keys `applied`, `field`, `etag`
 /// (hexadecimal), `session_token` (hexadecimal) and `server_hlc` (decimal). Empty metadata is omitted.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Error {
     /// The numeric gRPC status code.

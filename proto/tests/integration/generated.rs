@@ -55,6 +55,7 @@ impl Package {
             .bytes(".")
             // Released with these traits. prost does not derive them for a message that has a repeated message field.
             .type_attribute(".hansa.v1.Hello", "#[derive(Eq, Hash)]")
+            .type_attribute(".hansa.v1.Error", "#[derive(Eq, Hash)]")
             .out_dir(out)
             .compile_fds(descriptors)
             .unwrap();

@@ -18,7 +18,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::limits::transactions::{CLAIM_MS, CLAIMS_MAX, INTENT_BYTES_MAX, INTENTS_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::transaction::TransactionId;
-use crate::register::intent::{Intent, IntentStep, Prepare, Priority};
+use crate::register::intent::{Intent, IntentAnswer, IntentStep, Prepare, Priority};
 use crate::register::operation::{Action, Operation, Outcome};
 use crate::value::State;
 
@@ -103,6 +103,23 @@ impl StrongValue {
     /// Whether a strong read at this time must wait for a transaction.
     pub(crate) fn blocks_reads(&self, at: Hlc, rules: Rules) -> bool {
         self.is_locked(false, at, rules) && !rules.broken(Mutant::ReadIgnoresIntent)
+    }
+
+    /// The answer to a step that this value has blocked.
+    pub(crate) fn locked(&self, step: Option<&IntentStep>) -> IntentAnswer {
+        let ahead = match step {
+            Some(IntentStep::Prepare(it)) => self.locks.ahead_of(Some(it.priority)).count(),
+            _ => 0,
+        };
+        let states = self
+            .intents()
+            .iter()
+            .flat_map(|it| &it.write)
+            .chain(&self.state);
+        let version = states.map(State::strong_version).max().unwrap_or(0);
+        IntentAnswer::Locked {
+            turn: version.saturating_add(ahead as u32),
+        }
     }
 
     fn is_locked(&self, writes: bool, at: Hlc, rules: Rules) -> bool {

@@ -190,8 +190,12 @@ impl Replica {
             level: request.level,
             context,
             // The node stores an upper bound for its clock, and a timestamp may leave the node only if that bound covers it. Stay within
-            // the stored bound, because a later timestamp would make even a read wait for a disk sync.
-            hlc: self.clock.within_reserve(),
+            // the stored bound, because a later timestamp would make even a read wait for a disk sync. A transaction takes its start time
+            // from the read of its record, so that read needs the current time.
+            hlc: match request.command.row().is_some_and(Row::is_internal) {
+                true => self.reply_hlc(turn),
+                false => self.clock.within_reserve(),
+            },
             receipt: Receipt {
                 staleness: self.staleness(turn.now.monotonic, shard),
                 replicas: vec![self.me.node],

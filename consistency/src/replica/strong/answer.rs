@@ -257,7 +257,7 @@ fn answer(
             }
             Some(step) => Ok(step_answer(step, &proposal.value)),
         },
-        Outcome::Locked => Ok(Answer::Intent(IntentAnswer::Locked)),
+        Outcome::Locked => Ok(Answer::Intent(proposal.value.locked(step))),
         Outcome::Done { etag, .. } if step.is_some() => {
             Ok(Answer::Intent(IntentAnswer::Prepared(etag.clone())))
         }

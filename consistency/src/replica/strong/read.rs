@@ -17,7 +17,6 @@ use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::Record;
-use crate::register::intent::IntentAnswer;
 use crate::register::{Decision, ReadAnswer, Reading, StrongValue};
 use crate::request::{Level, Path};
 use crate::unstable::{Answer, Message, Reason, Reply};
@@ -309,7 +308,7 @@ impl Replica {
         }
         self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
         let answer = match answer_at(value.state.as_ref(), read.moment) {
-            _ if is_locked => Answer::Intent(IntentAnswer::Locked),
+            _ if is_locked => Answer::Intent(value.locked(None)),
             Ok(answer) => answer,
             Err(refusal) => {
                 self.finish(turn, read.job, Err(refusal));

@@ -7,8 +7,9 @@
 use std::slice::from_ref;
 use std::time::Duration;
 
+use super::contention::{Claims, Offer, RERUN_WITHIN};
 use super::steps::Steps;
-use super::{Host, IntentAnswer, IntentStep, Priority, TransactionId};
+use super::{Host, IntentAnswer, IntentStep, TransactionId};
 use crate::key::Row;
 use crate::limits::DEADLINE_DEFAULT_MS;
 use crate::mutants::Mutant;
@@ -153,7 +154,9 @@ pub(super) enum Unfinished {
 #[must_use]
 pub struct Cleanup {
     pub(super) attempt: Option<(Abandoned, Unfinished)>,
-    pub(super) claims: Option<(Priority, Vec<Row>)>,
+    pub(super) claims: Option<Claims>,
+    /// Present if a rerun may inherit the claims.
+    pub(super) offer: Option<Offer>,
 }
 
 impl Cleanup {
@@ -185,7 +188,13 @@ impl Cleanup {
             }
             None => {}
         }
-        if let Some((priority, rows)) = self.claims {
+        if let Some(offer) = self.offer {
+            host.sleep(RERUN_WITHIN).await;
+            if !offer.revoke() {
+                return Ok(());
+            }
+        }
+        if let Some(Claims { priority, rows }) = self.claims {
             steps.each(&rows, IntentStep::Withdraw(priority)).await?;
         }
         Ok(())

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::completion::Unfinished;
+use super::contention::Claims;
 use super::record::TransactionRecord;
 use super::steps::{Steps, intent_answer, unexpected_answer};
 use super::{
@@ -13,6 +14,7 @@ use super::{
     IntentAnswer, IntentStep, Observed, Owner, Prepare, Priority, Recovered, TransactionId,
     TransactionTag, Verdict, Write, Written,
 };
+use crate::clock::Hlc;
 use crate::key::{RegionId, Row};
 use crate::limits::transactions::{INTENT_BYTES_PER_MS, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_MAX};
 use crate::mutants::Mutant;
@@ -56,19 +58,27 @@ pub async fn transact(
             };
         }
     };
+    let claims = call
+        .kept_claims
+        .as_ref()
+        .and_then(|it| it.inherit(&call.targets));
     let mut coordinator = Coordinator {
         steps: Steps::new(host, call.deadline),
         call,
         record,
-        request_id,
         is_retry: call.may_be_retry && request_id.is_some(),
-        priority: None,
+        issued: request_id.map(|it| it.issued),
+        priority: claims.as_ref().map(|it| it.priority),
+        turn: None,
         attempts: 0,
         doubts: 0,
         confirmed: vec![None; call.targets.len()],
         outdated: BTreeSet::new(),
         contended: Vec::new(),
-        cleanup: Cleanup::default(),
+        cleanup: Cleanup {
+            claims,
+            ..Cleanup::default()
+        },
     };
     let result = match coordinator.run(ids, evaluator).await {
         Ok(outcome) => coordinator.reply(outcome),
@@ -85,10 +95,13 @@ struct Coordinator<'a, H> {
     steps: Steps<'a, H>,
     call: &'a Call,
     record: TransactionRecord,
-    request_id: Option<RequestId>,
+    /// The time in the client's request ID, or else the start time of the first attempt.
+    issued: Option<Hlc>,
     /// Whether an earlier call may have committed the transaction, or may still commit it.
     is_retry: bool,
     priority: Option<Priority>,
+    /// A target that the last attempt found locked, and the version to wait for.
+    turn: Option<(usize, u32)>,
     attempts: u32,
     /// The number of attempts that may have committed.
     doubts: u32,
@@ -156,10 +169,10 @@ impl<H: Host> Coordinator<'_, H> {
             let mut evaluation = Evaluation::new(values, verdict, None);
             // If another attempt could commit, a failure is final only once the record has it.
             let must_record = may_write
-                && (self.is_retry || self.attempts > 0)
+                && (self.is_retry || self.doubts > 0)
                 && !self.steps.broken(Mutant::FailureNotRecorded);
             if evaluation.has_writes() || must_record || validations == VALIDATIONS_MAX {
-                let id = ids.next(self.steps.host, self.steps.summary.hlc);
+                let id = ids.next(self.steps.host, self.start_time());
                 if self.attempt(id, &mut evaluation, record.etag).await? {
                     return Ok(evaluation);
                 }
@@ -173,7 +186,10 @@ impl<H: Host> Coordinator<'_, H> {
             }
             if !self.contended.is_empty() {
                 self.check_time_for(2)?;
-                self.steps.pause().await;
+                match self.turn.take() {
+                    Some((at, turn)) => self.steps.wait_for_turn(self.row(at), turn).await,
+                    None => self.steps.pause().await,
+                }
             }
         }
     }
@@ -186,6 +202,14 @@ impl<H: Host> Coordinator<'_, H> {
             true => Ok(()),
             false => Err(Refusal::not_applied(Reason::Contended, message)),
         }
+    }
+
+    /// The start time of the next attempt. A restore dates the attempt by it, so it must follow the writes that the attempt has read.
+    /// An inspection must also cover the client's time in the record's prepare.
+    fn start_time(&self) -> Hlc {
+        let issued = self.issued.unwrap_or(Hlc::ZERO);
+        let summary = &self.steps.summary;
+        summary.hlc.max(summary.context.newest()).max(issued)
     }
 
     /// The positions of the targets that are read.
@@ -242,7 +266,7 @@ impl<H: Host> Coordinator<'_, H> {
         let requests = positions.iter().map(request).collect();
         let results = self.steps.send(requests).await;
         let value = |reply: Reply| match reply.answer {
-            Answer::Intent(IntentAnswer::Locked) => Ok(None),
+            Answer::Intent(IntentAnswer::Locked { .. }) => Ok(None),
             _ => observed(reply).map(Some),
         };
         results.into_iter().map(|it| it.and_then(value)).collect()
@@ -296,14 +320,11 @@ impl<H: Host> Coordinator<'_, H> {
     /// Runs one attempt, and returns whether it is known to have committed.
     async fn attempt(
         &mut self,
-        mut id: TransactionId,
+        id: TransactionId,
         evaluation: &mut Evaluation,
         record_etag: Bytes,
     ) -> Result<bool, Refusal> {
-        // An inspection must also cover the time in the record's prepare.
-        id.started = id
-            .started
-            .max(self.request_id.map_or(id.started, |it| it.issued));
+        self.issued.get_or_insert(id.started);
         let number = self.steps.host.random();
         let priority = *self.priority.get_or_insert(Priority {
             since: id.started,
@@ -340,7 +361,13 @@ impl<H: Host> Coordinator<'_, H> {
         self.doubts += 1;
         self.cleanup.attempt = Some((attempt.clone(), Unfinished::InDoubt));
         let Some(error) = answers.into_iter().find_map(Result::err) else {
-            self.cleanup.claims = None;
+            // The prepares have removed their claims. Inherited claims can be on other rows.
+            self.cleanup.claims.take_if(|claims| {
+                claims
+                    .rows
+                    .retain(|it| *it != attempt.record && !attempt.rows.contains(it));
+                claims.rows.is_empty()
+            });
             self.publish(attempt, evaluation).await?;
             return Ok(true);
         };
@@ -427,7 +454,7 @@ impl<H: Host> Coordinator<'_, H> {
         );
         // Once the record has been collected, the shard's watermark rejects the time of the first call.
         if !self.steps.broken(Mutant::RecordUsesAttemptTime) {
-            let issued = self.request_id.map_or(priority.since, |it| it.issued);
+            let issued = self.issued.unwrap_or(id.started);
             record.request_id = Some(RequestId {
                 issued,
                 ..id.request()
@@ -489,13 +516,26 @@ impl<H: Host> Coordinator<'_, H> {
         let mut error = None;
         for (at, answer) in answers.into_iter().enumerate() {
             match answer {
-                Ok(IntentAnswer::Locked | IntentAnswer::Stale) => self.contended.push(at),
+                Ok(IntentAnswer::Stale) => self.contended.push(at),
+                Ok(IntentAnswer::Locked { turn }) => {
+                    self.contended.push(at);
+                    self.turn.get_or_insert((at, turn));
+                }
                 Err(refusal) if refusal.applied == Applied::No => error = error.or(Some(refusal)),
                 _ => attempt.rows.push(rows[at].clone()),
             }
         }
         if !self.contended.is_empty() {
-            self.cleanup.claims = Some((priority, rows));
+            rows.extend(
+                self.cleanup
+                    .claims
+                    .take()
+                    .into_iter()
+                    .flat_map(|it| it.rows),
+            );
+            rows.sort_unstable();
+            rows.dedup();
+            self.cleanup.claims = Some(Claims { priority, rows });
         }
         self.cleanup.attempt = Some((attempt.clone(), Unfinished::Aborted));
         error.map_or_else(|| self.check_time_for(3), Err)?;
@@ -515,7 +555,7 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// The reply for an evaluation that has taken effect.
-    fn reply(&self, evaluation: Evaluation) -> Result<Committed, Failed> {
+    fn reply(&mut self, evaluation: Evaluation) -> Result<Committed, Failed> {
         let replayed = evaluation.values.is_empty();
         let id = evaluation
             .id
@@ -547,6 +587,12 @@ impl<H: Host> Coordinator<'_, H> {
                 });
             }
         };
+        if let (Some(kept), Some(claims), Some((at, _))) =
+            (&self.call.kept_claims, &self.cleanup.claims, failed.first())
+            && self.cleanup.attempt.is_none()
+        {
+            self.cleanup.offer = kept.offer(self.row(*at), claims);
+        }
         let item = |&(index, reason): &(usize, Reason)| FailedItem {
             index,
             reason,
@@ -563,6 +609,12 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// The reply for a call that ends without an outcome.
     fn failure(&self, mut refusal: Refusal) -> Failed {
+        if refusal.reason == Reason::QuorumUnreachable {
+            // The replica's message recommends a weaker level, which a transaction does not have.
+            refusal.message = "this node cannot reach a majority of the replicas of every row in the transaction; try another \
+                               region, or retry when the replicas are reachable"
+                .to_owned();
+        }
         if self.call.targets.iter().all(|it| !it.writes) {
             refusal.applied = Applied::No;
         } else if (self.is_retry || self.doubts > 0) && refusal.reason != Reason::UnknownOutcome {

@@ -58,6 +58,14 @@ impl Item {
         }
     }
 
+    /// Whether the condition repeats an earlier read. If it fails, the client usually computes the transaction again.
+    pub fn is_optimistic(&self) -> bool {
+        matches!(
+            self.condition,
+            Some(Condition::Etag(_) | Condition::Value(_))
+        )
+    }
+
     fn evaluate(&self, current: &Observed) -> Result<Option<Write>, Reason> {
         let holds = match &self.condition {
             None => true,

@@ -17,9 +17,9 @@ const TRIES_MAX: u32 = 3;
 pub(super) struct Steps<'a, H> {
     pub(super) host: &'a H,
     began: Duration,
-    deadline: Duration,
+    pub(super) deadline: Duration,
     /// The duration of the last round.
-    round_time: Duration,
+    pub(super) round_time: Duration,
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
     /// would wait for.
     pub(super) summary: Reply,

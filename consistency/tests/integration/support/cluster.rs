@@ -123,7 +123,7 @@ pub(crate) struct Cluster {
     /// The nodes that joined after the cluster was created, each with the cluster configuration with which it started.
     pub(crate) joined: BTreeMap<NodeId, Arc<Configuration>>,
     pub(crate) post: Post,
-    pub(super) processes: Processes,
+    pub(crate) processes: Processes,
     pub(crate) now: Duration,
     pub(crate) outcomes: BTreeMap<OpId, Outcome>,
     pub(crate) notes: BTreeMap<Note, u32>,

@@ -26,6 +26,6 @@ mod processes;
 mod readers;
 mod render;
 mod transactions;
-mod words;
+pub(crate) mod words;
 
 pub(crate) use play::Play;

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::unstable::transaction::{
-    Abandoned, AttemptIds, Call, Item, Next, Observed, Process, TransactionId, evaluate,
+    Abandoned, AttemptIds, Call, Item, KeptClaims, Next, Observed, Process, TransactionId, evaluate,
 };
 use hansa_consistency::unstable::{Event, Reason, Refusal, Reply, Request};
 
@@ -21,6 +22,9 @@ pub(crate) struct Processes {
     awaited: BTreeMap<OpId, OpId>,
     /// The IDs that each node reuses for its next call.
     ids: BTreeMap<NodeId, AttemptIds>,
+    kept_claims: BTreeMap<NodeId, KeptClaims>,
+    /// The etags that each call has written, or found when a condition failed.
+    pub(crate) etags: BTreeMap<OpId, Vec<Bytes>>,
     pub(super) stalls: Vec<StepPattern>,
     pub(super) stalled: Vec<Step>,
     /// The nodes that ignore abandoned intents.
@@ -108,13 +112,17 @@ impl Processes {
         self.stalls.retain(|it| it.node != node);
         self.stalled.retain(|it| it.node != node);
         self.ids.remove(&node);
+        self.kept_claims.remove(&node);
     }
 }
 
 impl Cluster {
     /// Starts a call. Its outcome has the returned ID.
-    pub(super) fn transact(&mut self, node: NodeId, call: Call, items: Vec<Item>) -> OpId {
+    pub(crate) fn transact(&mut self, node: NodeId, mut call: Call, items: Vec<Item>) -> OpId {
         let (id, evaluated) = (self.fresh_op(), items.clone());
+        if items.iter().any(Item::is_optimistic) {
+            call.kept_claims = Some(self.processes.kept_claims.entry(node).or_default().clone());
+        }
         let ids = self.processes.ids.remove(&node).unwrap_or_default();
         let evaluator = move |values: &[Observed]| evaluate(&evaluated, values);
         let process = Process::transact(call, ids, evaluator, id.0, self.rules);
@@ -163,6 +171,20 @@ impl Cluster {
             Next::Sleep(time) => running.wake = Some(now + time),
             Next::Reply(result, ids) => {
                 processes.ids.insert(node, ids);
+                let etags = match &*result {
+                    Ok(it) => it
+                        .written
+                        .iter()
+                        .flatten()
+                        .map(|it| it.etag.clone())
+                        .collect(),
+                    Err(it) => it
+                        .items
+                        .iter()
+                        .filter_map(|it| Some(it.current.clone()?.etag))
+                        .collect(),
+                };
+                processes.etags.insert(id, etags);
                 processes
                     .results
                     .insert(id, render::transaction(&running.items, &result));

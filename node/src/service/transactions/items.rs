@@ -45,7 +45,9 @@ impl Edge {
             Level::Strong,
             within,
         )?;
+        let is_optimistic = items.iter().any(Item::is_optimistic);
         let call = Call {
+            kept_claims: is_optimistic.then(|| self.transactions.kept_claims.clone()),
             context: options.context,
             request_id: options.request_id,
             may_be_retry: options.retry_of.is_some(),
