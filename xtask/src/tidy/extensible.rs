@@ -27,6 +27,12 @@ const EXEMPT: [&str; 4] = [
     "hansa-jepsen-sim",
 ];
 
+/// Private modules whose types are exported only through an `unstable` module.
+const EXPORTED_AS_UNSTABLE: [&str; 2] = [
+    "consistency/src/record/transaction.rs",
+    "consistency/src/register/intent.rs",
+];
+
 /// Released items, each as its crate and its name.
 pub(crate) type Released = BTreeSet<(String, String)>;
 
@@ -55,7 +61,10 @@ pub(crate) fn imports(program: &str) -> Released {
 pub(crate) fn check(sources: &Sources, released: &Released) -> Vec<Violation> {
     let mut violations = Vec::new();
     for source in sources.files.iter().filter(|it| !it.is_test) {
-        if EXEMPT.contains(&source.package.as_str()) || source.path.contains("/src/unstable/") {
+        if EXEMPT.contains(&source.package.as_str())
+            || source.path.contains("/src/unstable/")
+            || EXPORTED_AS_UNSTABLE.contains(&source.path.as_str())
+        {
             continue;
         }
         for name in exhaustive_types(&source.syntax.items) {
