@@ -170,6 +170,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is rejecting {{ $value | humanizePercentage }} of its requests"
           runbook: docs/operate/runbooks.md#hansarequestsrefused
+      - alert: HansaTransactionsStuck
+        expr: "hansa_transaction_intents > 0 and ignoring (outcome) increase(hansa_transaction_recoveries_total{outcome=\"failed\"}[3m]) > 0"
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.node }} cannot recover unfinished transactions, so their rows stay locked"
+          runbook: docs/operate/runbooks.md#hansatransactionsstuck
       - alert: HansaHistoryShort
         expr: "hansa_history_seconds < 600"
         for: 15m

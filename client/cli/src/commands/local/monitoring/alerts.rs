@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 36] = [
+const ALERTS: [Alert; 37] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -177,6 +177,13 @@ const ALERTS: [Alert; 36] = [
         minutes: 5,
         severity: Severity::Warning,
         summary: "{{ $labels.node }} is rejecting {{ $value | humanizePercentage }} of its requests",
+    },
+    Alert {
+        name: "HansaTransactionsStuck",
+        expression: r#"hansa_transaction_intents > 0 and ignoring (outcome) increase(hansa_transaction_recoveries_total{outcome="failed"}[3m]) > 0"#,
+        minutes: 5,
+        severity: Severity::Critical,
+        summary: "{{ $labels.node }} cannot recover unfinished transactions, so their rows stay locked",
     },
     Alert {
         name: "HansaHistoryShort",

@@ -17,6 +17,7 @@ const ROWS: [(&str, &[&str]); 7] = [
             "hansa_open",
             "hansa_sessions",
             "hansa_conflicts",
+            "hansa_transaction",
         ],
     ),
     (
@@ -101,6 +102,10 @@ const TITLES: &[(&str, &str)] = &[
     ("hansa_open_requests", "Requests in flight"),
     ("hansa_sessions_waiting", "Session requests waiting for replication"),
     ("hansa_unsettled_rows", "Rows with an undecided strong write"),
+    ("hansa_transactions_total", "Transactions per second"),
+    ("hansa_transaction_attempts_total", "Transaction attempts per second"),
+    ("hansa_transaction_recoveries_total", "Transaction recoveries per second"),
+    ("hansa_transaction_intents", "Locks of unfinished transactions"),
     ("hansa_ended_logs", "Closed replication logs (format 1)"),
     ("hansa_entries_applied", "Log entries applied"),
     ("hansa_peer_reachable", "Peer reachable"),
