@@ -194,8 +194,10 @@ impl Follower<'_> {
         }
         self.rules = (hub.rules_version, Instant::now());
         let (names, mut next) = (self.edge.names(), self.links.clone());
-        let known = names.known_keyspace_names();
-        let conflicts = next.update(&hub.links, |it| known.contains(it));
+        // A dropped keyspace has its rows until it is purged.
+        let exists =
+            |name: &str| names.keyspace(name).is_some() || names.dropped().any(|it| it.0 == name);
+        let conflicts = next.update(&hub.links, exists);
         self.link.view().conflicts = conflicts;
         self.store(next).await
     }
