@@ -195,6 +195,9 @@ impl Listener {
         }
         self.told = known.map(|it| it.times.clone()).unwrap_or_default();
         self.has_new_writes = known.is_some_and(|it| !self.has_covered(it.applied()));
+        if !self.has_new_writes {
+            self.demand.clear_changes();
+        }
         self.idle_until = now.monotonic + TIP_IDLE;
         let (to, at) = (self.to.clone(), now.monotonic);
         Some(PendingTip { to, resolved, at })

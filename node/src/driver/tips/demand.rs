@@ -11,6 +11,9 @@ use bytes::Bytes;
 
 use crate::lock::lock;
 
+/// The most changed keys that are kept between tips. Beyond that, every new call gets a tip.
+const CHANGED_KEYS_MAX: usize = 1024;
+
 /// The state that a listener's calls share with the driver. Without any call, the driver defers nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Demand(Mutex<State>);
@@ -19,7 +22,9 @@ pub(crate) struct Demand(Mutex<State>);
 struct State {
     /// The number of calls, by the length of their prefix and by their prefix.
     calls: BTreeMap<usize, HashMap<Bytes, usize>>,
-    /// Whether a call has arrived, or a followed row has changed, since the driver last took this flag.
+    /// The changed keys that the driver's last tip may not cover.
+    changed: Vec<Vec<u8>>,
+    /// Whether a call follows a changed row. The driver takes this flag.
     is_urgent: bool,
     /// When the driver last deferred a write, on the monotonic clock.
     deferred_at: Duration,
@@ -29,6 +34,8 @@ struct State {
 pub(crate) struct Interest<'a> {
     demand: &'a Demand,
     prefix: Bytes,
+    /// Whether a row under the prefix may have changed between the driver's last tip and the call's arrival.
+    pub(crate) has_changes: bool,
 }
 
 impl Demand {
@@ -37,9 +44,13 @@ impl Demand {
         let mut state = lock(&self.0);
         let of_length = state.calls.entry(prefix.len()).or_default();
         *of_length.entry(prefix.clone()).or_default() += 1;
-        state.is_urgent = true;
+        let has_changes = prefix.is_empty()
+            || state.changed.len() == CHANGED_KEYS_MAX
+            || state.changed.iter().any(|it| it.starts_with(&prefix));
+        state.is_urgent |= has_changes;
         Interest {
             demand: self,
+            has_changes,
             prefix,
         }
     }
@@ -52,9 +63,17 @@ impl Demand {
     /// Records a change of the row whose storage key is `key` after the bytes of the shard.
     pub(super) fn note_change(&self, key: &[u8]) {
         let state = &mut *lock(&self.0);
+        if state.changed.len() < CHANGED_KEYS_MAX {
+            state.changed.push(key.to_vec());
+        }
         let mut lengths = state.calls.range(..=key.len());
         state.is_urgent =
             state.is_urgent || lengths.any(|(length, it)| it.contains_key(&key[..*length]));
+    }
+
+    /// Records that a tip covers all changes so far.
+    pub(super) fn clear_changes(&self) {
+        lock(&self.0).changed.clear();
     }
 
     /// Returns whether a call may need the entries that are applied so far. If not, and `deferral` is given, records a deferral at that time.
@@ -95,7 +114,6 @@ mod tests {
             demand.take_urgency(Some(Duration::from_secs(second)))
         };
         let [first, second, other] = ["a/", "a/", "long/"].map(|it| demand.follow(it.into()));
-        assert!(is_urgent("x", 1), "a new call may need earlier writes");
         assert!(!is_urgent("a", 2));
         drop(first);
         assert!(is_urgent("a/1", 3) && is_urgent("long/", 4));
@@ -104,5 +122,21 @@ mod tests {
         assert!(!is_urgent("a/1", 5));
         drop(other);
         assert!(is_urgent("x", 6));
+    }
+
+    #[test]
+    fn a_new_call_needs_a_tip_only_if_its_rows_may_have_changed() {
+        let demand = Demand::default();
+        let needs_tip = |prefix: &'static str| {
+            let interest = demand.follow(prefix.into());
+            assert_eq!(demand.take_urgency(None), interest.has_changes);
+            interest.has_changes
+        };
+        demand.note_change(b"a/1");
+        assert!(needs_tip("a/") && !needs_tip("b/"));
+        (0..CHANGED_KEYS_MAX).for_each(|_| demand.note_change(b"a/1"));
+        assert!(needs_tip("b/"));
+        demand.clear_changes();
+        assert!(!needs_tip("a/"));
     }
 }

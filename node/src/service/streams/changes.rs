@@ -213,12 +213,17 @@ impl Edge {
         }
         let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
         // A strong read waits for a timestamp, which a write to any row can advance.
-        let _interest = feed.demand.follow(match asked.strong_read {
+        let interest = feed.demand.follow(match asked.strong_read {
             Some(_) => Bytes::new(),
             None => wanted.filter.prefix.clone(),
         });
-        self.await_deferred_writes(&feed, asked.source, wanted.covered_by)
-            .await;
+        // A call that only renews its wait does not need the present position.
+        let is_renewal = wanted.start.cursor().is_some_and(|it| it.place.is_none())
+            && wanted.waits_until > Instant::now();
+        if interest.has_changes || !is_renewal {
+            self.await_deferred_writes(&feed, asked.source, wanted.covered_by)
+                .await;
+        }
         if matches!(wanted.start, Start::Rows) && asked.source.1 == ChangeLevel::Eventual {
             self.await_recent_writes(&feed, asked.source, wanted.covered_by)
                 .await;
