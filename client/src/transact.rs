@@ -13,9 +13,9 @@ use hansa_proto::v1::pipe_request::Body;
 use self::item::Item;
 use crate::call::{Call, Caller, Effect};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Applied, Error, ErrorKind};
 use crate::key::Key;
-use crate::reply::{Committed, Value, Written};
+use crate::reply::{Committed, ItemRow, Value, Written};
 use crate::request_ids::Unfinished;
 use crate::session::Session;
 use crate::wire;
@@ -160,6 +160,54 @@ impl Transact {
             Ok(reply) => Ok(complete_reply(reply, &self.items)),
             Err(error) => Err(name_failed_items(error, &self.items)),
         }
+    }
+}
+
+impl Committed {
+    /// Returns the row of the item at this position, as it was before the transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `REPLAYED` if the reply is [replayed](Committed::replayed), and with `INVALID` if
+    /// the item did not request a [`read`](Item::read). The transaction has committed in
+    /// both cases. If it has changes, the error reports [`Applied::Maybe`], so that a general error
+    /// handler does not run it again.
+    pub fn row(&self, index: usize) -> Result<&ItemRow, Error> {
+        let row = self.rows.get(index).and_then(Option::as_ref);
+        row.ok_or_else(|| self.missing(index, "`read`"))
+    }
+
+    /// Returns the version that the item at this position wrote, without its expiration time. The
+    /// etag is empty if the node lost a message during the commit.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`row`](Committed::row), with `INVALID` if the item has no change.
+    pub fn written(&self, index: usize) -> Result<&ItemRow, Error> {
+        let row = self.written.get(index).and_then(Option::as_ref);
+        row.ok_or_else(|| self.missing(index, "a change"))
+    }
+
+    fn missing(&self, index: usize, needed: &str) -> Error {
+        let error = if self.replayed {
+            let message = "an earlier attempt committed the transaction, so this reply has no \
+                           values: read the rows, and do not repeat the transaction";
+            Error::new(
+                ErrorKind::Indeterminate,
+                Applied::Maybe,
+                "REPLAYED",
+                message,
+            )
+        } else {
+            let applied = match self.written.iter().any(Option::is_some) {
+                true => Applied::Maybe,
+                false => Applied::No,
+            };
+            let message =
+                format!("the transaction committed, but items[{index}] does not have {needed}");
+            Error::new(ErrorKind::Invalid, applied, "INVALID", message)
+        };
+        error.in_call("transact", "")
     }
 }
 

@@ -5,7 +5,6 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::{Found, Receipt};
-use crate::error::{Applied, Error, ErrorKind};
 use crate::key::Key;
 
 /// A row that a transaction has read or written.
@@ -42,55 +41,7 @@ pub struct Committed {
     pub(crate) written: Vec<Option<ItemRow>>,
 }
 
-impl Committed {
-    /// Returns the row of the item at this position, as it was before the transaction.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `REPLAYED` if the reply is [replayed](Committed::replayed), and with `INVALID` if
-    /// the item did not request a [`read`](crate::Item::read). The transaction has committed in
-    /// both cases. If it has changes, the error reports [`Applied::Maybe`], so that a general error
-    /// handler does not run it again.
-    pub fn row(&self, index: usize) -> Result<&ItemRow, Error> {
-        let row = self.rows.get(index).and_then(Option::as_ref);
-        row.ok_or_else(|| self.missing(index, "`read`"))
-    }
-
-    /// Returns the version that the item at this position wrote, without its expiration time. The
-    /// etag is empty if the node lost a message during the commit.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`row`](Committed::row), with `INVALID` if the item has no change.
-    pub fn written(&self, index: usize) -> Result<&ItemRow, Error> {
-        let row = self.written.get(index).and_then(Option::as_ref);
-        row.ok_or_else(|| self.missing(index, "a change"))
-    }
-
-    fn missing(&self, index: usize, needed: &str) -> Error {
-        let error = if self.replayed {
-            let message = "an earlier attempt committed the transaction, so this reply has no \
-                           values: read the rows, and do not repeat the transaction";
-            Error::new(
-                ErrorKind::Indeterminate,
-                Applied::Maybe,
-                "REPLAYED",
-                message,
-            )
-        } else {
-            let applied = match self.written.iter().any(Option::is_some) {
-                true => Applied::Maybe,
-                false => Applied::No,
-            };
-            let message =
-                format!("the transaction committed, but items[{index}] does not have {needed}");
-            Error::new(ErrorKind::Invalid, applied, "INVALID", message)
-        };
-        error.in_call("transact", "")
-    }
-}
-
-/// An item that made a transaction fail. See [`Error::failed_items`].
+/// An item that made a transaction fail. See [`failed_items`](crate::Error::failed_items).
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FailedItem {

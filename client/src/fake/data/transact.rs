@@ -24,7 +24,10 @@ impl FakeStore {
                         reason: failure.reason.to_owned(),
                         current: Some(row.clone()),
                     });
-                    rejection.get_or_insert(failure);
+                    // As on a real node, a failed condition takes precedence.
+                    if rejection.is_none() || failure.reason == "CONDITION_FAILED" {
+                        rejection = Some(failure);
+                    }
                 }
             }
             reply.rows.push(if item.read {

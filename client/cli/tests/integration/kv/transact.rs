@@ -10,7 +10,7 @@ use super::{World, code, err, json, out};
 
 const TRANSFER: &str = r#"{"items": [
   {"keyspace": "profiles", "key": "anna", "at_least": 30, "add": -30},
-  {"keyspace": "profiles", "key": "björn", "add": "30", "read": true}
+  {"keyspace": "profiles", "key": "bert", "add": "30", "read": true}
 ]}"#;
 
 fn transact(world: &World, options: &[&str], input: impl AsRef<[u8]>) -> Output {
@@ -46,8 +46,8 @@ fn transact_prints_reads_writes_and_failed_items() {
         .map(|it| it.rsplit_once('\t').unwrap().0);
     let expected = [
         "written\tprofiles\tanna\t\t\t40",
-        "read\tprofiles\tbjörn\t\t\t\\absent",
-        "written\tprofiles\tbjörn\t\t\t30",
+        "read\tprofiles\tbert\t\t\t\\absent",
+        "written\tprofiles\tbert\t\t\t30",
     ];
     assert_eq!(without_etags.collect::<Vec<_>>(), expected);
 
@@ -98,12 +98,16 @@ fn transact_with_a_request_id_applies_once_and_prints_no_rows() {
 fn transact_reads_files_from_windows() {
     let world = with_balance("90");
     let text = format!("\u{feff}{}\r\n", TRANSFER.replace('\n', "\r\n"));
+    let text = text.replace("bert", "bj\u{f6}rn");
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
     for input in [text.into_bytes(), little, big] {
         assert_eq!(code(&transact(&world, &[], input)), 0);
     }
-    assert_eq!(out(&world.run(&["kv", "get", "profiles", "björn"])), "90");
+    assert_eq!(
+        out(&world.run(&["kv", "get", "profiles", "bj\u{f6}rn"])),
+        "90"
+    );
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn transact_rejects_invalid_input_without_sending() {
     for (input, problem) in [
         (String::new(), "expected a JSON object"),
         (TRANSFER.repeat(2), "trailing characters"),
-        (TRANSFER.replace("björn", "anna"), "same row"),
+        (TRANSFER.replace("bert", "anna"), "same row"),
         (
             one_item(r#""put": "1", "if_value": "0""#),
             "unknown field `if_value`",
