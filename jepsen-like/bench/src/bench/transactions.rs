@@ -52,6 +52,7 @@ pub(crate) struct Plan {
     pub(crate) baseline: Option<PathBuf>,
     pub(crate) samples: usize,
     pub(crate) time: Duration,
+    pub(crate) clients: usize,
     pub(crate) rounds: u64,
 }
 
@@ -96,7 +97,7 @@ impl Document {
                 latency::etcd_bars(&self.etcd)
             }
             (Part::Throughput, _) => {
-                let measured = throughput(setup, facts, plan.time).await?;
+                let measured = throughput(setup, facts, plan).await?;
                 self.throughput.insert(measured).bars.clone()
             }
             (Part::Fairness, _) => {
@@ -142,7 +143,7 @@ pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Documen
     document
 }
 
-async fn throughput(setup: &Setup, facts: Facts, time: Duration) -> Result<turns::Document> {
+async fn throughput(setup: &Setup, facts: Facts, plan: &Plan) -> Result<turns::Document> {
     let strong = |action| Operation {
         keyspace: REGISTERS,
         level: Consistency::Strong,
@@ -151,11 +152,15 @@ async fn throughput(setup: &Setup, facts: Facts, time: Duration) -> Result<turns
     let loads = [
         Load::new("transaction, two keys", 0, strong(Action::Transact)),
         Load::new("put, strong", 0, strong(Action::Put)),
-    ];
+    ]
+    .map(|load| Load {
+        clients_per_node: plan.clients,
+        ..load
+    });
     let spec = setup.spec().with_round_trip(Duration::ZERO);
     let mut clusters = vec![Cluster::start(spec, None).await?];
     let mut samples = Samples::default();
-    let (rounds, time) = (THROUGHPUT_ROUNDS.into(), time / THROUGHPUT_ROUNDS);
+    let (rounds, time) = (THROUGHPUT_ROUNDS.into(), plan.time / THROUGHPUT_ROUNDS);
     samples.measure(&mut clusters, &loads, rounds, time).await?;
     stop(clusters).await?;
     let mut document = turns::Document::new(facts, samples.rounds);

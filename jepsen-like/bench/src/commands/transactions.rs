@@ -27,6 +27,9 @@ pub struct TransactionsArgs {
     /// Duration of each load of the parts `throughput` and `fairness`, in seconds.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=600))]
     time: u64,
+    /// Number of clients per node in the part `throughput`.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    clients: u16,
     /// Number of one-second rounds of each load of the part `plain`.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
@@ -72,6 +75,7 @@ pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
         baseline: args.baseline.clone(),
         samples: args.samples.into(),
         time: Duration::from_secs(args.time),
+        clients: args.clients.into(),
         rounds: args.rounds,
     };
     let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
