@@ -208,6 +208,9 @@ run_curl() {
     step="curl commands of docs/build/http.md"
     command -v curl >/dev/null || not_run "curl is missing" || return 0
     local command count=0
+    # The commands run several times on the same data, and the transaction requires that this row is absent.
+    env -i "${secured[@]}" "$binary" kv delete profiles eve --level strong --endpoint "${clients[0]}" >"$work/curl.out" 2>&1 ||
+        fail "$(cat "$work/curl.out")"
     while IFS= read -r command; do
         command=${command/localhost:9464/$1}
         bash -c "$command --silent --show-error --fail-with-body ${shown[*]@Q}" >"$work/curl.out" 2>&1 </dev/null ||

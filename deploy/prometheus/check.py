@@ -37,6 +37,7 @@ RARE = {
     "hansa_residency_sent_bytes_total",
     "hansa_site_contact_age_seconds",
     "hansa_site_rejections_total",
+    "hansa_transaction_recoveries_total",
 }
 
 
