@@ -31,8 +31,8 @@ class Received:
             pb.PipeReply(id=self.message.id, **{self.message.WhichOneof("body"): {"header": header, **fields}})
         )
 
-    def reject(self, reason, code=grpc.StatusCode.UNAVAILABLE, applied=pb.APPLIED_NO, **fields):
-        error = pb.Error(code=code.value[0], reason=reason, applied=applied, message="rejected", **fields)
+    def reject(self, reason, code=grpc.StatusCode.UNAVAILABLE, applied=pb.APPLIED_NO, message="rejected", **fields):
+        error = pb.Error(code=code.value[0], reason=reason, applied=applied, message=message, **fields)
         self.outbox.put(pb.PipeReply(id=self.message.id, error=error))
 
     def break_stream(self, *trailers):

@@ -3,6 +3,7 @@
 import asyncio
 import pickle
 import threading
+import time
 
 import pytest
 from grpc import StatusCode
@@ -42,8 +43,11 @@ def test_interrupted_commit_moves_to_another_region_and_its_replay_has_no_rows(f
     done = call.result()
     assert (done.replayed, done.transaction_id) == (True, "t")
     for access in (lambda: done.written(0), lambda: done.row(1)):
-        with pytest.raises(hansa.IndeterminateError, match=r"REPLAYED.*applied: maybe"):
+        with pytest.raises(hansa.IndeterminateError, match=r"REPLAYED.*applied: maybe") as raised:
             access()
+        call = background(builder.commit, repeat=raised.value.unfinished)
+        (again := fakes.next()).reply(replayed=True)
+        assert identity(again) == identity(first) and call.result().replayed
 
 
 def test_read_only_transaction_has_no_request_id_and_returns_only_requested_rows(fakes, client, background):
@@ -119,6 +123,60 @@ def test_unknown_outcome_does_not_rerun_the_function(fakes, client, background):
     assert (type(error), error.call, error.unfinished, len(runs)) == (hansa.IndeterminateError, "transaction", None, 1)
 
 
+@pytest.mark.parametrize("step", ["commit", "retry", "read"])
+def test_errors_of_a_function_do_not_recommend_a_request_id_or_another_level(fakes, client, background, step):
+    call = background(client.transaction, lambda tx: tx.get("k", "a") if step == "read" else tx.put("k", "a", "v"))
+    if step == "retry":
+        fakes.next().break_stream()
+    applied = pb.APPLIED_MAYBE if step == "commit" else pb.APPLIED_NO
+    fakes.next().reject("DEADLINE_EXCEEDED", applied=applied, message="use the same request ID, or level eventual")
+    text = f"{call.exception()} {call.exception()!r}"
+    assert ("a read of the function" if step == "read" else "may have committed: read its rows") in text
+    assert "request ID" not in text and "eventual" not in text
+
+
+def test_blocking_function_that_outlasts_the_timeout_commits_nothing(fakes, client):
+    def slow(tx):
+        tx.put("k", "a", "v")
+        time.sleep(0.02)
+
+    with pytest.raises(hansa.UnavailableError, match=r"DEADLINE_EXCEEDED.*applied: no"):
+        client.transaction(slow, timeout=0.01)
+    assert fakes.inbox.empty()
+
+
+def test_async_function_ends_at_the_timeout_or_when_cancelled(fakes):
+    started = asyncio.Event()
+
+    async def hanging(tx):
+        tx.put("k", "a", "v")
+        started.set()
+        await asyncio.Future()
+
+    async def stubborn(tx):
+        with pytest.raises(asyncio.CancelledError):
+            await hanging(tx)
+
+    async def failing(tx):
+        raise TimeoutError("of the application")
+
+    async def main():
+        async with hansa.AsyncClient(fakes.add("eu-1").url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
+            call = asyncio.create_task(client.transaction(hanging))
+            await started.wait()
+            call.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await call
+            for function in (hanging, stubborn):
+                with pytest.raises(hansa.UnavailableError, match=r"DEADLINE_EXCEEDED.*was waiting.*applied: no"):
+                    await asyncio.wait_for(client.transaction(function, timeout=0.02), PATIENCE)
+            with pytest.raises(TimeoutError, match="of the application"):
+                await client.transaction(failing)
+
+    asyncio.run(main())
+    assert fakes.inbox.empty()
+
+
 def test_timeout_after_a_conflict_is_contention(fakes, client, background):
     call = background(client.transaction, lambda tx: tx.get("k", "a"))
     fakes.next().reply()
@@ -180,10 +238,16 @@ def test_async_function_must_finish_its_reads(fakes):
         reads.append(asyncio.create_task(tx.get("k", "b")))
         await asyncio.to_thread(fakes.next)
 
+    async def forgetful(tx):
+        tx.put("k", "c", "v")
+        return hasty(tx)
+
     async def main():
         async with hansa.AsyncClient(fakes.add("eu-1").url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
             with pytest.raises(TypeError, match="async def"):
                 await client.transaction(lambda tx: tx.put("k", "a", "v"))
+            with pytest.raises(TypeError, match="await it"):
+                await client.transaction(forgetful)
             with pytest.raises(hansa.InvalidError, match="in flight"):
                 await client.transaction(hasty)
             reads[0].cancel()

@@ -546,8 +546,10 @@ class Call {
     switch (this.#waitsFor) {
       case "confirmation":
         return unreachable("the request was not sent, because the node did not answer a ping before the deadline");
-      case "reply":
-        return deadlineExceeded("the deadline passed before a reply arrived: increase it or choose another level");
+      case "reply": {
+        const advice = this.body.case === "transact" ? "increase it" : "increase it or choose another level";
+        return deadlineExceeded(`the deadline passed before a reply arrived: ${advice}`);
+      }
       case "session":
         return deadlineExceeded(
           "the deadline passed while waiting for an earlier call in the same session: increase it or use separate sessions",

@@ -303,6 +303,8 @@ export abstract class Operations {
    *
    * The function runs again if a row that it read has changed, so it must not have other effects. If the deadline passes first,
    * the error is `CONTENDED`. After an error with `applied: "maybe"`, its last run may have committed.
+   *
+   * The deadline and the signal end the call even if the function is still waiting. Its writes are then discarded.
    */
   transaction<T>(work: (tx: Transaction) => T | Promise<T>, ...options: [options?: t.CallOptions]): Promise<T> {
     return runTransaction(this.#router, this.#session, work, options);

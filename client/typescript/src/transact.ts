@@ -191,6 +191,8 @@ export async function send(
       // `applied: "no"` would tell the caller that it is safe to send the transaction again.
       throw amend(invalid(why), {
         applied: isWrite ? "maybe" : "no",
+        // A general handler passes this as `repeat`, where undefined would start a second transaction.
+        unfinished: receipt.requestId && `${receipt.requestId}/strong/${receipt.servedBy}`,
         ...(replayed && { kind: "indeterminate", reason: "REPLAYED" }),
       });
     };

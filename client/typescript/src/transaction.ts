@@ -12,7 +12,7 @@ import { deadlineExceeded, execute } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
 import { exactOptions } from "./options.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
-import { withScope } from "./scope.js";
+import { Interrupted, Scope, withScope } from "./scope.js";
 import type { SessionState } from "./session-state.js";
 import { encodeItem, ITEMS_MAX, send, type Item, type ValueOptions } from "./transact.js";
 import type { Bytes, CallOptions, Found, RowOptions } from "./types.js";
@@ -22,6 +22,10 @@ import * as wire from "./wire.js";
 const PAUSE_MIN_MS = 5;
 const PAUSE_MAX_MS = 200;
 const ORIGIN = { call: "transaction" };
+const UNKNOWN = "the transaction may have committed: read its rows at level strong before you run the function again";
+const READ_FAILED = "a read of the function did not complete: try again, increase the deadline or use another region";
+/** The messages of these errors can recommend another level, which a function cannot choose. */
+const LEVEL_UNAVAILABLE = ["DEADLINE_EXCEEDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"];
 
 /** One row that a run has used. */
 interface Access {
@@ -31,6 +35,9 @@ interface Access {
   read?: Found;
   write?: pb.TransactItem;
 }
+
+/** The outcome of a run, and the rows to commit or validate. */
+type Run<T> = [{ value: T } | { thrown: unknown }, Access[]];
 
 /** The reads and writes of one run of a transaction's function. It cannot be used after that run. */
 export class Transaction {
@@ -70,15 +77,17 @@ export class Transaction {
     this.#access(() => ({ ...exactOptions("a row in a transaction", options), keyspace, key, delete: true }));
   }
 
-  /** @internal Calls the function, and returns its outcome with the rows to commit or validate. */
-  async run<T>(work: (tx: Transaction) => T | Promise<T>): Promise<[{ value: T } | { thrown: unknown }, Access[]]> {
+  /** @internal Calls the function. Throws only if the scope ends first. */
+  async run<T>(work: (tx: Transaction) => T | Promise<T>, scope: Scope): Promise<Run<T>> {
     try {
-      const value = await work(this);
+      scope.throwIfEnded();
+      const value = await scope.wait(Promise.resolve(work(this)));
       if (this.#readsInFlight > 0 || isGeneratorObject(value)) {
         throw amend(invalid("the function returned before its work was done: await every `get`"), ORIGIN);
       }
       return [{ value }, [...this.#rows.values()].filter((it) => it.read ?? it.write)];
     } catch (thrown) {
+      scope.throwIfEnded();
       return [{ thrown }, [...this.#rows.values()].filter((it) => it.read).map((it) => ({ ...it, write: undefined }))];
     } finally {
       this.#hasEnded = true;
@@ -88,7 +97,7 @@ export class Transaction {
   /** Returns the state of an item's row, after buffering the item's change if it has one. */
   #access(describe: () => Item): Access {
     return asSyncPartOf(ORIGIN, () => {
-      if (this.#hasEnded) throw invalid("the function has ended: make all reads and writes before it returns");
+      if (this.#hasEnded) throw invalid("the run has ended: make all reads and writes before the function returns");
       const item = encodeItem(describe());
       const row: pb.TransactItem = { ...item, change: { case: undefined }, ttlMs: 0n };
       const id = Buffer.from(toBinary(pb.TransactItemSchema, row)).toString("latin1");
@@ -115,8 +124,7 @@ export async function runTransaction<T>(
     return new Runs(router, session, exactOptions("`transaction`", options));
   });
   for (;;) {
-    const read = (it: Access): Promise<Found> => runs.read(it).catch((error) => runs.report(error, it.row.keyspace));
-    const [outcome, rows] = await new Transaction(read).run(work);
+    const [outcome, rows] = await runs.run(work).catch((error) => runs.report(error));
     const cause = "thrown" in outcome ? outcome.thrown : undefined;
     if (!(await runs.finish(rows).catch((error) => runs.report(error, undefined, cause)))) continue;
     if ("thrown" in outcome) throw outcome.thrown;
@@ -140,7 +148,23 @@ class Runs {
     this.#totalMs = wire.duration(options.deadlineMs ?? router.deadlineMs, "deadlineMs", 1, DEADLINE_MAX_MS);
   }
 
-  async read({ id, row }: Access): Promise<Found> {
+  /** Calls the function once. A promise cannot be cancelled, so an interrupted run only loses the use of its handle. */
+  async run<T>(work: (tx: Transaction) => T | Promise<T>): Promise<Run<T>> {
+    const read = (it: Access): Promise<Found> => this.#read(it).catch((error) => this.report(error, it.row.keyspace));
+    const scope = new Scope(this.router.calls, { signal: this.options.signal, timeoutMs: Math.max(this.#leftMs, 0) });
+    try {
+      return await new Transaction(read).run(work, scope);
+    } catch (error) {
+      if (!(error instanceof Interrupted)) throw error;
+      if (error.why !== "deadline") throw error.toError();
+      const problem = "the deadline passed while the function or one of its reads was waiting";
+      throw deadlineExceeded(`${problem}: try again, or increase the deadline`);
+    } finally {
+      scope.end();
+    }
+  }
+
+  async #read({ id, row }: Access): Promise<Found> {
     if (this.#known.has(id)) return this.#known.get(id) ?? this.#get(row, pb.Level.STRONG);
     try {
       return await this.#get(row, this.session ? pb.Level.SESSION : pb.Level.EVENTUAL);
@@ -180,19 +204,29 @@ class Runs {
     if (!(error instanceof HansaError)) throw error;
     const isContended = this.#conflicts > 0 && error.reason === "DEADLINE_EXCEEDED" && error.applied === "no";
     // The caller does not have the items, so it cannot repeat the request.
-    const changes = { unfinished: undefined, cause: error.cause ?? cause };
+    const unknown = error.applied === "maybe" && { unfinished: undefined, description: UNKNOWN };
+    const changes = { ...unknown, cause: error.cause ?? cause };
     throw attribute(amend(isContended ? this.#contended() : error, changes), { ...ORIGIN, keyspace });
   }
 
   async #get({ keyspace, key, sort, field }: pb.TransactItem, level: pb.Level): Promise<Found> {
     const plan = { ...this.#remaining(), effect: "read", session: this.session, options: { level } } as const;
-    const { reply } = await execute(this.router, { case: "get", value: { keyspace, key, sort, field } }, plan);
-    return wire.found(reply);
+    try {
+      const { reply } = await execute(this.router, { case: "get", value: { keyspace, key, sort, field } }, plan);
+      return wire.found(reply);
+    } catch (error) {
+      if (!(error instanceof HansaError && LEVEL_UNAVAILABLE.includes(error.reason))) throw error;
+      throw amend(error, { description: READ_FAILED });
+    }
+  }
+
+  get #leftMs(): number {
+    return this.#startedAt + this.#totalMs - performance.now();
   }
 
   /** Returns the options for the next request. */
   #remaining(): CallOptions & { deadlineMs: number } {
-    const deadlineMs = this.#totalMs - (performance.now() - this.#startedAt);
+    const deadlineMs = this.#leftMs;
     if (deadlineMs < 1) throw deadlineExceeded("the deadline passed before the commit: increase it");
     return { ...this.options, deadlineMs };
   }

@@ -181,8 +181,9 @@ const UNAVAILABLE = ["CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED", "CONTENDED"];
 
 export function error(it: pb.Error, isRead: boolean): HansaError {
   const applied = isRead || it.applied === pb.Applied.NO ? "no" : "maybe";
+  const kind = UNAVAILABLE.includes(it.reason) ? "unavailable" : kindOf(it.code, applied);
   return new HansaError({
-    kind: applied === "no" && UNAVAILABLE.includes(it.reason) ? "unavailable" : kindOf(it.code, applied),
+    kind: it.reason === "CONTENDED" && applied === "maybe" ? "indeterminate" : kind,
     applied,
     reason: it.reason,
     description: it.message.includes(it.field) ? it.message : `${it.message} (field \`${it.field}\`)`,

@@ -6,6 +6,7 @@ import { inspect } from "node:util";
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { status } from "@grpc/grpc-js";
+import type { Transaction } from "hansa-client";
 
 import { Applied, FailedItemSchema, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { connect, hang, oneNode, script, startNode, type Request } from "./fake.js";
@@ -26,9 +27,11 @@ function abort(reason: string, ...items: MessageInitShape<typeof FailedItemSchem
 describe("transact", TIMEOUT, () => {
   test("an interrupted commit keeps its request ID, and its replay has no rows", async (t) => {
     const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
-    const requests = script(nodes, interrupt, lose, succeed({ replayed: true }));
+    const requests = script(nodes, interrupt, lose, succeed({ replayed: true }), succeed({ replayed: true }));
     const builder = (await connect(t, nodes)).transact().add("k", "a", 1).read("k", "b");
     const done = await builder.commit({ repeat: (await failure(builder.commit())).unfinished });
+    const { unfinished } = await failure(Promise.resolve().then(() => done.written(0)));
+    await builder.commit({ repeat: unfinished });
     assert.ok(done.replayed && requests[0]?.requestId && nodes.every((it) => it.requests.length > 0));
     assert.equal(new Set(requests.map(identity)).size, 1);
     assert.throws(() => done.written(0), { reason: "REPLAYED", applied: "maybe" });
@@ -57,6 +60,8 @@ describe("transact", TIMEOUT, () => {
     const [client, node] = await oneNode(t);
     node.handle = abort("CONTENDED");
     await failure(client.cas("k", "a", "v", { ifAbsent: true }), { kind: "unavailable", temporary: true });
+    node.handle = (it) => it.reject("CONTENDED", { code: status.ABORTED, applied: Applied.MAYBE });
+    await failure(client.transact().delete("k", "a").commit(), { kind: "indeterminate" });
     node.handle = (it) => it.reject("INVALID", { field: "body" });
     await failure(client.transact().delete("k", "a").commit(), { reason: "NOT_SERVED", applied: "no" });
   });
@@ -141,6 +146,38 @@ describe("transaction", TIMEOUT, () => {
     assert.equal(node.requests.length, 1);
   });
 
+  test("errors do not recommend a request ID or another level", async (t) => {
+    const [client, node] = await oneNode(t);
+    const message = "retry with the same request ID, or use level eventual";
+    const reject = (applied: Applied) => (it: Request) => it.reject("DEADLINE_EXCEEDED", { applied, message });
+    script([node], reject(Applied.MAYBE), interrupt, reject(Applied.NO), reject(Applied.NO));
+    const put = (tx: Transaction) => tx.put("k", "a", "v");
+    for (const work of [put, put, (tx: Transaction) => tx.get("k", "a")]) {
+      const error = await failure(client.transaction<unknown>(work));
+      assert.match(error.message, work === put ? /may have committed: read its rows/ : /a read of the function/);
+      assert.doesNotMatch(inspect(error), /request ID|eventual/);
+    }
+  });
+
+  for (const reason of ["DEADLINE_EXCEEDED", "CANCELLED", "CLIENT_CLOSED"]) {
+    test(`a function that never settles ends with ${reason}, and commits nothing`, async (t) => {
+      const [client, node] = await oneNode(t);
+      const [controller, handles] = [new AbortController(), [] as Transaction[]];
+      const work = (tx: Transaction) => {
+        tx.put("k", "a", "v");
+        handles.push(tx);
+        return new Promise(hang);
+      };
+      const options = reason === "DEADLINE_EXCEEDED" ? { deadlineMs: 20 } : { signal: controller.signal };
+      const failed = failure(client.transaction(work, options), { reason, applied: "no", call: "transaction" });
+      if (reason === "CANCELLED") controller.abort();
+      if (reason === "CLIENT_CLOSED") await client.close();
+      await failed;
+      assert.throws(() => handles[0]?.put("k", "b", "v"), { reason: "INVALID" });
+      assert.deepEqual([handles.length, node.requests.length], [1, 0]);
+    });
+  }
+
   test("a timeout after a conflict is contention, and hides an error from unvalidated reads", async (t) => {
     const [client, node] = await oneNode(t);
     const conflict = abort("CONDITION_FAILED", { current: row("1") });
@@ -158,7 +195,7 @@ describe("transaction", TIMEOUT, () => {
       tx.get("k", "b").catch(hang);
     });
     await failure(hasty, { reason: "INVALID" });
-    const cancelled = client.transaction((tx) => tx.put("k", "a", "v"), { signal: AbortSignal.abort() });
+    const cancelled = client.transaction(() => assert.fail("the function ran"), { signal: AbortSignal.abort() });
     await failure(cancelled, { reason: "CANCELLED", applied: "no" });
     assert.equal(node.requests.length, 0);
   });

@@ -167,7 +167,9 @@ class Call:
             return IndeterminateError("DEADLINE_EXCEEDED", message, "maybe")
         if self._no_quorum:
             return self._no_quorum
-        if self._was_sent:
+        if self._was_sent and self._name == "transact":
+            why = "before a reply arrived: increase the timeout"
+        elif self._was_sent:
             why = "before a reply arrived: increase the timeout or choose another consistency level"
         elif self.waits_for_session:
             why = "while an earlier call of the session was running: increase the timeout or use a separate session"

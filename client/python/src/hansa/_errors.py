@@ -103,7 +103,7 @@ class UnavailableError(HansaError):
 
 
 class IndeterminateError(HansaError):
-    """The outcome of a write is unknown. Retry it with `repeat=error.unfinished`."""
+    """The outcome of a write is unknown. Retry it with `repeat=error.unfinished`, unless that is None."""
 
 
 class ConflictError(HansaError):

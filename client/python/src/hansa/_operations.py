@@ -516,6 +516,9 @@ class AsyncOperations:
 
         The function runs again if a row that it read has changed, so it must not have other effects. If the timeout
         passes first, the error is `CONTENDED`. After an error with `applied == "maybe"`, its last run may have committed.
+
+        An AsyncClient cancels the function when the timeout passes. A Client cannot interrupt the function, but does not
+        commit its writes after the timeout.
         """
         runs = Runs(self._core, self._session, timeout, traceparent)
         while True:
@@ -524,7 +527,10 @@ class AsyncOperations:
                     pending = function(transaction)
                     if not inspect.isawaitable(pending):
                         raise TypeError("transaction(): an AsyncClient needs an `async def` function")
-                    result: T = await pending
+                    result: T = await runs.wait(pending)
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        raise TypeError("transaction(): `function` returned a coroutine that has not run: await it")
             except Exception:
                 if await runs.finish(with_writes=False):
                     raise

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from . import _wire
 from ._core import Core
-from ._errors import Applied, IndeterminateError, InvalidError, invalid, naming
+from ._errors import Applied, HansaError, IndeterminateError, InvalidError, invalid, naming
 from ._retry import Effect
 from ._session_state import SessionState
 from ._signatures import checked
@@ -114,10 +114,17 @@ class Committed:
             return rows[index]
         # `applied == "no"` would tell the caller that it is safe to send the transaction again.
         applied: Applied = "maybe" if self.replayed or self._written else "no"
+        error: HansaError
         if self.replayed:
             message = "an earlier attempt committed the transaction, so the reply has no values: read the rows instead"
-            raise IndeterminateError("REPLAYED", message, applied)
-        raise InvalidError("INVALID", f"the transaction has committed, but has no item {index} with {needed}", applied)
+            error = IndeterminateError("REPLAYED", message, applied)
+        else:
+            message = f"the transaction has committed, but has no item {index} with {needed}"
+            error = InvalidError("INVALID", message, applied)
+        if self.receipt.request_id:
+            # A general handler passes this as `repeat`, where None would start a second transaction.
+            error.unfinished = Unfinished(self.receipt.request_id, "strong", self.receipt.served_by)
+        raise error
 
 
 class Builder:

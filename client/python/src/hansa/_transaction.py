@@ -5,10 +5,12 @@ A *run* is one call of the function. Each client calls the function itself, so t
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass
+from typing import TypeVar
 
 from . import _wire
 from ._core import Core, check_timeout
@@ -20,8 +22,15 @@ from ._transact import ITEMS_MAX, Item, send
 from ._types import Data, Duration, Field, Lookup, ReadLevel, to_bytes
 from .generated import kv_pb2 as pb
 
+T = TypeVar("T")
+
 # The first and the last limit of the pause between two runs, in seconds.
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.2
+
+_UNKNOWN = "the transaction may have committed: read its rows at level strong before you run the function again"
+_READ_FAILED = "a read of the function did not complete: try again, increase the timeout or use another region"
+# The messages of these errors can recommend another level, which a function cannot choose.
+_LEVEL_UNAVAILABLE = ("DEADLINE_EXCEEDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 
 # The keyspace, partition key, sort key and field.
 _RowKey = tuple[str, bytes, bytes, Field | None]
@@ -120,6 +129,7 @@ class Runs:
             self._timeout = core.timeout if timeout is None else check_timeout(timeout)
         self._deadline = time.monotonic() + self._timeout
         self._conflicts = 0
+        self._has_expired = False
         # The rows of the previous run. None marks a row that has changed to an unknown value.
         self._known: dict[_RowKey, Lookup | None] = {}
         self._current = AsyncTransaction(self)
@@ -134,6 +144,15 @@ class Runs:
         if transaction._reads_in_flight:
             with naming("transaction"):
                 raise invalid("the function returned while a read was in flight: wait for every `get`")
+
+    async def wait(self, pending: Awaitable[T]) -> T:
+        """Awaits an async function, and cancels it at the deadline. `finish` then fails, whatever the function did."""
+        limit = asyncio.timeout(self._deadline - time.monotonic())
+        try:
+            async with limit:
+                return await pending
+        finally:
+            self._has_expired = limit.expired()
 
     async def read(self, row: _RowKey) -> Lookup:
         with self._reporting(row[0]):
@@ -151,6 +170,9 @@ class Runs:
         """Commits the last run, or only validates its reads. Returns false if the function must run again."""
         started = time.monotonic()
         with self._reporting():
+            if self._has_expired:
+                problem = "the timeout passed while the function or one of its reads was waiting"
+                raise UnavailableError("DEADLINE_EXCEEDED", f"{problem}: try again, or increase the timeout")
             items = self._current._items(with_writes=with_writes)
             try:
                 if items:
@@ -176,13 +198,15 @@ class Runs:
     async def _get(self, row: _RowKey, level: ReadLevel) -> Lookup:
         keyspace, key, sort, field = row
         body = pb.GetRequest(keyspace=keyspace, key=key, sort=sort, field=_wire.encode_field(field))
-        reply, _ = await self._core.read(
-            pb.PipeRequest(get=body),
-            self._session,
-            level=level,
-            timeout=self._time_left(),
-            traceparent=self._traceparent,
-        )
+        timeout = self._time_left()
+        try:
+            reply, _ = await self._core.read(
+                pb.PipeRequest(get=body), self._session, level=level, timeout=timeout, traceparent=self._traceparent
+            )
+        except HansaError as error:
+            if error.reason in _LEVEL_UNAVAILABLE:
+                error.message = _READ_FAILED
+            raise
         return Lookup(found=reply.get.found, fence=None, **_wire.content(reply.get))
 
     def _time_left(self) -> float:
@@ -203,8 +227,8 @@ class Runs:
             except HansaError as error:
                 if self._conflicts and error.reason == "DEADLINE_EXCEEDED" and error.applied == "no":
                     raise self._contended() from error
-                if error.unfinished:
+                if error.applied == "maybe":
                     # The caller does not have the items, so it cannot repeat the request.
                     error.unfinished = None
-                    error.message = error.message.replace("repeat it with its request ID or ", "")
+                    error.message = _UNKNOWN
                 raise
