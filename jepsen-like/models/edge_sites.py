@@ -15,11 +15,13 @@ keyspaces: `catalog` (registers, downloaded), `orders` (registers, uploaded) and
     sites/outbox.py    the site's side of an upload
     sites/download.py  the site's copy of the hub's rows
     sites/world.py     the network, the operator and the faults
+    sites/races.py     short runs in which uploads race with the collection of a tombstone
     sites/checker.py   the properties, and the known limits that they allow
     sites/mutants.py   the deliberate bugs
 
-Not modeled: sets, maps, atomic writes, expiry of downloaded rows, withdrawn download grants, purged keyspaces, lost hub
-disks, a hub without a majority, hub clocks that run ahead, the backlog limit, and failed writes to a site's disk.
+Not modeled: sets, maps, atomic writes, expiry at the hub, withdrawn download grants, purged keyspaces, lost hub disks,
+a hub without a majority, hub clocks that run ahead, the limits on the backlog and on pins, and failed writes to a
+site's disk.
 """
 
 import argparse
@@ -28,6 +30,7 @@ from collections import Counter
 
 from sites.checker import Violation
 from sites.mutants import Mutant
+from sites.races import Race
 from sites.world import PROFILES, World
 
 # The number of runs after which a mutant counts as undetected.
@@ -39,15 +42,15 @@ def check_rules(runs: int) -> bool:
     seen: Counter[str] = Counter()
     profiles = list(PROFILES)
     for seed in range(runs):
-        world = World(seed, profiles[seed % len(profiles)], None)
-        try:
-            world.run()
-        except Violation as violation:
-            for event in world.checker.events:
-                print(*event)
-            print(f"FAILED: seed {seed}: {violation}")
-            return False
-        seen += world.checker.seen
+        for world in (World(seed, profiles[seed % len(profiles)], None), Race(seed, None)):
+            try:
+                world.run()
+            except Violation as violation:
+                for event in world.checker.events:
+                    print(*event)
+                print(f"FAILED: seed {seed}: {violation}")
+                return False
+            seen += world.checker.seen
     print(f"rules: {runs} runs passed")
     for name, count in sorted(seen.items()):
         print(f"  {name}: {count}")
@@ -59,7 +62,7 @@ def detect(mutant: Mutant) -> bool:
     profile, description = mutant.value
     for seed in range(MUTANT_RUNS):
         try:
-            World(seed, profile, mutant).run()
+            (Race(seed, mutant) if profile == "races" else World(seed, profile, mutant)).run()
         except Violation as violation:
             print(f"mutant {mutant.name}: seed {seed}: {violation}")
             return True

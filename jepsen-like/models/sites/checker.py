@@ -4,10 +4,6 @@ The checker counts, but allows, the known limits in docs/operate/edge-sites.md:
 
 - A deleted row can return with a repeat of a page that the hub had not finished.
 - The rows of a page can be written twice if its grant is withdrawn before the hub has finished it.
-
-It also counts, but allows, one open fault. A request reads the strong version of a tombstone, and the hub collects the
-tombstone before the request merges the row. Meanwhile a repeat finishes the page, and the site uploads a newer write to
-the row, whose strong version starts again at 0. The first request's older write then replaces the newer write.
 """
 
 from collections import Counter, defaultdict
@@ -43,8 +39,6 @@ class Checker:
         self.written_at: dict[Row, dict[Actor, int]] = defaultdict(dict)
         self.deleted: set[Row] = set()
         self.collected: set[int] = set()
-        self.collected_at: dict[Row, int] = {}
-        self.outdated_merges: list[tuple[Write, int]] = []  # the merges of the open fault, with their times
         # Counters.
         self.increments: dict[int, tuple[Row, int]] = {}
         self.arrived: set[int] = set()
@@ -87,10 +81,6 @@ class Checker:
         times = self.written_at[write.row]
         times[directory] = max(times.get(directory, 0), page.built)
 
-    def on_strong_version(self, write: Write, version: int, read_at: int) -> None:
-        if version and read_at <= self.collected_at.get(write.row, 0):
-            self.outdated_merges.append((write, self.now))
-
     def on_rejection(self, directory: Actor, lineage: frozenset[int]) -> None:
         is_current = self.is_current(directory)
         require(not is_current or not self.recorded[directory] <= lineage, "the hub rejected a healthy site")
@@ -103,10 +93,8 @@ class Checker:
         for row, write in {it.row: it for it in written if it.row.keyspace == ORDERS}.items():
             others = [time for writer, time in self.written_at[row].items() if writer != directory]
             built = max(self.versions[write.id])
-            if max(others, default=0) + CLOCK_LAG < built and at_hub.get(row, 0) != write.value:
-                is_open_fault = any(it.row == row and it != write and built <= at for it, at in self.outdated_merges)
-                require(is_open_fault, f"the hub lacks the site's last write to {row}")
-                self.seen["open fault: writes lost to a late duplicate"] += 1
+            if max(others, default=0) + CLOCK_LAG < built:
+                require(at_hub.get(row, 0) == write.value, f"the hub lacks the site's last write to {row}")
 
     def expected_counts(self) -> Counter[Row]:
         counts: Counter[Row] = Counter()

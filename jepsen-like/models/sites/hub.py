@@ -72,16 +72,15 @@ class Hub:
             if not state.value and self.touched[row] + TOMBSTONE_AGE < self.checker.now:
                 del self.registers[0][row], self.registers[1][row]
                 self.checker.collected |= self.values[row]
-                self.checker.collected_at[row] = self.checker.now
                 self.checker.seen["collected tombstones"] += 1
                 self.checker.note("hub collects the tombstone of", row)
 
-    def strong_version(self, row: Row, replicas: tuple[int, ...] = REPLICAS) -> int:
-        """Reads a register's strong version. A strong read sees both replicas."""
-        return max((self.registers[it][row].strong_version for it in replicas if row in self.registers[it]), default=0)
+    def read(self, row: Row, replicas: tuple[int, ...] = REPLICAS) -> Register:
+        """Reads a register. A strong read sees both replicas."""
+        return max(self.registers[it].get(row, Register(0, 0, 0)) for it in replicas)
 
     def write_register(self, replica: int, row: Row, value: int, is_strong: bool) -> None:
-        version = self.strong_version(row) + 1 if is_strong else self.strong_version(row, (replica,))
+        version = self.read(row).strong_version + 1 if is_strong else self.read(row, (replica,)).strong_version
         self.append(replica, row, Register(version, self.checker.now * TICKS, value))
         self.checker.written_at[row]["hub", 0] = self.checker.now
         if not value:

@@ -26,6 +26,18 @@ class Mutant(Enum):
     NO_IDLE_CONTACT = "copies", "an idle site sends no empty pages"
     FORGETS_REPLACED = "copies", "a reset admits a directory that was replaced earlier"
 
+    # Pinned versions.
+    NO_PINS = "races", "a claim does not pin the strong versions of deleted rows"
+    REUSES_PINS = "races", "a repeat merges with pinned versions without claiming the page again"
+    IGNORES_PINS = "races", "a request merges a row with the version that it read, although a higher one is pinned"
+    MERGES_UNPINNED = "races", "a request merges although the page was applied before it could pin its versions"
+    CLAIMS_AFTER_OTHER_CLAIM = "races", "a request claims a page although its reads are older than another claim"
+    FINISHES_AFTER_OTHER_CLAIM = "races", "a request records a page as applied although another has claimed it since"
+    OLD_WRITE_TAKES_VERSION = "races", "a write that loses to a tombstone takes the tombstone's strong version"
+    NEXT_PAGE_UNPINS = "races", "the claim of another page drops the pins of an unfinished page"
+    UNPINS_ALL_ROWS = "races", "an applied page drops the pins of rows that it does not contain"
+    RESET_UNPINS = "races", "a new directory drops the pins of the old directory"
+
     # Held pages.
     FORGETS_HELD_ID = "grants", "a request omits the ID of a page that was sent and then held"
     HOLDS_WITHOUT_REPEAT = "grants", "the site holds a pending page without sending it again"

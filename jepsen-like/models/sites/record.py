@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from .hub import REPLICAS, Hub
 from .mutants import Mutant
-from .states import NO_COUNT, ORDERS, TICKS, ZERO, Actor, Count, Page, Register, Write, plus
+from .states import NO_COUNT, ORDERS, TICKS, ZERO, Actor, Count, Page, Register, Row, Write, plus
 
 ATTEMPTS_MAX = 4
 
@@ -38,12 +38,14 @@ class Record(NamedTuple):
     replaced: tuple[int, ...]
     is_reset: bool
     last: dict[str, LastPage]
+    pins: dict[Row, int]  # the strong versions of deleted rows with which a request may still merge
+    pin_claims: int  # the number of claims of pages with pinned rows
 
 
 class Uploads:
     def __init__(self, hub: Hub) -> None:
         self.hub, self.checker, self.mutant = hub, hub.checker, hub.mutant
-        self.records: dict[str, Record] = defaultdict(lambda: Record(0, None, (), False, {}))
+        self.records: dict[str, Record] = defaultdict(lambda: Record(0, None, (), False, {}, {}, 0))
         # For each replica and site, the keys whose upload grant is withdrawn. New access rules reach replica 0 first.
         self.withdrawn: list[dict[str, frozenset[int]]] = [defaultdict(frozenset) for _ in REPLICAS]
 
@@ -66,23 +68,48 @@ class Uploads:
         if record.site_id is None:
             return record._replace(site_id=site_id)
         if record.is_reset:
-            return Record(record.etag, site_id, (record.site_id, *record.replaced), False, {})
+            pins = {} if self.mutant is Mutant.RESET_UNPINS else record.pins
+            replaced = record.site_id, *record.replaced
+            return Record(record.etag, site_id, replaced, False, {}, pins, record.pin_claims)
         return None
 
-    def record_page(self, read: Record, request: Request, is_applied: bool) -> Generator[None, None, Record | Reply]:
-        """Records the page as claimed or applied, with a compare-and-set on the record that was read."""
-        site, page = request.directory[0], request.page
+    def record_page(
+        self, read: Record, request: Request, versions: dict[Row, int], is_applied: bool
+    ) -> Generator[None, None, Record | Reply]:
+        """Records the page as claimed or applied, with a compare-and-set on the record that was read.
+
+        A claim pins `versions`. Both steps fail if another request has claimed pinned rows since `read`.
+        """
+        site, page, expected = request.directory[0], request.page, read.pin_claims
+        rows = {it.row for it in page.rows}
+        unchecked = Mutant.FINISHES_AFTER_OTHER_CLAIM if is_applied else Mutant.CLAIMS_AFTER_OTHER_CLAIM
         for _ in range(ATTEMPTS_MAX):
             record = self.continued_by(read, request)
             if record is None:
                 return Reply.SITE_DIVERGED
-            if record.last.get(page.keyspace) in (LastPage(page.id, True), LastPage(page.id, is_applied)):
+            before, pins, pin_claims = record.last.get(page.keyspace), record.pins, record.pin_claims
+            is_claimed = before == LastPage(page.id, False)
+            if before == LastPage(page.id, True):
                 return read
+            if pin_claims != expected and self.mutant is not unchecked:
+                return Reply.FAILED
+            if is_applied:
+                pins = {row: it for row, it in pins.items() if row not in rows}
+                if self.mutant is Mutant.UNPINS_ALL_ROWS:
+                    pins = {}
+            else:
+                if not is_claimed and self.mutant is Mutant.NEXT_PAGE_UNPINS:
+                    pins = {}
+                pins = pins | {row: max(it, pins.get(row, 0)) for row, it in versions.items()}
+                if rows & pins.keys() and not (pins == record.pins and self.mutant is Mutant.REUSES_PINS):
+                    pin_claims += 1
+                elif is_claimed:
+                    return read
             yield
             etag = self.records[site].etag
             if etag == read.etag or self.mutant is Mutant.BLIND_RECORD_WRITE:
                 last = record.last | {page.keyspace: LastPage(page.id, is_applied)}
-                self.records[site] = record._replace(etag=etag + 1, last=last)
+                self.records[site] = record._replace(etag=etag + 1, last=last, pins=pins, pin_claims=pin_claims)
                 self.checker.on_record(request.directory, page, is_applied)
                 return self.records[site]
             self.checker.seen["conflicts on a record"] += 1
@@ -108,22 +135,30 @@ class Uploads:
         if is_denied:
             return Reply.ACCESS_DENIED
         if page.rows:
+            yield
+            replicas = (replica,) if self.mutant is Mutant.EVENTUAL_VERSION else REPLICAS
+            found = {it.row: self.hub.read(it.row, replicas) for it in page.rows if page.keyspace == ORDERS}
+            self.checker.note("replica", replica, "reads the strong versions for", page)
             if self.mutant is not Mutant.NO_CLAIM:
-                claimed = yield from self.record_page(read, request, is_applied=False)
+                pins = {row: it.strong_version for row, it in found.items() if it.strong_version and not it.value}
+                if self.mutant is Mutant.NO_PINS:
+                    pins = {}
+                claimed = yield from self.record_page(read, request, pins, is_applied=False)
                 if isinstance(claimed, Reply):
                     return claimed
                 read = claimed
-            yield from self.merge_rows(request, replica)
-        finished = yield from self.record_page(read, request, is_applied=True)
+                is_applied = read.last[page.keyspace].is_applied
+                if is_applied and self.mutant not in (Mutant.MERGES_UNPINNED, Mutant.APPLIES_REPEATS):
+                    return Reply.OK
+            versions = {row: max(it.strong_version, read.pins.get(row, 0)) for row, it in found.items()}
+            yield from self.merge_rows(request, replica, found, versions)
+        finished = yield from self.record_page(read, request, {}, is_applied=True)
         return finished if isinstance(finished, Reply) else Reply.OK
 
-    def merge_rows(self, request: Request, replica: int) -> Generator[None, None, None]:
+    def merge_rows(
+        self, request: Request, replica: int, found: dict[Row, Register], versions: dict[Row, int]
+    ) -> Generator[None, None, None]:
         directory, page, _ = request
-        yield
-        replicas = (replica,) if self.mutant is Mutant.EVENTUAL_VERSION else REPLICAS
-        versions = {it.row: self.hub.strong_version(it.row, replicas) for it in page.rows}
-        read_at = self.checker.now
-        self.checker.note("replica", replica, "reads the strong versions for", page)
         for index, write in enumerate(page.rows):
             yield
             self.checker.on_merge(directory, page)
@@ -131,9 +166,15 @@ class Uploads:
                 self.checker.seen["rows merged by a late duplicate"] += 1
             if page.keyspace == ORDERS:
                 hlc = (self.checker.now * TICKS if self.mutant is Mutant.ARRIVAL_STAMPS else page.hlc) + index
-                version = 0 if self.mutant is Mutant.NO_STRONG_VERSION else versions[write.row]
+                old = found[write.row]
+                version = old.strong_version if self.mutant is Mutant.IGNORES_PINS else versions[write.row]
+                # A write that loses does not renew the tombstone, so the hub can collect it at any time.
+                loses = not old.value and (version, hlc) <= (old.strong_version, old.hlc)
+                if loses and self.mutant is not Mutant.OLD_WRITE_TAKES_VERSION:
+                    version = 0
+                if self.mutant is Mutant.NO_STRONG_VERSION:
+                    version = 0
                 self.checker.on_register(directory, page, write, hlc)
-                self.checker.on_strong_version(write, version, read_at)
                 self.hub.append(replica, write.row, Register(version, hlc, write.value))
             else:
                 self.merge_counter(self.hub.actor(directory), write, replica)
