@@ -3,6 +3,9 @@
 //! A site gives each page a random ID and stores it before it sends the page. Every request lists the IDs that the hub may have recorded, for
 //! all keyspaces. If the record has any other ID, another copy of the site's data has uploaded since, so the caller was rolled back or
 //! cloned. A site without writes sends an empty page periodically, so this also holds for an idle site.
+//!
+//! The record also *pins* the strong versions of deleted rows that a request may still merge. Without a pin, the row's version would return
+//! to 0 when its tombstone is collected, and a delayed merge with the old version would beat the site's newer writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +16,12 @@ use hansa_consistency::request::{Found, Level};
 use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::sites::PAGE_ROWS_MAX;
 
 /// A site counts as offline after it has missed about three contacts, in milliseconds.
 const OFFLINE_AFTER_MS: u64 = 90_000;
@@ -26,6 +31,17 @@ const REPLACED_MAX: usize = 16;
 
 /// How often a change is repeated if the record changes concurrently. Only repeats of one page and a reset compete.
 const ATTEMPTS_MAX: usize = 4;
+
+/// The most pins in a record: one full page, and some rows of unfinished pages. A pin takes at most 34 bytes.
+const PINS_MAX: usize = PAGE_ROWS_MAX + 2000;
+
+/// Strong versions by [`pin_key`].
+pub(super) type Pins = BTreeMap<u64, u32>;
+
+/// Identifies a row in [`Pins`]. Its position would not do, because a held row is sent again in another page.
+pub(super) fn pin_key(row: &Row) -> u64 {
+    xxh3_64(row.as_bytes())
+}
 
 /// What the hub knows about one site. Times are in Unix milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -42,6 +58,11 @@ pub(super) struct UploadRecord {
     pages: u64,
     unsent_bytes: u64,
     lag_ms: u64,
+    /// A pin stays until a page with its row is applied, even if its own page or the site's data is replaced.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pins: Pins,
+    /// The number of claims of pages with pinned rows.
+    pin_claims: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -95,6 +116,52 @@ impl UploadRecord {
             .is_some_and(|it| it.id == page.id && it.is_applied)
     }
 
+    pub(super) fn pin_claims(&self) -> u64 {
+        self.pin_claims
+    }
+
+    /// The lowest strong version with which a request may merge the row.
+    pub(super) fn pinned_version(&self, row: &Row) -> u32 {
+        self.pins.get(&pin_key(row)).copied().unwrap_or(0)
+    }
+
+    /// Fails if another request has claimed pinned rows since [`Self::pin_claims`] returned `expected`. The request that finishes a page
+    /// has therefore read the rows after every other request that can still merge them with a pinned version.
+    pub(super) fn check_pin_claims(&self, expected: u64) -> Result<(), Failure> {
+        if self.pin_claims == expected {
+            return Ok(());
+        }
+        Err(Failure::rejected(
+            Reason::Overloaded,
+            "the hub is applying another request of this site; try again",
+        ))
+    }
+
+    /// Adds a request's pins to its claim. `rows` has every register of the page, with version 0 if the request does not need to pin it.
+    pub(super) fn with_pins(mut self, rows: &Pins) -> Result<UploadRecord, Failure> {
+        for (key, version) in rows.iter().filter(|it| *it.1 > 0) {
+            let pinned = self.pins.entry(*key).or_default();
+            *pinned = (*pinned).max(*version);
+        }
+        if self.pins.len() > PINS_MAX {
+            return Err(Failure::rejected(
+                Reason::Overloaded,
+                "the site's unfinished pages write too many rows that the hub has deleted; try again after the hub has collected their \
+                 tombstones",
+            ));
+        }
+        if self.pins.keys().any(|it| rows.contains_key(it)) {
+            self.pin_claims += 1;
+        }
+        Ok(self)
+    }
+
+    /// Drops the pins of the rows of an applied page.
+    pub(super) fn without_pins(mut self, rows: &Pins) -> UploadRecord {
+        self.pins.retain(|key, _| !rows.contains_key(key));
+        self
+    }
+
     /// Returns the record after the claimed page is applied, or `None` if that is already recorded.
     pub(super) fn after_applying(
         mut self,
@@ -142,6 +209,8 @@ impl UploadRecord {
                 return Ok(UploadRecord {
                     site_id: Some(request.site_id),
                     replaced: replaced.take(REPLACED_MAX).collect(),
+                    pins: self.pins.clone(),
+                    pin_claims: self.pin_claims,
                     ..UploadRecord::default()
                 });
             }
@@ -315,6 +384,56 @@ mod tests {
         assert_eq!(send(record, 9, ("", 6), &[("", &[6])]), "SITE_DIVERGED");
         *record = record.reset().unwrap();
         assert_eq!(send(record, 7, ("", 4), &[("", &[2, 4])]), "SITE_DIVERGED");
+    }
+
+    #[test]
+    fn pins_leave_the_record_unchanged_for_a_page_without_pinned_rows() {
+        let record = UploadRecord::default().with_pins(&Pins::from([(1, 3)]));
+        let record = record.unwrap();
+        let next = record.clone().with_pins(&Pins::from([(2, 0)]));
+        assert_eq!(next.unwrap(), record);
+    }
+
+    #[test]
+    fn pins_keep_the_highest_version_and_only_the_last_claim_can_finish() {
+        let row = row("a").unwrap();
+        let rows = |version: u32| Pins::from([(pin_key(&row), version)]);
+        let mut record = UploadRecord::default().with_pins(&rows(3)).unwrap();
+        for (read, pinned) in [(0, 3), (2, 3), (3, 3), (4, 4)] {
+            let before = record.pin_claims();
+            record = record.with_pins(&rows(read)).unwrap();
+            assert_eq!(record.pinned_version(&row), pinned);
+            let failure = record.check_pin_claims(before).unwrap_err();
+            assert!(failure.has_reason(Reason::Overloaded));
+            assert!(record.check_pin_claims(record.pin_claims()).is_ok());
+        }
+        assert_eq!(record.without_pins(&rows(0)).pinned_version(&row), 0);
+    }
+
+    #[test]
+    fn pins_outlast_other_pages_and_a_reset() {
+        let pins = Pins::from([(1, 3)]);
+        let mut record = UploadRecord::default();
+        assert_eq!(send(&mut record, 7, ("a", 1), &[("a", &[1])]), "new");
+        record = record.with_pins(&pins).unwrap();
+        assert_eq!(send(&mut record, 7, ("a", 2), &[("a", &[1, 2])]), "new");
+        record = record.without_pins(&Pins::from([(2, 0)])).reset().unwrap();
+        assert_eq!(send(&mut record, 8, ("", 5), &[("", &[5])]), "new");
+        assert_eq!((record.pins, record.pin_claims), (pins, 1));
+    }
+
+    #[test]
+    fn pins_are_limited_to_less_than_half_of_a_value() {
+        let pins: Pins = (0..PINS_MAX as u64)
+            .map(|it| (u64::MAX - it, u32::MAX))
+            .collect();
+        let record = UploadRecord::default().with_pins(&pins).unwrap();
+        let json = serde_json::to_vec(&record).unwrap();
+        assert!(json.len() < hansa_consistency::limits::VALUE_BYTES_MAX / 2);
+        let decoded: UploadRecord = serde_json::from_slice(&json).unwrap();
+        assert_eq!(decoded, record);
+        let failure = record.with_pins(&Pins::from([(1, 1)])).unwrap_err();
+        assert!(failure.has_reason(Reason::Overloaded));
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! `Sites.Upload`: applies a page of a site's writes.
 //!
-//! The hub checks the whole page, claims the site's next position for it, merges its rows, and records that it is applied. The claim keeps two
-//! copies of a site from both merging a page. If the hub fails after the claim, the site sends the page again. The rows then merge into the
-//! same versions, because the hub builds them from the page's timestamp and the rows' positions.
+//! The hub checks the whole page, reads its registers, claims the site's next position for it, merges its rows, and records that it is applied.
+//! The claim keeps two copies of a site from both merging a page, and pins the strong versions of deleted rows (`record.rs`). If the hub fails
+//! after the claim, the site sends the page again. The rows then merge into the same versions, because the hub builds them from the page's
+//! timestamp and the rows' positions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,14 +16,14 @@ use hansa_consistency::key::{ClusterId, Row};
 use hansa_consistency::limits::{
     ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, CLOCK_AHEAD_MAX_MS, VALUE_BYTES_MAX,
 };
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::{Keyspace, ValueType};
 use hansa_consistency::unstable::site::SiteWriter;
 use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_proto::v1;
 use hansa_proto::v1::site_row::Content;
 
-use super::record::UploadRecord;
+use super::record::{Pins, UploadRecord, pin_key};
 use crate::access::Asker;
 use crate::access::grant::Verb;
 use crate::driver::plain;
@@ -46,6 +47,45 @@ struct Group {
 enum Write {
     Register(Hlc, Option<Bytes>),
     Counter((u64, u64)),
+}
+
+/// The version of a register at the hub. The default is that of a row without a stored state.
+#[derive(Clone, Copy, Default)]
+struct HubVersion {
+    strong_version: u32,
+    hlc: Hlc,
+    /// Whether the row is deleted or expired. The hub can collect such a row at any time. It keeps any other row for much longer than
+    /// [`APPLY_WITHIN`], because a tombstone's minimum age counts from the delete or the expiry.
+    is_absent: bool,
+}
+
+impl HubVersion {
+    /// Decodes the start of a register's etag (`Stamp::ordered_bytes`).
+    fn new(found: &Found, etag: &[u8]) -> HubVersion {
+        let hlc = etag.get(4..).and_then(|it| it.first_chunk::<8>());
+        HubVersion {
+            strong_version: etag.first_chunk().map_or(0, |it| u32::from_be_bytes(*it)),
+            hlc: Hlc(hlc.map_or(0, |it| u64::from_be_bytes(*it))),
+            is_absent: matches!(found, Found::Nothing),
+        }
+    }
+
+    /// The strong version that the claim must pin, or 0.
+    fn pin(self) -> u32 {
+        if self.is_absent {
+            self.strong_version
+        } else {
+            0
+        }
+    }
+
+    /// The strong version of an uploaded write with this timestamp.
+    fn for_write(self, pinned: u32, hlc: Hlc) -> u32 {
+        let version = self.strong_version.max(pinned);
+        // A write that loses does not delay the tombstone's collection. With a version above 0, it could then beat newer writes.
+        let loses = self.is_absent && (version, hlc) <= (self.strong_version, self.hlc);
+        if loses { 0 } else { version }
+    }
 }
 
 impl Edge {
@@ -98,18 +138,47 @@ impl Edge {
             return Ok(());
         }
         let groups = self.checked_groups(user, page)?;
+        let versions = self
+            .read_versions(&groups, deadline)
+            .await
+            .map_err(partly_applied)?;
+        let mut rows = Pins::new();
+        for (row, version) in &versions {
+            let pin = rows.entry(pin_key(row)).or_default();
+            *pin = version.pin().max(*pin);
+        }
+        // The record with this page as the last one, or `None` if another request has finished the page.
+        let unfinished =
+            |record: &UploadRecord, pin_claims: u64| -> Result<Option<UploadRecord>, Failure> {
+                let claimed = claim(record)?.unwrap_or_else(|| record.clone());
+                if claimed.has_applied(page) {
+                    return Ok(None);
+                }
+                claimed.check_pin_claims(pin_claims)?;
+                Ok(Some(claimed))
+            };
         if !groups.is_empty() {
+            let pin_claims = read.0.pin_claims();
+            let claim_and_pin = |record: &UploadRecord| {
+                let next = unfinished(record, pin_claims)?.map(|it| it.with_pins(&rows));
+                Ok(next.transpose()?.filter(|it| it != record))
+            };
             read = self
-                .change_upload_record(name, read, deadline, claim)
+                .change_upload_record(name, read, deadline, claim_and_pin)
                 .await?;
+            if read.0.has_applied(page) {
+                return Ok(());
+            }
             let writer = SiteWriter::new(name, request.site_id, page.instance);
-            self.merge_groups(writer, groups, deadline)
+            self.merge_groups(writer, groups, &versions, &read.0, deadline)
                 .await
                 .map_err(partly_applied)?;
         }
+        let pin_claims = read.0.pin_claims();
         let finish = |record: &UploadRecord| {
-            let claimed = claim(record)?.unwrap_or_else(|| record.clone());
-            Ok(claimed.after_applying(request, page, self.driver.now().wall_ms))
+            let now_ms = self.driver.now().wall_ms;
+            let next = unfinished(record, pin_claims)?.map(|it| it.without_pins(&rows));
+            Ok(next.and_then(|it| it.after_applying(request, page, now_ms)))
         };
         self.change_upload_record(name, read, deadline, finish)
             .await
@@ -181,19 +250,18 @@ impl Edge {
         Ok(groups)
     }
 
-    /// Merges each group in one log entry. The merges start in the site's order.
-    async fn merge_groups(
+    /// Reads the hub's version of every register in the groups.
+    async fn read_versions(
         &self,
-        writer: SiteWriter,
-        groups: Vec<Group>,
+        groups: &[Group],
         deadline: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<BTreeMap<Row, HubVersion>, Failure> {
         // The read is strong, because a write with the strong version of a lagging replica would lose to older writes, even the site's own.
-        let etag_of = |row: Row| async move {
+        let version_of = |row: Row| async move {
             let read = plain(Command::Get(row.clone()), Level::Strong, 0, deadline);
             Ok::<_, Failure>(match self.ask(read).await?.answer {
-                Answer::Read { etag, .. } => (row, etag),
-                _ => (row, Bytes::new()),
+                Answer::Read { found, etag, .. } => (row, HubVersion::new(&found, &etag)),
+                _ => (row, HubVersion::default()),
             })
         };
         let writes = groups.iter().flat_map(|it| &it.writes);
@@ -201,20 +269,33 @@ impl Edge {
             .filter(|it| matches!(it.1, Write::Register(..)))
             .map(|it| it.0.clone())
             .collect();
-        let etags: BTreeMap<Row, Bytes> = stream::iter(registers)
-            .map(etag_of)
+        stream::iter(registers)
+            .map(version_of)
             .buffer_unordered(ROWS_AT_ONCE)
             .try_collect()
-            .await?;
+            .await
+    }
+
+    /// Merges each group in one log entry. The merges start in the site's order. `record` is the result of the request's claim.
+    async fn merge_groups(
+        &self,
+        writer: SiteWriter,
+        groups: Vec<Group>,
+        versions: &BTreeMap<Row, HubVersion>,
+        record: &UploadRecord,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
         // Present the rows as another cluster's. The core would drop an old register of its own cluster if tombstones were collected since.
-        let (cluster, etags) = (ClusterId(!self.names().cluster().0), &etags);
+        let cluster = ClusterId(!self.names().cluster().0);
         let merge = |group: Group| async move {
             let (first, mut merges) = (group.writes[0].0.clone(), Vec::new());
             for (row, write) in group.writes {
                 let state = match write {
                     Write::Counter(totals) => writer.counter(totals),
                     Write::Register(hlc, value) => {
-                        writer.register(&etags[&row], hlc, value, group.policy.ttl)
+                        // The writer reads only the strong version, which is the start of an etag.
+                        let version = versions[&row].for_write(record.pinned_version(&row), hlc);
+                        writer.register(&version.to_be_bytes(), hlc, value, group.policy.ttl)
                     }
                 };
                 merges.push(Command::Merge(row, cluster, state));
@@ -227,5 +308,51 @@ impl Edge {
             .buffered(ROWS_AT_ONCE)
             .try_collect()
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_consistency::key::NodeId;
+    use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
+
+    use super::*;
+
+    /// A row with strong version 3 and timestamp 100.
+    fn read(found: &Found) -> HubVersion {
+        let origin = Origin {
+            node: NodeId(1),
+            incarnation: 1,
+        };
+        let stamp = Stamp {
+            strong_version: 3,
+            hlc: Hlc(100),
+            tag: Tag::Entry(Dot { origin, seq: 1 }),
+        };
+        HubVersion::new(found, &stamp.ordered_bytes())
+    }
+
+    #[test]
+    fn upload_pins_only_absent_rows_with_a_strong_version() {
+        assert_eq!(read(&Found::Nothing).pin(), 3);
+        assert_eq!(read(&Found::Value(Bytes::new())).pin(), 0);
+        assert_eq!(HubVersion::new(&Found::Nothing, &[]).pin(), 0);
+    }
+
+    #[test]
+    fn upload_takes_the_higher_of_the_read_and_the_pinned_version() {
+        let live = read(&Found::Value(Bytes::new()));
+        assert_eq!(live.for_write(0, Hlc(99)), 3);
+        assert_eq!(live.for_write(4, Hlc(99)), 4);
+        let collected = HubVersion::new(&Found::Nothing, &[]);
+        assert_eq!(collected.for_write(3, Hlc(99)), 3);
+    }
+
+    #[test]
+    fn upload_takes_version_zero_if_it_loses_to_a_tombstone() {
+        let deleted = read(&Found::Nothing);
+        assert_eq!(deleted.for_write(3, Hlc(100)), 0);
+        assert_eq!(deleted.for_write(3, Hlc(101)), 3);
+        assert_eq!(deleted.for_write(4, Hlc(99)), 4);
     }
 }
