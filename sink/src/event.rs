@@ -123,6 +123,13 @@ pub(crate) fn attributes(keyspace: &str, change: &Change) -> Vec<(&'static str, 
     all.extend(field(change).map(|it| ("field", json!(text(&it)))));
     all.extend(change.element.iter().map(|it| ("element", json!(text(it)))));
     all.extend(change.expires_at.map(|it| ("expires", json!(time(it)))));
+    // CloudEvents does not allow an underscore in the name of an attribute.
+    all.extend(
+        change
+            .transaction_id
+            .iter()
+            .map(|it| ("transactionid", json!(it))),
+    );
     all.extend(change.withheld.then_some(("withheld", Json::Bool(true))));
     all
 }

@@ -8,7 +8,7 @@
 //!
 //! * Memory does not depend on the size of the keyspace. Changes are sorted in temporary files, and rows are sent in batches. Only
 //!   the copy of the keys of data subjects holds more: one of their shards.
-//! * A restore checks all files that it needs before it writes the first row.
+//! * A restore checks all files that it needs, and the transactions in them, before it writes the first row.
 //! * A restore records its time and its files in the target keyspace before it writes the first row, so a keyspace never mixes two states.
 //! * Sending a row again is harmless, so a command can be killed at any moment.
 //! * Values that are encrypted per subject are never decrypted here. The nodes leave out those of erased subjects.
@@ -16,7 +16,7 @@
 //! # Reading order
 //!
 //! 1. `time.rs` and `source.rs`: the arguments, and the keyspaces that they select. `latest.rs` guards against an empty state.
-//! 2. `history.rs`: the past states of rows. `spool.rs` sorts their changes.
+//! 2. `history.rs`: the past states of rows. `spool.rs` sorts their changes, and `transactions.rs` detects partial transactions.
 //! 3. This file and `job.rs`: the steps of a restore. `target.rs` creates the keyspace, `keys.rs` copies the keys of subjects, `record.rs`
 //!    stores the progress, `basis.rs` fixes the files, and `copy.rs` writes the rows.
 //! 4. `cluster.rs`: the restore of a whole cluster. `topology.rs` prints the topology file for it.
@@ -38,6 +38,7 @@ mod spool;
 mod target;
 mod time;
 mod topology;
+mod transactions;
 mod undo;
 
 use anyhow::{Context as _, ensure};
@@ -145,12 +146,10 @@ async fn find_jobs(
             let (time, backup) = (at.resolve(now_ms())?, &options.source.backup);
             let needs_keys = options.keys.uses_saved_keys(archive.catalog(), nodes);
             let time_ms = backup.reach(archive, &names, time, needs_keys).await?;
-            if time.is_none() {
-                for name in &names {
-                    latest::check_gap(archive.catalog(), name, time_ms)?;
-                }
+            match time {
+                Some(_) => time_ms,
+                None => backup.latest(archive, &names, time_ms).await?,
             }
-            time_ms
         }
     };
     eprintln!("restoring `{}` to {}", names[0], describe(time_ms));
@@ -231,7 +230,7 @@ async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)
     }
     options.keys.check(archive.catalog(), &jobs, &nodes)?;
     for job in &mut jobs {
-        job.check_files(&archive).await?;
+        job.check_files(&options.source.backup, &archive).await?;
     }
     let provided = options.keys.provide(&archive, &jobs, connection, &nodes);
     provided.await?;

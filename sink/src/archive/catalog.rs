@@ -109,9 +109,13 @@ pub(crate) struct Chain {
     /// The writes that the segments lack, and that only later full backups contain. Oldest first.
     #[serde(default)]
     pub(crate) holes: Vec<Hole>,
-    /// A strong write can be logged late. No change is this far or further before the `through_ms` of an earlier segment.
+    /// A strong write can be logged late, and a transaction counts at its start. No change is this far or further before the `through_ms` of
+    /// an earlier segment.
     #[serde(default)]
     pub(crate) late_ms: u64,
+    /// The start of the latest transaction in the chain's changes, or 0 if there was none.
+    #[serde(default)]
+    pub(crate) last_transaction_ms: u64,
     /// An earlier position that every region should have, and the position that will replace it. See `archive/anchor.rs`.
     #[serde(default)]
     pub(crate) anchor: Option<Anchor>,
@@ -181,6 +185,9 @@ pub(crate) struct LostWrites {
     /// 0 if it is unknown.
     pub(crate) from_ms: u64,
     pub(crate) to_ms: u64,
+    /// The full backups with a lower ID began before the loss was reported. 0 in a catalog of format 1.
+    #[serde(default)]
+    pub(crate) outdated_before: u64,
 }
 
 /// The times after `from_ms` and before `to_ms`, which cannot be restored.

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hansa_backup::encryption::Key;
-use hansa_client::admin::ReadLogReply;
+use hansa_client::admin::{LostWrites, ReadLogReply};
 use object_store::path::Path;
 use tokio::time::Instant;
 
 use super::Job;
 use super::cluster::{Cluster, LogError};
 use super::destination::is_temporary;
-use crate::archive::catalog::LostWrites;
 use crate::archive::coverage::{Missing, RegionTimes};
 use crate::archive::segment::{self, SEGMENT_BYTES};
 
@@ -33,6 +32,8 @@ pub(super) struct Batch {
     pub(super) regions: RegionTimes,
     /// The earliest time of the changes, if the nodes report it.
     pub(super) earliest_ms: Option<u64>,
+    /// The start of the latest transaction in the changes, or 0.
+    pub(super) last_transaction_ms: u64,
     /// The number of changes in the segment. No segment was written if this is 0.
     pub(super) changes: usize,
     /// Whether the stream may have more changes already.
@@ -145,13 +146,8 @@ pub(super) async fn copy<C: Cluster>(
         batch.cursor = reply.cursor;
         batch.through_ms = batch.through_ms.max(reply.through_ms);
         batch.waits_for = reply.waits_for;
-        for lost in reply.lost {
-            batch.lost.push(LostWrites {
-                region: lost.region,
-                from_ms: lost.from_ms,
-                to_ms: lost.to_ms,
-            });
-        }
+        batch.lost.extend(reply.lost);
+        batch.last_transaction_ms = batch.last_transaction_ms.max(reply.last_transaction_ms);
         if let Some(page) = reply.changes.filter(|it| it.rows > 0) {
             batch.changes += page.rows as usize;
             bytes += page.page.len();

@@ -28,6 +28,7 @@ use super::identity::{Identity, UNRECOGNIZED, record_nodes};
 use super::keys::PassReport;
 use super::lease::Lease;
 use super::{Job, Selection, retention};
+use crate::archive::catalog::LostWrites;
 use crate::archive::coverage::{Missing, RegionTimes};
 use crate::archive::settings::{Kind, Version};
 use crate::archive::timeline::Clocks;
@@ -450,6 +451,7 @@ impl<C: Cluster> Writer<C> {
         self.has_news |= self.has_quorum || chain.cursor != batch.cursor;
         chain.cursor = batch.cursor;
         chain.advance(batch.through_ms, &batch.regions, batch.earliest_ms);
+        chain.last_transaction_ms = chain.last_transaction_ms.max(batch.last_transaction_ms);
         if batch.changes > 0 {
             chain.add_segment(catalog.term);
             self.job.health.delivered(batch.changes);
@@ -462,6 +464,12 @@ impl<C: Cluster> Writer<C> {
             chain.add_hole(skipped, catalog.next_id);
         }
         for lost in batch.lost {
+            let lost = LostWrites {
+                region: lost.region,
+                from_ms: lost.from_ms,
+                to_ms: lost.to_ms,
+                outdated_before: catalog.next_id,
+            };
             self.job.health.log(&format!(
                 "keyspace `{}`: {lost}: taking a full backup",
                 keyspace.name

@@ -19,6 +19,9 @@ pub(super) const POSITION: &str = "position";
 /// The partition column: the day in UTC on which a change was written.
 pub(super) const DAY: &str = "day";
 
+/// The only optional column, because the tables of version 0.2.0 lack it.
+pub(super) const TRANSACTION_ID: &str = "transaction_id";
+
 pub(super) const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// The last millisecond of the year 9999. Statistics and most readers cannot represent later times.
@@ -82,6 +85,10 @@ const COLUMNS: &[(&str, Cell)] = &[
     ("region", Cell::Text(|it| Some(it.change.region.clone()))),
     ("etag", Cell::Text(|it| Some(it.change.etag.to_string()))),
     ("current", Cell::Flag(|it| Some(it.change.current))),
+    (
+        TRANSACTION_ID,
+        Cell::Text(|it| it.change.transaction_id.clone()),
+    ),
 ];
 
 impl Cell {

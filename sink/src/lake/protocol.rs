@@ -47,7 +47,10 @@ fn check_schema(snapshot: &Snapshot) -> anyhow::Result<()> {
     const ADVICE: &str = "so the sink did not commit: undo the change to the schema, or set `to` \
                           to a new location";
     let (actual, expected) = (snapshot.schema(), columns::schema()?);
-    for field in expected.fields() {
+    for field in expected
+        .fields()
+        .filter(|it| it.name != columns::TRANSACTION_ID)
+    {
         let found = actual.field(&field.name);
         ensure!(
             found.is_some_and(|it| it.data_type == field.data_type),

@@ -251,6 +251,10 @@ impl Table {
         let schema = Schema::try_from_kernel(context.logical_data_schema().as_ref())?;
         let arrays = schema.fields().iter().map(|field| {
             let array = rows.column_by_name(field.name()).cloned();
+            // A user may have added a column with the name of the optional column, but of another type.
+            let array = array.filter(|it| {
+                field.name() != columns::TRANSACTION_ID || it.data_type() == field.data_type()
+            });
             array.unwrap_or_else(|| new_null_array(field.data_type(), rows.num_rows()))
         });
         let arrays = arrays.collect();

@@ -205,6 +205,19 @@ async fn table_follows_its_protocol_and_schema() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn table_continues_without_the_transaction_column() {
+    let mut fixture = Fixture::new(1);
+    let created = fs::read_to_string(fixture.commit(0)).unwrap();
+    assert!(created.contains(columns::TRANSACTION_ID));
+    fs::write(
+        fixture.commit(0),
+        created.replace(columns::TRANSACTION_ID, "note"),
+    )
+    .unwrap();
+    assert!(fixture.append().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn table_detects_overwritten_commits_and_its_deletion() {
     let foreign = r#"{"commitInfo":{"operation":"WRITE"}}"#;
     let mut fixture = Fixture::new(2);

@@ -22,8 +22,8 @@ use super::job::Job;
 use super::keys::KeyOptions;
 use super::record::{Record, RecordStore};
 use super::source::{ArchiveOptions, check_location};
+use super::target;
 use super::time::{TimeArgument, describe, now_ms};
-use super::{latest, target};
 use crate::archive::Archive;
 use crate::archive::settings::Kind;
 use crate::clock::format_time;
@@ -118,10 +118,7 @@ async fn choose_time(
     let topology = archive.topology_at(time_ms).await?;
     let mut names = selector.required(archive.catalog(), &topology);
     if requested.is_none() {
-        for name in &names {
-            latest::check_gap(archive.catalog(), name, time_ms)?;
-        }
-        return Ok(time_ms);
+        return options.backup.latest(archive, &names, time_ms).await;
     }
     // The selection reports a keyspace that has no restorable time.
     names.retain(|it| !selector.ranges(archive.catalog(), it).is_empty());
@@ -218,7 +215,7 @@ async fn make_plan(
         false => Rules::prepare(archive, time_ms, &topology, nodes).await?,
     };
     for job in &mut jobs {
-        job.check_files(archive).await?;
+        job.check_files(&options.backup, archive).await?;
     }
     Ok(Plan {
         time_ms,

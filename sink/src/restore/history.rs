@@ -4,7 +4,7 @@
 //! shards of the full backup, which are already sorted.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;

@@ -8,6 +8,7 @@ use super::copy::copy_rows;
 use super::progress::row_count;
 use super::record::{Counts, Goal, Record, RecordStore};
 use super::source::ArchiveOptions;
+use super::transactions::Findings;
 use crate::archive::{Archive, RestorePoint};
 use crate::clock::format_time;
 use crate::nodes::Nodes;
@@ -48,6 +49,7 @@ impl Job {
                 counts: Counts::default(),
                 is_complete: false,
                 basis: None,
+                is_partial: false,
             },
         };
         let basis = record.basis.get_or_insert(Basis::of(archive, &point));
@@ -66,12 +68,20 @@ impl Job {
         })
     }
 
-    /// Checks the files of a new restore, and chooses a full backup that is intact.
-    pub(super) async fn check_files(&mut self, archive: &Archive) -> anyhow::Result<()> {
+    /// Checks the files and transactions of a new restore, and chooses a full backup that is intact.
+    pub(super) async fn check_files(
+        &mut self,
+        options: &ArchiveOptions,
+        archive: &Archive,
+    ) -> anyhow::Result<()> {
         if !self.is_resumed {
             eprintln!("{}: checking the backup's files", self.source.name);
             archive.check(&mut self.point).await?;
             self.record.basis = Some(Basis::of(archive, &self.point));
+            let (point, temporary) = (&self.point, options.temporary_directory());
+            let findings = Findings::of(archive, point, point.time_ms, &temporary).await?;
+            findings.report(options.allow_partial)?;
+            self.record.is_partial = !findings.problems.is_empty();
         }
         Ok(())
     }
@@ -114,6 +124,9 @@ impl Job {
         }
         for missing in self.record.basis.iter().flat_map(|it| &it.missing) {
             println!("  incomplete: {missing}");
+        }
+        if self.record.is_partial {
+            println!("  incomplete: some transactions may be partial");
         }
         if was_complete {
             println!(

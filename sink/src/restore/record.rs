@@ -38,6 +38,9 @@ pub(super) struct Record {
     /// `None` in a record of version 0.2.0.
     #[serde(default)]
     pub(super) basis: Option<Basis>,
+    /// Whether the user has accepted partial transactions that the files have or may have.
+    #[serde(default)]
+    pub(super) is_partial: bool,
 }
 
 impl Record {

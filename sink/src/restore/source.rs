@@ -11,6 +11,7 @@ use hansa_backup::selection::is_readable_from;
 use hansa_client::admin::KeyspaceInfo;
 use tokio::time::{Instant, sleep};
 
+use super::{latest, transactions};
 use crate::archive::settings::keep_restriction;
 use crate::archive::{Archive, ArchiveLocation, RestorePoint};
 use crate::clock::format_time;
@@ -50,6 +51,9 @@ pub(super) struct ArchiveOptions {
     /// Sort the changes in this directory, which needs room for all changes since the full backup [default: $TMPDIR, or /var/tmp]
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
+    /// Continue even if the backup may have only part of a transaction
+    #[arg(long)]
+    pub(super) allow_partial: bool,
     #[command(flatten)]
     pub(super) connection: ConnectionOptions,
 }
@@ -89,6 +93,22 @@ impl ArchiveOptions {
     pub(super) async fn open(&self) -> anyhow::Result<Archive> {
         let archive = Archive::open(&self.archive).await?;
         archive.unlock(self.decrypt_with.as_ref())
+    }
+
+    /// The time that `latest` means in a restore of these keyspaces, whose newest restorable time is `newest_ms`.
+    pub(super) async fn latest(
+        &self,
+        archive: &Archive,
+        keyspaces: &[String],
+        newest_ms: u64,
+    ) -> anyhow::Result<u64> {
+        for name in keyspaces {
+            latest::check_gap(archive.catalog(), name, newest_ms)?;
+        }
+        if self.allow_partial {
+            return Ok(newest_ms);
+        }
+        transactions::latest_whole(archive, keyspaces, newest_ms, &self.temporary_directory()).await
     }
 
     /// Returns the time, which is the newest restorable time for `None`. If the backup of one of the keyspaces has almost reached the

@@ -23,6 +23,7 @@ use super::progress::{Progress, row_count};
 use super::source::{SourceOptions, check_location, keeps_residency, newest_settings};
 use super::spool::{Sorted, Spool};
 use super::time::{TimeArgument, describe, now_ms};
+use super::transactions::Findings;
 use crate::archive::{Archive, RestorePoint};
 use crate::clock::format_time;
 use crate::nodes::Nodes;
@@ -354,6 +355,25 @@ impl Window {
         Ok(writes)
     }
 
+    /// Ignores the key prefix, because a missing row has no key to compare.
+    async fn check_transactions(
+        &self,
+        archive: &Archive,
+        options: &UndoOptions,
+    ) -> anyhow::Result<()> {
+        let backup = &options.source.backup;
+        let temporary = backup.temporary_directory();
+        let findings = Findings::of(archive, &self.point, self.to_ms, &temporary).await?;
+        if findings.has_transaction_after(self.point.time_ms) {
+            eprintln!(
+                "warning: transactions wrote to `{}` in the window; an undo can split a transaction, because it leaves alone the rows \
+                 that were written later, are outside --key-prefix or are in other keyspaces",
+                self.keyspace
+            );
+        }
+        findings.report(backup.allow_partial || options.dry_run)
+    }
+
     /// Finds the writes that the archive does not have yet.
     async fn compare(
         &self,
@@ -482,6 +502,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
             let keyspace = &window.keyspace;
             writeln!(stdout(), "  incomplete: in `{keyspace}`, {missing}")?;
         }
+        window.check_transactions(&archive, options).await?;
     }
     Ok((plan, work))
 }

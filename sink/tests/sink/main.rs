@@ -19,6 +19,7 @@ mod rebuild;
 mod receiver;
 mod refusals;
 mod restore;
+mod transactions;
 mod webhook;
 mod weed;
 mod world;

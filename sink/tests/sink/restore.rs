@@ -86,7 +86,7 @@ fn command(world: &World, arguments: &str) -> Command {
 }
 
 /// Runs the commands concurrently. Each must exit with the code and print its words.
-fn check_all(world: &World, code: i32, cases: &[(String, &str)]) {
+pub(crate) fn check_all(world: &World, code: i32, cases: &[(String, &str)]) {
     let start = |(arguments, _): &(String, &str)| command(world, arguments).spawn().unwrap();
     let children: Vec<_> = cases.iter().map(start).collect();
     for (child, (arguments, words)) in children.into_iter().zip(cases) {
@@ -99,7 +99,7 @@ fn check_all(world: &World, code: i32, cases: &[(String, &str)]) {
     }
 }
 
-fn check(world: &World, code: i32, arguments: String, words: &str) {
+pub(crate) fn check(world: &World, code: i32, arguments: String, words: &str) {
     check_all(world, code, &[(arguments, words)]);
 }
 
@@ -122,7 +122,7 @@ async fn until_rows(world: &World, arguments: &str, expected: &[String]) {
 }
 
 /// Starts a backup into the folder `archive`, and waits until each keyspace can be restored.
-async fn back_up(world: &World, keyspaces: &[&str], settings: &str) -> Running {
+pub(crate) async fn back_up(world: &World, keyspaces: &[&str], settings: &str) -> Running {
     let to = world.folder.path().join("archive");
     let backup = world.run(&format!(
         "[[backup]]\nname = \"main\"\nto = \"file://{}\"\nkeyspaces = {keyspaces:?}\nevery = \"1s\"\n{settings}",

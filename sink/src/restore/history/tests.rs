@@ -21,7 +21,7 @@ use crate::archive::{Catalog, Chain, Full, layout, segment};
 use crate::restore::basis::Basis;
 
 const CLUSTER: ClusterId = ClusterId(7);
-const KEYSPACE: &str = "data";
+pub(crate) const KEYSPACE: &str = "data";
 
 const ORIGIN: Origin = Origin {
     node: NodeId(1),
@@ -33,10 +33,10 @@ const STARTED_MS: u64 = 5000;
 const COMPLETE_MS: u64 = 6000;
 
 /// The time of the newest region at the start of the full backup.
-const PASSED_MS: u64 = 5500;
+pub(crate) const PASSED_MS: u64 = 5500;
 
 /// The time of a write that follows the collection of earlier tombstones, and the newest restorable time.
-const LATE_MS: u64 = 900_000;
+pub(crate) const LATE_MS: u64 = 900_000;
 
 fn name(key: &'static str) -> RowParts {
     RowParts {
@@ -62,7 +62,7 @@ fn stamp(strong_version: u32, ms: u64) -> Stamp {
 }
 
 /// An eventual write to a row without a strong version.
-fn put(ms: u64) -> State {
+pub(crate) fn put(ms: u64) -> State {
     State::register(stamp(0, ms), Some("value".into()))
 }
 
@@ -88,14 +88,22 @@ fn removed(version: u32) -> State {
     State::Element(strong_add(version, 0).remove_observed())
 }
 
-fn change(key: &'static str, state: State, logged_ms: u64, forgotten_ms: u64) -> LoggedChange {
+pub(crate) fn change(
+    key: &'static str,
+    state: State,
+    logged_ms: u64,
+    forgotten_ms: u64,
+) -> LoggedChange {
     // The timestamp is not the first one of its millisecond.
     let logged = Hlc(Hlc::from_ms(logged_ms).0 + 1);
     LoggedChange::new(name(key), state, logged, Hlc::from_ms(forgotten_ms))
 }
 
 /// Builds an archive with one shard. The rows of the full backup must be sorted. Each change gets its own segment.
-async fn build(saved: Vec<(&'static str, State)>, changes: Vec<LoggedChange>) -> Archive {
+pub(crate) async fn build(
+    saved: Vec<(&'static str, State)>,
+    changes: Vec<LoggedChange>,
+) -> Archive {
     let objects: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let (mut catalog, mut chain) = (Catalog::new("home".to_owned(), None), Chain::new(1));
     chain.define(&KeyspaceInfo {
@@ -133,6 +141,9 @@ async fn build(saved: Vec<(&'static str, State)>, changes: Vec<LoggedChange>) ->
             change.logged.ms(),
         );
         chain.advance(through_ms, &BTreeMap::new(), Some(through_ms));
+        if change.transaction.is_some() {
+            chain.last_transaction_ms = chain.last_transaction_ms.max(through_ms);
+        }
         let pages = vec![hansa_backup::log::page(CLUSTER, vec![change])];
         let file = segment::encode(catalog.id, &path, &Key::default(), through_ms, pages).unwrap();
         objects.put(&path, file.into()).await.unwrap();
@@ -160,7 +171,7 @@ async fn open<'a>(archive: &Archive, point: &'a RestorePoint, until_ms: u64) -> 
 }
 
 /// All rows at a time, in the order in which a restore writes them.
-async fn rows_at(archive: &Archive, time_ms: u64) -> Vec<(Bytes, State)> {
+pub(crate) async fn rows_at(archive: &Archive, time_ms: u64) -> Vec<(Bytes, State)> {
     rows_of(archive, &archive.point(KEYSPACE, time_ms).unwrap()).await
 }
 

@@ -196,7 +196,7 @@ impl Loss {
                 "* keyspaces whose data or encryption keys exist only on the lost nodes: {names}\n"
             );
         }
-        text
+        text + "The surviving data is not a snapshot, so the latest transactions may be partial.\n"
     }
 
     fn json(&self) -> Json {

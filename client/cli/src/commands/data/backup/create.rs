@@ -405,7 +405,8 @@ fn print(output: Output, directory: &Path, manifest: &Manifest, kept: u64) -> Re
     output.value(
         format!(
             "saved cluster {id} to {directory}: {shards} shards{earlier}, {rows} rows, {size}\n\
-             {holds}\n"
+             {holds}\n\
+             the backup is not a snapshot, so transactions that ran during it may be partial\n"
         )
         .as_bytes(),
     )
