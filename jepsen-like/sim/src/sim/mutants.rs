@@ -307,7 +307,19 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::ProgressIgnoresWriters
         | Mutant::ProgressNotByKeyspace => Some(Focus::Outages),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
-        Mutant::WriteIgnoresIntent | Mutant::ReadIgnoresIntent => Some(Focus::Transactions),
+        Mutant::WriteIgnoresIntent
+        | Mutant::CheckDoesNotLock
+        | Mutant::VersionNotReserved
+        | Mutant::InspectDoesNotFence
+        | Mutant::ReplyBeforePublish
+        | Mutant::CommitWithoutRecord
+        | Mutant::UnknownCountsAsRejected
+        | Mutant::RecoveryAlwaysAborts
+        | Mutant::ReadsNotValidated
+        | Mutant::RecoveryDoesNotPublish
+        | Mutant::RestoreByLogTime
+        | Mutant::RestoreDoesNotCount
+        | Mutant::IntentsNotRecovered => Some(Focus::Transactions),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
@@ -396,6 +408,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::SlotScanEndsAfterBatch => Some(Shape::Flapping),
         Mutant::LostSlotsKeptAfterBatch => Some(Shape::TailLosing),
         Mutant::LogEachStart => Some(Shape::Old),
+        _ if focus_for(mutant) == Some(Focus::Transactions) => Some(Shape::Busy),
         _ => None,
     }
 }

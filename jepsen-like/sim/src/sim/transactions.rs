@@ -7,11 +7,12 @@
 //! | Invariant | Statement | File |
 //! | --- | --- | --- |
 //! | T1 | A write is logged, merged or shown only after all prepares of its attempt were chosen, and with only one version. | `ledger.rs` |
-//! | T2 | A committed attempt publishes all of its writes, and the final values are those of exactly the committed requests. | `ledger.rs`, `end.rs` |
+//! | T2 | A fully prepared attempt commits and publishes all of its writes. The final values include all commits. | `ledger.rs`, `end.rs` |
 //! | T3 | A request commits at most once. It commits if it is acknowledged, and does not commit if its error says so. | `ledger.rs`, `end.rs` |
 //! | T4 | The writer's session sees its writes in every region. | `replies.rs` |
 //! | T5 | After 30 quiet seconds, no intent, coordinator or recovery remains, and every region can commit. | `end.rs` |
 //! | T6 | A backup has the bank's total at every time, unless its restore reports a problem. | `restores.rs` |
+//! | T7 | An intent with a write shares its row only with superseded intents. | `ledger.rs` |
 //!
 //! # Reading order
 //!

@@ -119,7 +119,7 @@ impl StrongReader {
             }
             let stored = node.disk.get(Family::Data, row.as_bytes()).ok().flatten();
             let record = stored.and_then(|it| Record::from_record(&it).ok());
-            let is_published = TransactionNumber::of_etag(&change.etag).is_some();
+            let is_published = TransactionNumber::of_etag(&version).is_some();
             if record.is_some_and(|it| it.chosen == Ballot::ZERO)
                 && !is_published
                 && !is_inexact

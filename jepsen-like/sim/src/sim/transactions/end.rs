@@ -5,20 +5,26 @@ use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::Standing;
+use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, History, Outcome, Transaction};
 
 use super::clients::{ClientRequest, Method};
 use super::report::Count;
+use super::setup::collects_early;
 use super::workload::Operation;
 use super::{Ledger, Report, Transactions};
-use crate::sim::stores::find_record;
+use crate::sim::stores::{await_cleanup, find_record};
 use crate::sim::world::World;
 
 /// The time in which a healed cluster must complete all attempts, in microseconds.
 const QUIET_US: u64 = 30_000_000;
 /// The interval between two checks for the end of a request or of all attempts, in microseconds.
 const POLL_US: u64 = 200_000;
+/// The number of request IDs with which a final transaction is tried, if they become too old.
+const FINAL_REQUESTS_MAX: u32 = 3;
+/// The time after which memos and short-lived records have expired on every clock, in microseconds.
+const EXPIRED_US: u64 = 3_000_000;
 
 /// Completes the transactions of a healed cluster, and reads the final values.
 pub(in crate::sim) fn finish(world: &mut World) {
@@ -38,15 +44,13 @@ pub(in crate::sim) fn finish(world: &mut World) {
         .filter_map(|it| it.last().copied())
         .collect();
     for node in &nodes {
-        if let Some(write) = world.with_transactions(|it, _| it.final_write()) {
-            run_request(world, *node, write);
-        }
+        demand(world, *node, Transactions::final_write);
     }
     for read in world
         .with_transactions(|it, _| it.final_reads())
         .unwrap_or_default()
     {
-        if let Some(number) = run_request(world, nodes[0], read) {
+        if let Some(number) = demand(world, nodes[0], |_| read.clone()) {
             world.with_transactions(|it, world| {
                 it.check_final_values(&world.invariants.transactions, number)
             });
@@ -57,7 +61,18 @@ pub(in crate::sim) fn finish(world: &mut World) {
             it.counts.add(Count::Finished);
             it.violations
                 .extend(world.invariants.transactions.incomplete());
+            // After rebalancing or a data loss, the simulator can count a value as chosen that was not.
+            if world.profile.move_us == 0 && !world.drawn.lost_data {
+                it.violations
+                    .extend(world.invariants.transactions.wrongly_aborted());
+            }
         });
+    }
+    // The repair test erases rows, and needs an idle cluster. If a row is erased while it is being collected, its slot stays, and the other
+    // replicas keep its tombstone. The last check of the run reports a clean-up that does not end.
+    if world.profile.move_us == 0 && collects_early(&world.profile) {
+        world.run_until(world.now_us + EXPIRED_US);
+        await_cleanup(world);
     }
 }
 
@@ -107,26 +122,37 @@ fn stored_intent(world: &World) -> Option<String> {
 }
 
 /// Runs a transaction, and returns its request's number if it commits or fails a condition. Any other result is a violation.
-fn run_request(world: &mut World, node: NodeId, operation: Operation) -> Option<usize> {
-    let number = world.with_transactions(|it, world| {
-        it.clients[0].node = node;
-        it.start(world, 0, operation, Method::Transact)
-    })?;
-    while world.transactions.as_ref()?.requests[number]
-        .complete_ns
-        .is_none()
-    {
-        world.run_until(world.now_us + POLL_US);
+fn demand(
+    world: &mut World,
+    node: NodeId,
+    operation: impl Fn(&mut Transactions) -> Operation,
+) -> Option<usize> {
+    let mut note = String::new();
+    for _ in 0..FINAL_REQUESTS_MAX {
+        let number = world.with_transactions(|it, world| {
+            it.clients[0].node = node;
+            let operation = operation(it);
+            it.start(world, 0, operation, Method::Transact)
+        })?;
+        while world.transactions.as_ref()?.requests[number]
+            .complete_ns
+            .is_none()
+        {
+            world.run_until(world.now_us + POLL_US);
+        }
+        let request = &world.transactions.as_ref()?.requests[number];
+        if request.is_evaluated {
+            return Some(number);
+        }
+        note.clone_from(&request.note);
+        // A collection makes the request IDs from before the retention too old. With a short retention, they include those of live calls.
+        if !(collects_early(&world.profile) && note.ends_with(Reason::UnknownOutcome.name())) {
+            break;
+        }
     }
-    let transactions = world.transactions.as_mut()?;
-    let request = &transactions.requests[number];
-    if !request.is_evaluated {
-        transactions.violations.push(format!(
-            "T5: a transaction failed in the healed cluster: {}",
-            request.note
-        ));
-    }
-    request.is_evaluated.then_some(number)
+    let text = format!("T5: a transaction failed in the healed cluster: {note}");
+    world.transactions.as_mut()?.violations.push(text);
+    None
 }
 
 /// Ends a run's transactions, and adds their violations. Returns `None` if the run has no transactions.

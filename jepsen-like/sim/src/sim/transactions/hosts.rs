@@ -6,7 +6,7 @@ use std::time::Duration;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::unstable::transaction::{
-    Abandoned, AttemptIds, IntentStep, Next, Observed, Process, TransactionId,
+    Abandoned, AttemptIds, IntentStep, KeptClaims, Next, Observed, Process, TransactionId,
 };
 use hansa_consistency::unstable::{Command, Event, Reason, Refusal, Reply, Request};
 
@@ -21,6 +21,7 @@ pub(super) struct Hosts {
     started: u64,
     /// The sources of attempt IDs that no call is using.
     free_ids: BTreeMap<Host, Vec<AttemptIds>>,
+    kept_claims: BTreeMap<Host, KeptClaims>,
 }
 
 /// A node between one startup and the next crash. The clock distinguishes it from a later node with the same number.
@@ -94,6 +95,10 @@ impl Transactions {
             HostEvent::Resume(process) => return self.resume(world, process),
             HostEvent::Call(id, mut call) => {
                 call.deadline += world.nodes[&node].now(world.now_us).monotonic;
+                if id.request.is_multiple_of(3) {
+                    call.kept_claims =
+                        Some(self.hosts.kept_claims.entry(host).or_default().clone());
+                }
                 let ids = self
                     .hosts
                     .free_ids

@@ -1,4 +1,4 @@
-//! Follows every attempt through the votes and the logs, and checks T1 to T3. It does not rely on the decisions of coordinators.
+//! Follows every attempt through the votes and the logs, and checks T1 to T3 and T7. It does not rely on the decisions of coordinators.
 //!
 //! An attempt is *committed* once one of its writes has left its intent: the write is in a log entry, or in the state of a proposal.
 
@@ -10,7 +10,7 @@ use hansa_consistency::key::Row;
 use hansa_consistency::port::Write;
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::StrongValue;
-use hansa_consistency::unstable::transaction::{Prepare, TransactionId};
+use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, STAMP_BYTES};
 
@@ -69,6 +69,19 @@ impl Ledger {
                 .push((id, etag.unwrap_or_default()));
         }
         self.check_version(row, &value.etag(), "merged");
+        let stamp = value.state.as_ref().and_then(State::stamp);
+        let is_superseded =
+            |intent: &Intent| intent.write.as_ref().is_some_and(|it| it.stamp() <= stamp);
+        let locks: Vec<&Intent> = value
+            .intents()
+            .iter()
+            .filter(|it| !is_superseded(it))
+            .collect();
+        if locks.len() > 1 && locks.iter().any(|it| it.write.is_some()) {
+            self.violations.push(format!(
+                "T7: {ballot:?} of {row:?} has conflicting intents: {locks:?}"
+            ));
+        }
     }
 
     /// Records that a quorum has accepted a ballot.
@@ -184,6 +197,20 @@ impl Ledger {
     /// Describes a committed attempt that has not published all of its writes.
     pub(super) fn incomplete(&self) -> Option<String> {
         self.commits.values().find_map(|it| self.unpublished(*it))
+    }
+
+    /// Describes an attempt that has not committed although all of its prepares were chosen.
+    pub(super) fn wrongly_aborted(&self) -> Option<String> {
+        let is_wrong = |attempt: &Attempt| {
+            attempt
+                .rows
+                .values()
+                .all(|it| !it.chosen.is_empty() && it.committed.is_none())
+        };
+        let (id, Attempt { request, .. }) = self.attempts.iter().find(|it| is_wrong(it.1))?;
+        Some(format!(
+            "T2: attempt {id} of request {request} was aborted, although all of its prepares were chosen"
+        ))
     }
 
     fn unpublished(&self, id: TransactionId) -> Option<String> {

@@ -48,6 +48,10 @@ impl Transactions {
         self.workload.is_open |= is_evaluated;
         let committed = match result {
             Ok(committed) => committed,
+            // Only a failed condition is recorded. Any other error of a retry says nothing about the earlier calls.
+            Err(Failed { refusal, .. }) if call.number > 1 && !is_evaluated => {
+                return self.failed(world, call, &refusal, Applied::Maybe);
+            }
             Err(Failed { refusal, .. }) => {
                 return self.failed(world, call, &refusal, refusal.applied);
             }
@@ -87,7 +91,7 @@ impl Transactions {
         }
         let reply = match result {
             Ok(reply) => reply,
-            // Unlike the error of a transaction, this error says nothing about earlier calls.
+            // The error of a retry says nothing about the earlier calls.
             Err(refusal) if call.number > 1 => {
                 return self.failed(world, call, refusal, Applied::Maybe);
             }

@@ -7,10 +7,10 @@ use hansa_consistency::changes::{LoggedChange, RowState, TransactionCounter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::Retention;
 
 use super::Transactions;
 use super::report::Count;
+use super::setup::collects_early;
 use super::workload::balance;
 use crate::sim::readers::SavedRows;
 use crate::sim::world::World;
@@ -81,8 +81,7 @@ impl Transactions {
             return self.counts.add(Count::RestoreStopped);
         }
         self.counts.add(Count::RestoreWhole);
-        let collects_early = world.profile.retention.deleted < Retention::default().deleted;
-        let value = |row: Row| restore.value(&row, collects_early);
+        let value = |row: Row| restore.value(&row, collects_early(&world.profile));
         let balances: Vec<Option<i64>> = self
             .workload
             .accounts()

@@ -115,14 +115,13 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
     if pick(&[0, 0, 1]) == 1 {
         sizes.batches.caps.strong_sessions = pick(&[2, 3, 4]) as usize;
     }
-    let collects = profile.retention.deleted < Retention::default().deleted;
     let settings = Settings {
         clients: pick(&[2, 3, 4]) as usize,
         think_us: profile.load_us / pick(&[15, 40, 100]),
         is_bank,
         keys: pick(if is_bank { &[3, 8, 12] } else { &[4, 12, 24] }),
         keyspaces: if is_bank { pick(&[1, 2, 2]) } else { 2 },
-        record_ttl: Duration::from_millis(match collects {
+        record_ttl: Duration::from_millis(match collects_early(&profile) {
             true => pick(&[1000, 1000, RECORD_TTL_MS]),
             false => pick(&[1000, RECORD_TTL_MS, RECORD_TTL_MS]),
         }),
@@ -141,6 +140,11 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         transactions: Some(settings),
         ..Setup::from(profile)
     }
+}
+
+/// Whether tombstones and expired records are collected during the run.
+pub(super) fn collects_early(profile: &Profile) -> bool {
+    profile.retention.deleted < Retention::default().deleted
 }
 
 impl Settings {
