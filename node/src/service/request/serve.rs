@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::{Either, FutureExt as _, TryFutureExt as _, ready};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::request::Level;
 use hansa_proto::v1;
@@ -207,40 +208,43 @@ impl Edge {
         Ok(reply)
     }
 
-    /// Passes an authorized request to its handler. Large futures are boxed, so that they do not enlarge the future of every request.
-    async fn dispatch(
-        self: &Arc<Edge>,
-        call: &Call<'_>,
+    /// Passes an authorized request to its handler.
+    ///
+    /// Large futures are boxed, so that they do not enlarge the future of every request. An `async fn` would also keep a copy of `body`.
+    fn dispatch<'a>(
+        self: &'a Arc<Edge>,
+        call: &'a Call<'_>,
         body: Ask,
         within: TransportTimeout,
-        projection: Option<&Projection<'_>>,
-    ) -> Result<Reply, Failure> {
-        match body {
-            Ask::Changes(_) | Ask::Overlap(_) => Box::pin(self.call_long(call, body)).await,
-            Ask::Pull(request) => Box::pin(self.pull_visible(call, request)).await,
-            Ask::Ack(request) => self
-                .ack(request, &call.scannable(&self.names()))
-                .map(Reply::Ack),
+        projection: Option<&'a Projection<'_>>,
+    ) -> impl Future<Output = Result<Reply, Failure>> {
+        Either::Left(match body {
+            Ask::Changes(_) | Ask::Overlap(_) => self.call_long(call, body).boxed(),
+            Ask::Pull(request) => self.pull_visible(call, request).boxed(),
+            Ask::Ack(request) => {
+                let reply = self.ack(request, &call.scannable(&self.names()));
+                ready(reply.map(Reply::Ack)).boxed()
+            }
             Ask::Consumers(request) => {
-                let reply = Box::pin(self.consumers(call.asker, request, within));
-                reply.await.map(Reply::Consumers)
+                let reply = self.consumers(call.asker, request, within);
+                reply.map_ok(Reply::Consumers).boxed()
             }
-            Ask::CompareAndSet(request) => {
-                Box::pin(self.compare_and_set_or_read(call.keyspace, request, within)).await
-            }
+            Ask::CompareAndSet(request) => self
+                .compare_and_set_or_read(call.keyspace, request, within)
+                .boxed(),
             Ask::Transact(request) => {
-                let reply = Box::pin(self.transact(call.names, request, projection, within));
-                reply.await.map(Reply::Transact)
+                let reply = self.transact(call.names, request, projection, within);
+                reply.map_ok(Reply::Transact).boxed()
             }
             Ask::Scan(request) if let Some(projection) = projection => {
-                let page = Box::pin(self.scan_projected(request, projection, within));
-                page.await.map(Reply::Scan)
+                let page = self.scan_projected(request, projection, within);
+                page.map_ok(Reply::Scan).boxed()
             }
             _ => {
                 let room = call.context.batch_capacity.unwrap_or(self.batch_capacity());
-                self.call_in(call.keyspace, body, within, room).await
+                return Either::Right(self.call_in(call.keyspace, body, within, room));
             }
-        }
+        })
     }
 
     /// Serves a call for a keyspace whose values may be encrypted.
