@@ -84,9 +84,6 @@ impl ErrorKind {
         match reason {
             // The code is FAILED_PRECONDITION, but the fault is in the node, not in the request.
             "CLOCK_OUT_OF_BOUNDS" | "SITE_DIVERGED" => ErrorKind::Unavailable,
-            // Not a conflict: locks and compare-and-set loops take that kind for a changed row.
-            "CONTENDED" if applied == Applied::No => ErrorKind::Unavailable,
-            "CONTENDED" => ErrorKind::Indeterminate,
             _ => ErrorKind::of_code(code, applied),
         }
     }

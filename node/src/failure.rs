@@ -418,11 +418,7 @@ impl Failure {
 
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
-        let (mut code, retry_after) = kind(refusal.reason);
-        // ABORTED would tell a client that it can safely start a new transaction.
-        if (refusal.reason, refusal.applied) == (Reason::Contended, Applied::Maybe) {
-            code = Code::Unavailable;
-        }
+        let (code, retry_after) = kind(refusal.reason);
         Failure {
             applied: refusal.applied,
             etag: refusal.etag[..].into(),
@@ -606,7 +602,8 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
         | Reason::BundleFull => (Code::FailedPrecondition, None),
         Reason::Overflow | Reason::BelowZero => (Code::OutOfRange, None),
         Reason::ConditionFailed => (Code::Aborted, None),
-        Reason::Contended => (Code::Aborted, after(100)),
+        // Do not use ABORTED here. Locks and compare-and-set loops take that code as proof that the row has another value.
+        Reason::Contended => (Code::Unavailable, after(100)),
         Reason::QuorumUnreachable | Reason::SharesUnreachable => (Code::Unavailable, after(500)),
         Reason::SessionUnavailable | Reason::TooStale | Reason::NotHere => {
             (Code::Unavailable, after(200))

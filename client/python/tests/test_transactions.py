@@ -72,7 +72,7 @@ def test_only_a_recorded_failure_resolves_an_unknown_outcome(fakes, client, back
 
 def test_locked_row_is_not_a_failed_condition(fakes, client, background):
     call = background(client.cas, "k", "a", "v", if_absent=True)
-    fakes.next().reject("CONTENDED", StatusCode.ABORTED)
+    fakes.next().reject("CONTENDED", StatusCode.UNAVAILABLE)
     assert type(call.exception()) is hansa.UnavailableError and call.exception().temporary
 
 

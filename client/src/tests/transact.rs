@@ -4,11 +4,11 @@ use hansa_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::{asked, builder, three};
 use crate::fake::{Cluster, Fault};
-use crate::{Applied, Consistency, ErrorKind, Expect, Item};
+use crate::{Applied, Consistency, ErrorKind, Item};
 
 const CONTENDED: Fault = Fault::Refuse {
     reason: "CONTENDED",
-    code: 10,
+    code: 14,
     applied: Applied::No,
     retry_after_ms: 0,
 };
@@ -125,17 +125,6 @@ async fn transact_resolves_an_unknown_outcome_only_with_a_recorded_one() {
         (error.reason(), error.applied()),
         ("WRONG_TYPE", Applied::No)
     );
-}
-
-#[tokio::test]
-async fn contended_is_not_a_failed_condition() {
-    let (cluster, client) = three().await;
-    cluster.nodes[1].fault(CONTENDED);
-    let error = client
-        .cas("profiles", "a", Expect::Absent, None)
-        .await
-        .unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable);
 }
 
 #[tokio::test]

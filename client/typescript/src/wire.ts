@@ -173,17 +173,11 @@ export function serverHlc(body: ReplyBody): bigint {
   return (body.case === "hello" || body.case === "error" ? body.value : header(body))?.serverHlc ?? 0n;
 }
 
-/**
- * The codes of these reasons would be misleading. There is nothing to fix in the request, and compare-and-set loops take a
- * conflict as proof that the row has another value.
- */
-const UNAVAILABLE = ["CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED", "CONTENDED"];
-
 export function error(it: pb.Error, isRead: boolean): HansaError {
   const applied = isRead || it.applied === pb.Applied.NO ? "no" : "maybe";
-  const kind = UNAVAILABLE.includes(it.reason) ? "unavailable" : kindOf(it.code, applied);
   return new HansaError({
-    kind: it.reason === "CONTENDED" && applied === "maybe" ? "indeterminate" : kind,
+    // The code of these reasons is a failed precondition, but there is nothing to fix in the request.
+    kind: ["CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED"].includes(it.reason) ? "unavailable" : kindOf(it.code, applied),
     applied,
     reason: it.reason,
     description: it.message.includes(it.field) ? it.message : `${it.message} (field \`${it.field}\`)`,

@@ -58,9 +58,9 @@ describe("transact", TIMEOUT, () => {
 
   test("a locked row is not a failed condition, and an older node needs an upgrade", async (t) => {
     const [client, node] = await oneNode(t);
-    node.handle = abort("CONTENDED");
+    node.handle = (it) => it.reject("CONTENDED");
     await failure(client.cas("k", "a", "v", { ifAbsent: true }), { kind: "unavailable", temporary: true });
-    node.handle = (it) => it.reject("CONTENDED", { code: status.ABORTED, applied: Applied.MAYBE });
+    node.handle = (it) => it.reject("CONTENDED", { applied: Applied.MAYBE });
     await failure(client.transact().delete("k", "a").commit(), { kind: "indeterminate" });
     node.handle = (it) => it.reject("INVALID", { field: "body" });
     await failure(client.transact().delete("k", "a").commit(), { reason: "NOT_SERVED", applied: "no" });

@@ -35,6 +35,9 @@ const OMITTED_FIELDS: [(&str, &str); 7] = [
 /// Private helper types that need no test of their own, because the tests of `Roster` and `Topology` cover them.
 const TESTED_AS_PARTS: [&str; 2] = ["End", "Placed"];
 
+/// The folder of the released types. They delegate their encodings to their successors.
+const LEGACY_FOLDER: &str = "legacy";
+
 /// The minimum number of values checked per type.
 const SAMPLES_MIN: usize = 128;
 
@@ -228,7 +231,7 @@ fn untested_types(folder: &Path) -> Vec<String> {
     let mut untested = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() {
+        if path.is_dir() && !path.ends_with(LEGACY_FOLDER) {
             untested.extend(untested_types(&path));
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();

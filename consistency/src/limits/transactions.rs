@@ -28,11 +28,13 @@ pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
 /// The upper limit of that timeout, in milliseconds, for large transactions and slow links.
 pub(crate) const INTENT_TIMEOUT_MS_MAX: u64 = 20_000;
 
+/// Milliseconds after which an acceptor starts another recovery of the same intent, at the earliest.
+pub(crate) const INTENT_REPEAT_MS: u64 = 4000;
+
 /// Written bytes that add one millisecond to that timeout. This allows for a link of 4 Mbit/s.
 pub(crate) const INTENT_BYTES_PER_MS: u64 = 512;
 
-/// Milliseconds between two searches for intents that have timed out. Acceptors also wait for different multiples of this time, so that
-/// they do not all start the same recovery at once.
+/// Milliseconds between two searches for intents that have timed out.
 pub(crate) const INTENT_SEARCH_MS: u64 = 100;
 
 /// Milliseconds by which the pause of a request can grow while it keeps meeting locks. A released row is thus noticed soon.

@@ -125,12 +125,16 @@ pub struct Call {
     pub context: Context,
     /// The client's ID for the transaction, which makes a retry safe.
     pub request_id: Option<RequestId>,
+    /// A digest of the conditions and changes. A call that finds the record of another digest is rejected instead of replayed.
+    pub digest: u64,
     /// Whether an earlier call may have had the same request ID.
     pub may_be_retry: bool,
     /// The time by which the call must end, on the replica's monotonic clock.
     pub deadline: Duration,
     /// The node's kept claims, if the client will probably run the transaction again after a failed condition.
     pub kept_claims: Option<KeptClaims>,
+    /// How long the node's recent cleanups took. Intents time out later than that, or recoveries would add to an overload.
+    pub cleanup_time: Duration,
     /// The time to live of the record. Only tests change it.
     pub record_ttl: Duration,
 }
@@ -142,9 +146,11 @@ impl Call {
             targets,
             context: Context::new(),
             request_id: None,
+            digest: 0,
             may_be_retry: false,
             deadline,
             kept_claims: None,
+            cleanup_time: Duration::ZERO,
             record_ttl: Duration::from_millis(RECORD_TTL_MS),
         }
     }

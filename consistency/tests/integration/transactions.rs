@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::{Decoder, Encoder};
-use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
@@ -15,9 +15,12 @@ use hansa_consistency::record::RequestId;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange};
-use hansa_consistency::unstable::{Command, Reason, Request};
+use hansa_consistency::request::{Applied, Found, Level};
+use hansa_consistency::unstable::transaction::{
+    AttemptIds, Call, Condition, IntentAnswer, IntentStep, Item, ItemChange, Next, Observed,
+    Process, evaluate,
+};
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::{Play, words};
@@ -300,4 +303,51 @@ fn a_late_prepare_fails_after_its_inspection_was_evicted() {
         let rows = rows_after_an_evicted_inspection(Rules::without(mutant));
         assert!(rows.contains("x=nothing y=1"), "{rows}");
     }
+}
+
+#[test]
+fn a_failed_cleanup_does_not_hide_an_earlier_attempt_in_doubt() {
+    let item = Item {
+        row: Row::new(KeyspaceId(0), 1, b"a", b"", None).unwrap(),
+        condition: None,
+        change: Some(ItemChange::Delete),
+        ttl: None,
+        read: false,
+    };
+    let call = Call::new(vec![item.target()], Duration::from_secs(60));
+    let verdict = move |values: &[Observed]| evaluate(std::slice::from_ref(&item), values);
+    let mut process = Process::transact(call, AttemptIds::default(), verdict, 1, Rules::default());
+    // Another node completes the first attempt. The second attempt finds the record changed, and cannot remove its own intent.
+    let mut prepares = 0;
+    let mut respond = |request: &Request| {
+        let unknown = Err(Refusal::maybe_applied(Reason::UnknownOutcome, "lost"));
+        let answer = match &request.command {
+            Command::Intent(_, IntentStep::Prepare(_)) => {
+                prepares += 1;
+                match prepares {
+                    1 | 2 => return unknown,
+                    3 => Answer::Intent(IntentAnswer::Prepared(Bytes::new())),
+                    _ => Answer::Intent(IntentAnswer::Stale),
+                }
+            }
+            Command::Intent(_, IntentStep::Finish { claim: Some(_), .. }) => return unknown,
+            Command::Intent(..) => Answer::Intent(IntentAnswer::Absent),
+            _ => Answer::Read {
+                found: Found::Nothing,
+                etag: Bytes::new(),
+                expires_at: Hlc::ZERO,
+            },
+        };
+        Ok(Reply::new(answer, request.level))
+    };
+    let mut results = Vec::new();
+    let failed = loop {
+        results = match process.resume(Duration::ZERO, results) {
+            Next::Send(requests) => requests.iter().map(&mut respond).collect(),
+            Next::Sleep(_) => Vec::new(),
+            Next::Reply(result, _) => break result.unwrap_err(),
+            Next::Done => panic!("the call ended without a reply"),
+        };
+    };
+    assert_eq!((prepares, failed.refusal.applied), (4, Applied::Maybe));
 }

@@ -2,7 +2,7 @@
 //!
 //! `Edge::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
 //!
-//! 1. *Admission* rejects it if its caller already has too many transactions.
+//! 1. *Admission* rejects it if its caller already has too many transactions. The values that it reads later also count.
 //! 2. It waits for the *latches* of the rows that it writes, and holds them until its reply.
 //! 3. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
 //!
@@ -27,11 +27,12 @@ mod purge;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hansa_consistency::key::KeyspaceId;
+use bytes::Bytes;
+use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::unstable::transaction::{
-    self, AttemptIds, Call, Committed, KeptClaims, Observed, Verdict,
+    self, AttemptIds, Call, Committed, KeptClaims, Observed, TRANSACTION_BYTES_MAX, Verdict,
 };
-use hansa_consistency::unstable::{Command, Reason};
+use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -56,6 +57,8 @@ pub(super) struct TransactionState {
     admission: Admission,
     latches: Latches,
     kept_claims: KeptClaims,
+    /// The moving average of the time that the cleanups of committed transactions take.
+    cleanup_time: Mutex<Duration>,
     capacity: Arc<Semaphore>,
     /// The sources of attempt IDs that no transaction is using.
     idle_ids: Mutex<Vec<AttemptIds>>,
@@ -67,6 +70,7 @@ impl Default for TransactionState {
             admission: Admission::default(),
             latches: Latches::default(),
             kept_claims: KeptClaims::default(),
+            cleanup_time: Mutex::default(),
             capacity: Arc::new(Semaphore::new(TRANSACTION_UNITS_RUNNING_MAX)),
             idle_ids: Mutex::default(),
         }
@@ -79,14 +83,15 @@ impl Edge {
     /// `evaluate` may run several times, and its error ends the call. Values are never encrypted in `evaluate` or in the result.
     pub(crate) async fn run_transaction(
         self: &Arc<Edge>,
-        call: Call,
+        mut call: Call,
         bytes: usize,
-        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+        mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
         let caller = Caller::current();
         let started = self.start_transaction(caller, &call, bytes).await;
-        let (admitted, latched, capacity) =
+        let (mut admitted, latched, capacity) =
             started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
+        call.cleanup_time = *lock(&self.transactions.cleanup_time);
         let (edge, (reply_to, reply)) = (Arc::clone(self), oneshot::channel());
         tokio::spawn(async move {
             let host = NodeHost {
@@ -94,7 +99,11 @@ impl Edge {
                 caller,
             };
             let mut ids = lock(&edge.transactions.idle_ids).pop().unwrap_or_default();
-            let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, evaluate);
+            let within_limits = |values: &[Observed]| {
+                admitted.hold_values(size_of_values(values)? / TRANSACTION_UNIT_BYTES)?;
+                evaluate(values)
+            };
+            let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, within_limits);
             let ended = transaction::transact(&host, &call, &mut ids, &mut evaluator).await;
             let result = evaluator.into_result(ended.result, ended.attempts);
             let outcome = match &result {
@@ -106,6 +115,7 @@ impl Edge {
                 .transactions
                 .count_call(outcome, ended.attempts);
             drop(latched);
+            let (is_measured, replied) = (result.is_ok() && ended.attempts > 0, Instant::now());
             // An error means that the client has stopped waiting.
             let _ = reply_to.send(result);
             if let Err(refusal) = ended.cleanup.run(&host).await {
@@ -113,6 +123,9 @@ impl Edge {
                     reason = refusal.reason.name(),
                     "cannot unlock the rows of a transaction; leaving them to recovery"
                 );
+            } else if is_measured {
+                let mut average = lock(&edge.transactions.cleanup_time);
+                *average = (*average * 3 + replied.elapsed()) / 4;
             }
             lock(&edge.transactions.idle_ids).push(ids);
             drop((admitted, capacity));
@@ -153,7 +166,7 @@ impl Edge {
             .latches
             .acquire(&call.targets, start_by)
             .await
-            .map_err(contended)?;
+            .map_err(|index| contended(call, index))?;
         let capacity = Arc::clone(&state.capacity).acquire_many_owned(units as u32);
         match timeout_at(start_by, capacity).await {
             Ok(Ok(capacity)) => Ok((admitted, latched, capacity)),
@@ -167,18 +180,43 @@ impl Edge {
     }
 }
 
+/// Returns the size of the values that a transaction has read, unless it exceeds the limit.
+fn size_of_values(values: &[Observed]) -> Result<usize, Failure> {
+    let bytes = values.iter().flat_map(|it| &it.value).map(Bytes::len).sum();
+    if bytes > TRANSACTION_BYTES_MAX {
+        let message = format!(
+            "the rows with a condition, `add` or `read` hold {bytes} bytes, but a transaction can read at most {TRANSACTION_BYTES_MAX}, \
+             so nothing was written; use fewer or smaller rows"
+        );
+        return Err(Failure::invalid("items", message));
+    }
+    Ok(bytes)
+}
+
 /// The error for a transaction that did not get the latch of the target at `index`.
-fn contended(index: usize) -> Failure {
-    let message = format!(
-        "earlier transactions kept the row of items[{index}] busy for too long, so nothing was written; retry, allow more time, or \
-         spread the writes over more keys"
-    );
+fn contended(call: &Call, index: usize) -> Failure {
+    let problem = format!("earlier transactions kept the row of items[{index}] busy for too long");
+    // The holder of the latch may be an earlier call of this transaction.
+    let refusal = match call.may_be_retry {
+        true => Refusal::maybe_applied(
+            Reason::Contended,
+            format!(
+                "{problem}, and an earlier call may have committed this one; retry with the same request ID"
+            ),
+        ),
+        false => Refusal::not_applied(
+            Reason::Contended,
+            format!(
+                "{problem}, so nothing was written; retry, allow more time, or spread the writes over more keys"
+            ),
+        ),
+    };
     let item = v1::FailedItem {
         index: index as u32,
         reason: Reason::Contended.name().to_owned(),
         current: None,
     };
-    Failure::rejected(Reason::Contended, message).with_failed_items(vec![item])
+    Failure::from_refusal(ClusterId(0), refusal).with_failed_items(vec![item])
 }
 
 /// The transaction's record lists all keys, and can be stored in any of its keyspaces. A restricted keyspace can therefore be combined

@@ -166,9 +166,6 @@ def from_status(code: int, reason: str, message: str, applied: Applied) -> Hansa
         # This failed precondition is the node's, so there is nothing to correct in the request.
         case _ if reason in ("CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED"):
             kind = UnavailableError
-        # Locks and compare-and-set loops take a ConflictError as proof that the row has another value.
-        case _ if reason == "CONTENDED":
-            kind = UnavailableError if applied == "no" else IndeterminateError
         case 3 | 5 | 6 | 9 | 11 | 12:
             kind = InvalidError
         case 7 | 16:

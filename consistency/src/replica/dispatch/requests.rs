@@ -91,7 +91,8 @@ impl Replica {
         if matches!(request.command, Command::Intent(..)) && !self.writes_format_4() {
             return Err(Refusal::not_applied(
                 Reason::Invalid,
-                "transactions require stored format 4, so nothing was applied; upgrade and start every node of this cluster",
+                "transactions require stored format 4, so nothing was applied; upgrade and start every node of this cluster, \
+                 and remove the setting `format_max`",
             ));
         }
         self.admit_if_recoverable(request)?;

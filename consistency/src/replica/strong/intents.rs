@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::key::{KeyspaceId, Row, ShardId};
-use crate::limits::transactions::INTENT_SEARCH_MS;
+use crate::limits::transactions::{INTENT_REPEAT_MS, INTENT_SEARCH_MS};
 use crate::mutants::Mutant;
 use crate::record::{Change, Entry};
 use crate::register::StrongValue;
@@ -38,7 +38,7 @@ pub(crate) struct HeldIntents {
     former: BTreeMap<(Row, TransactionId), Arc<StrongValue>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct HeldIntent {
     id: TransactionId,
     record: Row,
@@ -70,14 +70,14 @@ impl Replica {
         if !value.has_intents() || self.rules.broken(Mutant::IntentsNotRecovered) {
             return;
         }
-        let held = |Intent { owner, .. }: &Intent| HeldIntent {
-            id: owner.tag.id,
-            record: owner.record.clone(),
-            timeout: Duration::from_millis(owner.timeout_ms.into()),
-            since: before
-                .iter()
-                .find(|it| it.id == owner.tag.id)
-                .map_or(now, |it| it.since),
+        let held = |Intent { owner, .. }: &Intent| {
+            let known = before.iter().find(|it| it.id == owner.tag.id);
+            known.cloned().unwrap_or_else(|| HeldIntent {
+                id: owner.tag.id,
+                record: owner.record.clone(),
+                timeout: Duration::from_millis(owner.timeout_ms.into()),
+                since: now,
+            })
         };
         let held: Vec<HeldIntent> = value.intents().iter().map(held).collect();
         #[cfg(feature = "mutants")]
@@ -105,8 +105,9 @@ impl Replica {
     /// Asks the caller to recover the attempts whose intents have timed out.
     pub(crate) fn report_abandoned_intents(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let delay = Duration::from_millis(u64::from(self.me.node.0 % 4) * INTENT_SEARCH_MS);
-        let is_due = |it: &HeldIntent| now >= it.since + it.timeout + delay;
+        // Acceptors wait for different times, so that they do not all start the same recovery at once.
+        let rank = u32::from(self.me.node.0 % 4);
+        let is_due = |it: &HeldIntent| now >= it.since + it.timeout + it.timeout * rank / 20;
         let mut attempts: BTreeMap<TransactionId, Abandoned> = BTreeMap::new();
         let mut rows = std::mem::take(&mut self.strong.intents.rows);
         // The voters recover the intents that a replica accepted before it became read-only.
@@ -133,6 +134,7 @@ impl Replica {
                     timeout: intent.timeout,
                 });
                 attempt.rows.push(row.clone());
+                intent.timeout = intent.timeout.max(Duration::from_millis(INTENT_REPEAT_MS));
             }
         }
         (self.strong.intents.rows, self.strong.intents.has_timer) = (rows, false);

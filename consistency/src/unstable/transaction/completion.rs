@@ -12,9 +12,13 @@ use super::steps::Steps;
 use super::{Host, IntentAnswer, IntentStep, TransactionId};
 use crate::key::Row;
 use crate::limits::DEADLINE_DEFAULT_MS;
+use crate::limits::transactions::INTENT_TIMEOUT_MS;
 use crate::mutants::Mutant;
 use crate::session::Context;
 use crate::unstable::Refusal;
+
+/// A longer timeout means that the attempt is large, its node is overloaded, or an earlier recovery has not ended in time.
+const SLOW_TIMEOUT: Duration = Duration::from_millis(INTENT_TIMEOUT_MS * 3 / 2);
 
 /// An attempt that has left intents behind.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,14 +62,18 @@ pub async fn recover(host: &impl Host, attempt: &Abandoned) -> Result<Recovered,
 
 /// The steps of work that no client waits for.
 fn background<H: Host>(host: &H, timeout: Duration) -> Steps<'_, H> {
-    Steps::new(
-        host,
-        host.now() + Duration::from_millis(DEADLINE_DEFAULT_MS) + timeout * 2,
-    )
+    let time = Duration::from_millis(DEADLINE_DEFAULT_MS) + timeout * 2;
+    let mut steps = Steps::new(host, host.now() + time);
+    steps.extension = time;
+    steps
 }
 
 impl<H: Host> Steps<'_, H> {
     pub(super) async fn recover(&mut self, attempt: &Abandoned) -> Result<Recovered, Refusal> {
+        if attempt.timeout > SLOW_TIMEOUT {
+            // Each step carries the row's whole value. All rows at once could fill a slow link, so that no recovery ever ends.
+            self.window = 1;
+        }
         let inspect = IntentStep::Inspect(attempt.id);
         let record = self
             .each(from_ref(&attempt.record), inspect.clone())

@@ -47,7 +47,7 @@ pub async fn transact(
         || (host.random(), host.random() as u32),
         |it| (it.session, it.seq),
     );
-    let record = match TransactionRecord::new(&call.targets, session, seq) {
+    let record = match TransactionRecord::new(call, session, seq) {
         Ok(record) => record,
         Err(refusal) => {
             let items = Vec::new();
@@ -273,10 +273,9 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Returns the outcome in the record.
-    fn replay(&mut self, value: &Bytes, own: Vec<Evaluation>) -> Result<Evaluation, Refusal> {
+    fn replay(&self, value: &Bytes, own: Vec<Evaluation>) -> Result<Evaluation, Refusal> {
         let Some((id, failed)) = self.record.decode(value) else {
-            self.is_retry = false;
-            let message = "the request ID belongs to a transaction on other rows; use a new request ID for each transaction";
+            let message = "the request ID belongs to a transaction with other items, so nothing was written; use a new request ID for each transaction";
             return Err(Refusal::not_applied(Reason::Invalid, message));
         };
         let verdict = match failed.is_empty() {
@@ -390,12 +389,11 @@ impl<H: Host> Coordinator<'_, H> {
         let written = evaluation.writes().iter().flatten().map(|it| &it.value);
         let values = written.chain(evaluation.values.iter().map(|it| &it.value));
         let bytes: usize = values.flatten().map(Bytes::len).sum();
-        let ms = (INTENT_TIMEOUT_MS + bytes as u64 / INTENT_BYTES_PER_MS) << (2 * self.doubts);
+        let usual = Duration::from_millis(INTENT_TIMEOUT_MS + bytes as u64 / INTENT_BYTES_PER_MS);
         let left = self.call.deadline.saturating_sub(self.steps.host.now());
-        Duration::from_millis(
-            ms.min(left.as_millis() as u64)
-                .clamp(INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_MAX),
-        )
+        let raised = (usual * 4u32.pow(self.doubts)).min(left);
+        let timeout = usual.max(raised).max(self.call.cleanup_time * 3 / 2);
+        timeout.min(Duration::from_millis(INTENT_TIMEOUT_MS_MAX))
     }
 
     /// The prepares of the targets, followed by that of the record.
@@ -615,14 +613,19 @@ impl<H: Host> Coordinator<'_, H> {
                                region, or retry when the replicas are reachable"
                 .to_owned();
         }
+        // Like the error of any other write, this error describes only this call, so that the client can try another node. However, the
+        // locks that stopped a retry may be those of its earlier call.
+        let is_in_doubt = self.doubts > 0 || (self.is_retry && refusal.reason == Reason::Contended);
         if self.call.targets.iter().all(|it| !it.writes) {
             refusal.applied = Applied::No;
-        } else if (self.is_retry || self.doubts > 0) && refusal.reason != Reason::UnknownOutcome {
+        } else if is_in_doubt {
             refusal.applied = Applied::Maybe;
-            refusal.message = format!(
-                "the transaction may have committed; retry with the same request ID to learn its outcome. This call stopped because: {}",
-                refusal.message
-            );
+            if refusal.reason != Reason::UnknownOutcome {
+                refusal.message = format!(
+                    "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {}",
+                    refusal.message
+                );
+            }
         }
         let reason = refusal.reason;
         let is_reported =

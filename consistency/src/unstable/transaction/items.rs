@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Observed, Target, Verdict, Write};
 use crate::key::Row;
@@ -64,6 +65,25 @@ impl Item {
             self.condition,
             Some(Condition::Etag(_) | Condition::Value(_))
         )
+    }
+
+    /// A digest of the row, the condition and the change. It is part of stored format 4.
+    pub fn digest(&self) -> u64 {
+        let hash = xxh3_64_with_seed;
+        let condition = match &self.condition {
+            None => 0,
+            Some(Condition::Found(found)) => hash(&[u8::from(*found)], 1),
+            Some(Condition::Etag(etag)) => hash(etag, 2),
+            Some(Condition::Value(value)) => hash(value, 3),
+            Some(Condition::AtLeast(least)) => hash(&least.to_le_bytes(), 4),
+        };
+        let change = match &self.change {
+            None => 0,
+            Some(ItemChange::Put(value)) => hash(value, 5),
+            Some(ItemChange::Delete) => hash(&[], 6),
+            Some(ItemChange::Add(amount)) => hash(&amount.to_le_bytes(), 7),
+        };
+        hash(self.row.as_bytes(), condition ^ change)
     }
 
     fn evaluate(&self, current: &Observed) -> Result<Option<Write>, Reason> {

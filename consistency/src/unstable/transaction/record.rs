@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{TRANSACTION_ITEMS_MAX, Target, TransactionId, Verdict};
+use super::{Call, TRANSACTION_ITEMS_MAX, TransactionId, Verdict};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::Row;
 use crate::unstable::{Reason, Refusal};
@@ -25,7 +25,7 @@ pub(super) struct TransactionRecord {
 struct RecordValue {
     /// The attempt that committed.
     id: TransactionId,
-    /// A digest of the rows, which reveals a request ID that was reused for other rows.
+    /// A digest of the rows and of [`Call::digest`], which reveals a reused request ID.
     digest: u64,
     /// The failed targets, each as its position among the sorted rows and the name of its reason.
     failed: Vec<(u64, Bytes)>,
@@ -33,11 +33,8 @@ struct RecordValue {
 
 impl TransactionRecord {
     /// Checks the number of rows and that they are distinct, and names the record after a request ID.
-    pub(super) fn new(
-        targets: &[Target],
-        session: u64,
-        seq: u32,
-    ) -> Result<TransactionRecord, Refusal> {
+    pub(super) fn new(call: &Call, session: u64, seq: u32) -> Result<TransactionRecord, Refusal> {
+        let targets = &call.targets;
         let rows: BTreeMap<&Row, usize> = targets.iter().map(|it| &it.row).zip(0..).collect();
         let is_valid = rows.len() == targets.len() && rows.len() <= TRANSACTION_ITEMS_MAX;
         let Some(lowest) = rows.keys().next().filter(|_| is_valid) else {
@@ -54,9 +51,9 @@ impl TransactionRecord {
         .concat();
         Ok(TransactionRecord {
             row: Row::internal(lowest.shard(), &name),
-            digest: rows
-                .keys()
-                .fold(session, |seed, row| xxh3_64_with_seed(row.as_bytes(), seed)),
+            digest: rows.keys().fold(call.digest, |seed, row| {
+                xxh3_64_with_seed(row.as_bytes(), seed)
+            }),
             sorted: rows.into_values().collect(),
         })
     }
@@ -75,7 +72,7 @@ impl TransactionRecord {
         RecordValue { id, digest, failed }.to_record()
     }
 
-    /// The attempt that wrote this value, and its failed targets. `None` if the value belongs to a transaction on other rows.
+    /// The attempt that wrote this value, and its failed targets. `None` if the value belongs to another transaction.
     pub(super) fn decode(&self, value: &Bytes) -> Option<(TransactionId, Vec<(usize, Reason)>)> {
         let value = RecordValue::from_record(value).ok()?;
         let target = |(rank, name): &(u64, Bytes)| {

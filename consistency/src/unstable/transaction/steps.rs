@@ -14,10 +14,17 @@ use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 /// How often a step that is safe to repeat is sent. The acceptors' recovery takes over after that.
 const TRIES_MAX: u32 = 3;
 
+/// A round that is shorter than this has not filled the links.
+const FAST_ROUND: Duration = Duration::from_millis(700);
+
 pub(super) struct Steps<'a, H> {
     pub(super) host: &'a H,
     began: Duration,
     pub(super) deadline: Duration,
+    /// The time that remains at least after a successful round. It is zero if a client is waiting.
+    pub(super) extension: Duration,
+    /// The number of rows to which a repeatable step is sent at once. It grows with each fast round.
+    pub(super) window: usize,
     /// The duration of the last round.
     pub(super) round_time: Duration,
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
@@ -33,6 +40,8 @@ impl<'a, H: Host> Steps<'a, H> {
             host,
             began: host.now(),
             deadline,
+            extension: Duration::ZERO,
+            window: usize::MAX,
             round_time: Duration::ZERO,
             summary,
         }
@@ -98,15 +107,19 @@ impl<'a, H: Host> Steps<'a, H> {
     ) -> Result<Vec<IntentAnswer>, Refusal> {
         let mut answers = vec![IntentAnswer::Absent; rows.len()];
         let mut open: Vec<usize> = (0..rows.len()).collect();
-        let mut tries = 0;
-        loop {
-            let requests = open
+        let mut failures = 0;
+        while !open.is_empty() {
+            let round: Vec<usize> = open.drain(..self.window.min(open.len())).collect();
+            let requests = round
                 .iter()
                 .map(|at| self.request(&rows[*at], step(*at)))
                 .collect();
             let results = self.send(requests).await;
+            if self.round_time < FAST_ROUND && round.len() == self.window && rows.len() > 1 {
+                self.window += 1;
+            }
             let mut error = None;
-            for (at, result) in std::mem::take(&mut open).into_iter().zip(results) {
+            for (at, result) in round.into_iter().zip(results) {
                 match result.and_then(intent_answer) {
                     Ok(answer) => answers[at] = answer,
                     Err(_) if self.host.is_purged(rows[at].shard().keyspace) => {}
@@ -116,15 +129,16 @@ impl<'a, H: Host> Steps<'a, H> {
                     }
                 }
             }
-            tries += 1;
+            failures += u32::from(error.is_some());
             match error {
-                None => return Ok(answers),
-                Some(refusal) if tries == TRIES_MAX || !self.has_time_for(1) => {
+                None => self.deadline = self.deadline.max(self.host.now() + self.extension),
+                Some(refusal) if failures == TRIES_MAX || !self.has_time_for(1) => {
                     return Err(refusal);
                 }
                 Some(_) => self.pause().await,
             }
         }
+        Ok(answers)
     }
 
     /// Whether a pause and this many further rounds are likely to end before the deadline.

@@ -62,12 +62,16 @@ fn many(count: usize, mut item: Value) -> Value {
     (0..count).map(numbered).collect()
 }
 
+/// Sends a request, as the user `ada` if the node has access rules.
 async fn send(
     node: &Running,
     request: v1::TransactRequest,
 ) -> Result<v1::TransactReply, Box<v1::Error>> {
     let body = v1::pipe_request::Body::Transact(request);
-    let shown = Credentials::secured(Who::User("ada".into()), None);
+    let shown = match node.edge.access().version() {
+        Some(_) => Credentials::secured(Who::User("ada".into()), None),
+        None => anybody(),
+    };
     match node
         .edge
         .serve(body, RequestContext::alone(&shown, None))
@@ -208,7 +212,7 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
     let error = error.unwrap_err();
     assert_eq!(
         (&*error.reason, error.code, error.applied()),
-        ("CONTENDED", Code::Aborted as i32, v1::Applied::No)
+        ("CONTENDED", Code::Unavailable as i32, v1::Applied::No)
     );
     assert_eq!(
         error
@@ -218,7 +222,11 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
             .collect::<Vec<_>>(),
         [1]
     );
-    assert_eq!(cleared.unwrap_err().reason, "CONTENDED");
+    let cleared = node.edge.error(cleared.unwrap_err());
+    assert_eq!(
+        (&*cleared.reason, cleared.code),
+        ("CONTENDED", Code::Unavailable as i32)
+    );
 
     node.edge.requests_finished().await;
     assert!(node.edge.quiesce(&[KeyspaceId(0)]).await);
@@ -269,6 +277,10 @@ async fn a_repeated_transaction_gets_its_first_outcome() {
         send(&node, take).await.unwrap_err().reason,
         "CONDITION_FAILED"
     );
+
+    let mut reused = give.clone();
+    reused.items[0].change = Some(v1::transact_item::Change::Add(50));
+    assert_eq!(send(&node, reused).await.unwrap_err().reason, "INVALID");
 
     let mut future = give;
     let id = future
@@ -329,6 +341,38 @@ async fn large_transactions_and_their_errors_stay_within_the_limits() {
         .map(|(name, value)| name.as_str().len() + value.len() + 32)
         .sum();
     assert!(bytes < 8192, "{bytes}");
+}
+
+#[tokio::test]
+async fn a_transaction_cannot_read_more_than_it_can_write() {
+    let node = start().await;
+    let large = "x".repeat(1_000_000);
+    for key in 0..5 {
+        commit(&node, json!([{"key": key.to_string(), "put": large}])).await;
+    }
+    let replace = |count| many(count, json!({"found": true, "put": "small"}));
+    assert_eq!(rejection(&node, replace(5)).await, "INVALID items");
+    commit(&node, replace(4)).await;
+}
+
+#[tokio::test]
+async fn a_retry_that_waits_behind_its_first_call_has_an_unknown_outcome() {
+    let node = start().await;
+    abandon(&node, b"a").await;
+    let mut first = request(json!([{"key": "a", "put": "x"}]));
+    first.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+    let mut retry = first.clone();
+    retry.options.as_mut().unwrap().deadline_ms = 100;
+    let retried = async {
+        while !node.edge.has_transactions() {
+            tokio::task::yield_now().await;
+        }
+        send(&node, retry).await.unwrap_err()
+    };
+    tokio::select! {
+        result = send(&node, first) => panic!("{result:?}"),
+        error = retried => assert_eq!((&*error.reason, error.applied()), ("CONTENDED", v1::Applied::Maybe)),
+    }
 }
 
 #[tokio::test]

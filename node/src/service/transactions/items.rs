@@ -46,7 +46,12 @@ impl Edge {
             within,
         )?;
         let is_optimistic = items.iter().any(Item::is_optimistic);
+        // A digest of an encrypted value would outlive the erasure of its subject. The sum does not depend on the order of the items.
+        let plain = items
+            .iter()
+            .filter(|it| names.keys_of(it.row.shard().keyspace).is_none());
         let call = Call {
+            digest: plain.map(Item::digest).fold(0, u64::wrapping_add),
             kept_claims: is_optimistic.then(|| self.transactions.kept_claims.clone()),
             context: options.context,
             request_id: options.request_id,

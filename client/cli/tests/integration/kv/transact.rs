@@ -75,7 +75,7 @@ fn transact_with_a_request_id_applies_once_and_prints_no_rows() {
     world.cluster.nodes[0].fault(Fault::BreakAfter);
     world.cluster.nodes[0].fault(Fault::Refuse {
         reason: "CONTENDED",
-        code: 10,
+        code: 14,
         applied: Applied::No,
         retry_after_ms: 0,
     });
