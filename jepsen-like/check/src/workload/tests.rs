@@ -150,7 +150,8 @@ fn batches_read_several_current_keys() {
 
 /// The calls of `service Kv` that are not operations in a history. `Pipe` carries the other calls. The simulator checks change streams with
 /// its readers, and `Clear` with the focus `reference`. The command line's tests cover streams and overlaps on real nodes.
-const NO_OPERATIONS: [&str; 7] = [
+/// `Transact` has its own workloads and histories (`transactions.rs`).
+const NO_OPERATIONS: [&str; 8] = [
     "Pipe",
     "Changes",
     "Pull",
@@ -158,6 +159,7 @@ const NO_OPERATIONS: [&str; 7] = [
     "Consumers",
     "Overlap",
     "Clear",
+    "Transact",
 ];
 
 #[test]
