@@ -54,7 +54,7 @@ def test_read_only_transaction_has_no_request_id_and_returns_only_requested_rows
     call = background(client.transact().item(hansa.Item("k", "a").if_found()).read("k", "b").commit)
     (sent := fakes.next()).reply(rows=[{}, {}])
     assert not sent.body.options.HasField("request_id") and not call.result().row(1).found
-    with pytest.raises(hansa.InvalidError, match="no item 0 with `read`"):
+    with pytest.raises(hansa.InvalidError, match="the result has no item 0 with `read`: correct the index"):
         call.result().row(0)
 
 
@@ -192,6 +192,84 @@ def test_exception_from_unvalidated_reads_does_not_reach_the_caller(fakes, clien
     assert read.body.options.level == pb.LEVEL_STRONG
     fakes.next().reject("DEADLINE_EXCEEDED")
     assert call.exception().reason == "DEADLINE_EXCEEDED"
+
+
+@pytest.mark.parametrize(
+    ("mistake", "kind", "text"),
+    [
+        (lambda tx: [tx.put("k", str(it), "v") for it in range(150)], hansa.InvalidError, "at most 100 rows"),
+        (lambda tx: tx.put("k", "b", "v", ttl=0), hansa.InvalidError, "`ttl`"),
+        (lambda tx: tx.put("k", "b", None), TypeError, "`value`"),
+        (lambda tx: tx.delete("k", None), TypeError, "`key`"),
+        (lambda tx: tx.get("k", None), TypeError, "`key`"),
+    ],
+)
+def test_caught_error_of_the_handle_fails_the_transaction(fakes, client, mistake, kind, text):
+    def function(tx):
+        tx.put("k", "a", "v")
+        with pytest.raises(kind):
+            mistake(tx)
+
+    with pytest.raises(kind, match=text):
+        client.transaction(function)
+    assert fakes.inbox.empty()
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_caught_error_of_a_read_counts_only_if_the_other_reads_are_current(fakes, client, background, is_stale):
+    def function(tx):
+        tx.put("k", "c", "v")
+        if tx.get("k", "a") is None:
+            with pytest.raises(hansa.HansaError):
+                tx.get("mars", "b")
+
+    call = background(client.transaction, function)
+    fakes.next().reply()
+    fakes.next().reject("UNKNOWN_KEYSPACE", StatusCode.NOT_FOUND)
+    check = fakes.next()
+    assert [(it.key, it.HasField("change")) for it in check.body.items] == [(b"a", False)]
+    if is_stale:
+        conflict(check, {"current": row(b"1")})
+        (commit := fakes.next()).reply(written=[{}, {}])
+        assert commit.body.items[0].put == b"v" and call.result() is None
+    else:
+        check.reply()
+        assert (call.exception().reason, call.exception().keyspace) == ("UNKNOWN_KEYSPACE", "mars")
+
+
+def test_rejected_write_of_a_task_that_was_not_awaited_fails_the_transaction(fakes):
+    tasks = []
+
+    async def late(tx):
+        tx.put("k", "b", "v")
+
+    async def function(tx):
+        tx.put("k", "a", "v")
+        tasks.append(asyncio.create_task(late(tx)))
+
+    async def main():
+        async with hansa.AsyncClient(fakes.add("eu-1").url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
+            with pytest.raises(hansa.InvalidError, match="has ended") as raised:
+                await client.transaction(function)
+            assert tasks[0].exception() is raised.value
+
+    asyncio.run(main())
+    assert fakes.inbox.empty()
+
+
+@pytest.mark.parametrize(
+    ("field", "message", "expected"),
+    [
+        ("items[1].keyspace", "items[1].keyspace: wrong", ("stock", "keyspace", "keyspace: wrong")),
+        ("items[1]", "items[1]: wrong", ("stock", "", "wrong")),
+        ("", "items[0], the row of items[1] are wrong", ("", "", "a row in `k`, a row in `stock` are wrong")),
+    ],
+)
+def test_errors_of_a_function_name_keyspaces_instead_of_items(fakes, client, background, field, message, expected):
+    call = background(client.transaction, lambda tx: (tx.delete("k", "a"), tx.delete("stock", "a")))
+    fakes.next().reject("WRONG_TYPE", StatusCode.INVALID_ARGUMENT, field=field, message=message)
+    error = call.exception()
+    assert (error.keyspace, error.field, error.message) == expected and "items[" not in repr(error)
 
 
 def test_mistakes_fail_before_anything_is_sent(fakes, client):

@@ -186,8 +186,8 @@ export async function send(
       const row = rows[index];
       if (row && wanted[index] && !replayed) return wire.found(row);
       const why = replayed
-        ? "an earlier attempt committed the transaction, so the reply has no values: read the rows instead"
-        : `the transaction has committed, but has no item ${index} with ${needed}`;
+        ? "a replayed result has no values: read the rows, and do not send the transaction again"
+        : `the result has no item ${index} with ${needed}: correct the index, and keep using this result`;
       // `applied: "no"` would tell the caller that it is safe to send the transaction again.
       throw amend(invalid(why), {
         applied: isWrite ? "maybe" : "no",

@@ -6,7 +6,7 @@ import { isGeneratorObject } from "node:util/types";
 import { toBinary } from "@bufbuild/protobuf";
 
 import { asSyncPartOf, attribute } from "./calls.js";
-import { performance } from "./clock.js";
+import { nextTurn, performance } from "./clock.js";
 import { amend, HansaError, invalid } from "./errors.js";
 import { deadlineExceeded, execute } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
@@ -39,12 +39,17 @@ interface Access {
 /** The outcome of a run, and the rows to commit or validate. */
 type Run<T> = [{ value: T } | { thrown: unknown }, Access[]];
 
-/** The reads and writes of one run of a transaction's function. It cannot be used after that run. */
+/**
+ * The reads and writes of one run of a transaction's function. It cannot be used after that run. If a method fails, the run
+ * writes nothing, even if the function catches the error.
+ */
 export class Transaction {
   readonly #read: (access: Access) => Promise<Found>;
   readonly #rows = new Map<string, Access>();
   #readsInFlight = 0;
   #hasEnded = false;
+  /** The first error of a method. */
+  #failure: { thrown: unknown } | undefined;
 
   /** @internal */
   constructor(read: (access: Access) => Promise<Found>) {
@@ -62,6 +67,9 @@ export class Transaction {
       // Concurrent reads of one row must agree.
       const { value } = (access.read ??= found);
       return value && wire.buffer(value);
+    } catch (thrown) {
+      this.#failure ??= { thrown };
+      throw thrown;
     } finally {
       this.#readsInFlight -= 1;
     }
@@ -85,6 +93,10 @@ export class Transaction {
       if (this.#readsInFlight > 0 || isGeneratorObject(value)) {
         throw amend(invalid("the function returned before its work was done: await every `get`"), ORIGIN);
       }
+      this.#hasEnded = true;
+      // A callback that the function did not await may be about to write. Its rejected write must stop the commit.
+      await scope.wait(nextTurn());
+      if (this.#failure) throw this.#failure.thrown;
       return [{ value }, [...this.#rows.values()].filter((it) => it.read ?? it.write)];
     } catch (thrown) {
       scope.throwIfEnded();
@@ -94,8 +106,18 @@ export class Transaction {
     }
   }
 
-  /** Returns the state of an item's row, after buffering the item's change if it has one. */
+  /** Like `#buffer`, but an error also fails the run. */
   #access(describe: () => Item): Access {
+    try {
+      return this.#buffer(describe);
+    } catch (thrown) {
+      this.#failure ??= { thrown };
+      throw thrown;
+    }
+  }
+
+  /** Returns the state of an item's row, after buffering the item's change if it has one. */
+  #buffer(describe: () => Item): Access {
     return asSyncPartOf(ORIGIN, () => {
       if (this.#hasEnded) throw invalid("the run has ended: make all reads and writes before the function returns");
       const item = encodeItem(describe());
@@ -126,7 +148,8 @@ export async function runTransaction<T>(
   for (;;) {
     const [outcome, rows] = await runs.run(work).catch((error) => runs.report(error));
     const cause = "thrown" in outcome ? outcome.thrown : undefined;
-    if (!(await runs.finish(rows).catch((error) => runs.report(error, undefined, cause)))) continue;
+    if (!(await runs.finish(rows).catch((error) => runs.report(withKeyspaces(error, rows), undefined, cause))))
+      continue;
     if ("thrown" in outcome) throw outcome.thrown;
     return outcome.value;
   }
@@ -206,7 +229,10 @@ class Runs {
     // The caller does not have the items, so it cannot repeat the request.
     const unknown = error.applied === "maybe" && { unfinished: undefined, description: UNKNOWN };
     const changes = { ...unknown, cause: error.cause ?? cause };
-    throw attribute(amend(isContended ? this.#contended() : error, changes), { ...ORIGIN, keyspace });
+    throw attribute(amend(isContended ? this.#contended() : error, changes), {
+      ...ORIGIN,
+      keyspace: keyspace ?? error.keyspace,
+    });
   }
 
   async #get({ keyspace, key, sort, field }: pb.TransactItem, level: pb.Level): Promise<Found> {
@@ -236,6 +262,20 @@ class Runs {
     const description = `${problem}: try again, or increase the deadline`;
     return new HansaError({ kind: "unavailable", applied: "no", reason: "CONTENDED", description });
   }
+}
+
+/** Replaces the positions of items in an error with their keyspaces, because a function does not number its rows. */
+function withKeyspaces(error: unknown, rows: Access[]): unknown {
+  if (!(error instanceof HansaError)) return error;
+  const keyspaces = new Map(rows.map((it, index) => [`items[${index}]`, it.row.keyspace]));
+  const [item = "", ...path] = (error.field ?? "").split(".");
+  const keyspace = keyspaces.get(item);
+  const description = error.description
+    .replace(/^items\[\d+](\.|: )/, (prefix) => (keyspace === undefined ? prefix : ""))
+    .replace(/(?:the row of )?(items\[\d+])/g, (text, it: string) =>
+      keyspaces.has(it) ? `a row in \`${keyspaces.get(it)}\`` : text,
+    );
+  return amend(error, { description, ...(keyspace !== undefined && { keyspace, field: path.join(".") || undefined }) });
 }
 
 function itemOf({ row, read, write = row }: Access): pb.TransactItem {

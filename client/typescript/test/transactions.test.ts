@@ -43,7 +43,7 @@ describe("transact", TIMEOUT, () => {
     node.handle = succeed({ rows: [{}, {}] });
     const done = await client.transact().item({ keyspace: "k", key: "a", ifFound: true }).read("k", "b").commit();
     assert.deepEqual([node.requests[0]?.requestId, done.row(1).found], [undefined, false]);
-    assert.throws(() => done.row(0), { reason: "INVALID" });
+    assert.throws(() => done.row(0), { reason: "INVALID", description: /^the result has no item 0 with `read`/ });
   });
 
   test("only a recorded failure resolves an unknown outcome", async (t) => {
@@ -136,6 +136,56 @@ describe("transaction", TIMEOUT, () => {
     assert.ok(second?.body.case === "transact");
     const etags = second.body.value.items.map((it) => Buffer.from(it.expect.value as Uint8Array).toString());
     assert.deepEqual(etags, ["etag 4", "etag 2", "etag 5"]);
+  });
+
+  test("an error of the handle fails the transaction, even if it is caught", async (t) => {
+    const [client, node] = await oneNode(t);
+    const mistakes: [(tx: Transaction) => unknown, string | undefined][] = [
+      [(tx) => Array.from({ length: 150 }, (_, it) => tx.put("k", `${it}`, "v")), "items"],
+      [(tx) => tx.put("k", "b", "v", { ttlMs: 0 }), "ttlMs"],
+      [(tx) => tx.delete("k", null as never), "key"],
+      [(tx) => tx.get("k", null as never), "key"],
+      // This write comes after the function has returned.
+      [(tx) => void process.nextTick(() => assert.throws(() => tx.put("k", "b", "v"))), undefined],
+    ];
+    for (const [mistake, field] of mistakes) {
+      const call = client.transaction(async (tx) => {
+        tx.put("k", "a", "v");
+        await Promise.resolve(tx).then(mistake).catch(hang);
+      });
+      await failure(call, { reason: "INVALID", applied: "no", field });
+    }
+    assert.equal(node.requests.length, 0);
+  });
+
+  test("a caught error of a read counts only if the other reads are current", async (t) => {
+    const [client, node] = await oneNode(t);
+    const work = async (tx: Transaction) => {
+      tx.put("k", "c", "v");
+      if (!(await tx.get("k", "a"))) await tx.get("mars", "b").catch(hang);
+    };
+    const unknown = (it: Request) => it.reject("UNKNOWN_KEYSPACE", { code: status.NOT_FOUND });
+    const changes = (it?: Request) => it?.body.case === "transact" && it.body.value.items.map((it) => it.change.case);
+    const current = script([node], succeed(), unknown, succeed());
+    await failure(client.transaction(work), { reason: "UNKNOWN_KEYSPACE", keyspace: "mars" });
+    assert.deepEqual(changes(current[2]), [undefined]);
+    const conflict = abort("CONDITION_FAILED", { current: row("1") });
+    const stale = script([node], succeed(), unknown, conflict, succeed({ written: [{}, {}] }));
+    await client.transaction(work);
+    assert.deepEqual(changes(stale[3]), ["put", undefined]);
+  });
+
+  test("errors name keyspaces instead of items", async (t) => {
+    const [client, node] = await oneNode(t);
+    for (const [field, message, expected] of [
+      ["items[1].keyspace", "items[1].keyspace: wrong", { keyspace: "stock", field: "keyspace" }],
+      ["items[1]", "items[1]: wrong", { keyspace: "stock", field: undefined, description: "wrong" }],
+      ["", "items[0], the row of items[1] are wrong", { description: "a row in `k`, a row in `stock` are wrong" }],
+    ] as const) {
+      node.handle = (it) => it.reject("WRONG_TYPE", { code: status.INVALID_ARGUMENT, field, message });
+      const call = client.transaction((tx) => ["k", "stock"].forEach((it) => tx.delete(it, "a")));
+      assert.doesNotMatch((await failure(call, expected)).message, /items\[/);
+    }
   });
 
   test("an unknown outcome does not rerun the function", async (t) => {

@@ -116,10 +116,10 @@ class Committed:
         applied: Applied = "maybe" if self.replayed or self._written else "no"
         error: HansaError
         if self.replayed:
-            message = "an earlier attempt committed the transaction, so the reply has no values: read the rows instead"
+            message = "a replayed result has no values: read the rows, and do not send the transaction again"
             error = IndeterminateError("REPLAYED", message, applied)
         else:
-            message = f"the transaction has committed, but has no item {index} with {needed}"
+            message = f"the result has no item {index} with {needed}: correct the index, and keep using this result"
             error = InvalidError("INVALID", message, applied)
         if self.receipt.request_id:
             # A general handler passes this as `repeat`, where None would start a second transaction.

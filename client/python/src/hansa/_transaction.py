@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import inspect
+import re
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any, TypeVar, cast
 
 from . import _wire
 from ._core import Core, check_timeout
@@ -23,6 +26,7 @@ from ._types import Data, Duration, Field, Lookup, ReadLevel, to_bytes
 from .generated import kv_pb2 as pb
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 # The first and the last limit of the pause between two runs, in seconds.
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.2
@@ -47,15 +51,56 @@ def _item(row: _RowKey) -> Item:
     return Item(keyspace, key, sort=sort, field=field)
 
 
+def _failing_the_run(method: F) -> F:
+    """Records the error of a handle's method, so that the run does not commit even if the function catches it."""
+
+    @functools.wraps(method)
+    def call(self: AsyncTransaction, /, *args: Any, **kwargs: Any) -> Any:
+        with self._recording():
+            return method(self, *args, **kwargs)
+
+    @functools.wraps(method)
+    async def call_async(self: AsyncTransaction, /, *args: Any, **kwargs: Any) -> Any:
+        with self._recording():
+            return await method(self, *args, **kwargs)
+
+    return cast(F, call_async if inspect.iscoroutinefunction(method) else call)
+
+
+@contextlib.contextmanager
+def _naming_keyspaces(rows: list[_RowKey]) -> Iterator[None]:
+    """Replaces the positions of items in an error with their keyspaces, because a function does not number its rows."""
+    try:
+        yield
+    except HansaError as error:
+        keyspaces = {f"items[{index}]": row[0] for index, row in enumerate(rows)}
+        item, _, field = error.field.partition(".")
+        if item in keyspaces:
+            error.field = field
+            error.message = error.message.removeprefix(f"{item}." if field else f"{item}: ")
+        error.message = re.sub(
+            r"(?:the row of )?(items\[\d+])",
+            lambda it: f"a row in `{keyspaces[it[1]]}`" if it[1] in keyspaces else it[0],
+            error.message,
+        )
+        with naming("transaction", keyspaces.get(item, "")):
+            raise
+
+
 class AsyncTransaction:
-    """The reads and writes of one run of a transaction's function. It cannot be used after that run."""
+    """The reads and writes of one run of a transaction's function. It cannot be used after that run.
+
+    If a method raises an exception, the run writes nothing, even if the function catches the exception.
+    """
 
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
         self._rows: dict[_RowKey, _Access] = {}
         self._reads_in_flight = 0
         self._has_ended = False
+        self._failure: Exception | None = None
 
+    @_failing_the_run
     @checked
     async def get(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> bytes | None:
         """Returns a register's value, or None if it is absent. Reads are repeatable, and see this run's writes."""
@@ -74,6 +119,7 @@ class AsyncTransaction:
             access.read = access.read or found
         return access.read.value
 
+    @_failing_the_run
     @checked
     def put(
         self,
@@ -89,10 +135,20 @@ class AsyncTransaction:
         write = pb.TransactItem(put=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl))
         self._access((keyspace, to_bytes(key), to_bytes(sort), field)).write = write
 
+    @_failing_the_run
     @checked
     def delete(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> None:
         """Deletes a register when the transaction commits."""
         self._access((keyspace, to_bytes(key), to_bytes(sort), field)).write = pb.TransactItem(delete=True)
+
+    @contextlib.contextmanager
+    def _recording(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            if self._failure is None:
+                self._failure = error
+            raise
 
     def _check_running(self) -> None:
         if self._has_ended:
@@ -168,12 +224,20 @@ class Runs:
 
     async def finish(self, *, with_writes: bool) -> bool:
         """Commits the last run, or only validates its reads. Returns false if the function must run again."""
+        # A task that the function did not await may be about to write. Its rejected write must stop the commit.
+        await asyncio.sleep(0)
+        caught = self._current._failure if with_writes else None
+        is_current = await self._commit(self._current._items(with_writes=with_writes and caught is None))
+        if is_current and caught is not None:
+            raise caught
+        return is_current
+
+    async def _commit(self, items: dict[_RowKey, pb.TransactItem]) -> bool:
         started = time.monotonic()
-        with self._reporting():
+        with _naming_keyspaces([*items]), self._reporting():
             if self._has_expired:
                 problem = "the timeout passed while the function or one of its reads was waiting"
                 raise UnavailableError("DEADLINE_EXCEEDED", f"{problem}: try again, or increase the timeout")
-            items = self._current._items(with_writes=with_writes)
             try:
                 if items:
                     await send(self._core, self._session, [*items.values()], None, self._time_left(), self._traceparent)
