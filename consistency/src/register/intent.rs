@@ -110,6 +110,8 @@ pub enum IntentStep {
     },
     /// Removes the claim of a transaction that has stopped waiting.
     Withdraw(Priority),
+    /// Adds or renews the claim of a transaction that only reads the row, so that younger writes wait for its next read.
+    Claim(Priority),
 }
 
 impl IntentStep {
@@ -123,6 +125,7 @@ impl IntentStep {
             IntentStep::Decide { .. } => "decide",
             IntentStep::Finish { .. } => "finish",
             IntentStep::Withdraw(_) => "withdraw",
+            IntentStep::Claim(_) => "claim",
         }
     }
 
@@ -290,6 +293,10 @@ impl Encode for IntentStep {
                 out.u8(6);
                 out.put(priority);
             }
+            IntentStep::Claim(priority) => {
+                out.u8(7);
+                out.put(priority);
+            }
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<IntentStep> {
@@ -310,6 +317,7 @@ impl Encode for IntentStep {
                 claim: input.option()?,
             },
             6 => IntentStep::Withdraw(input.get()?),
+            7 => IntentStep::Claim(input.get()?),
             _ => return Err(DecodeError::Malformed { what }),
         })
     }

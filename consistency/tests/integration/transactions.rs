@@ -161,6 +161,47 @@ fn every_region_gets_a_fifth_of_the_commits_on_the_same_rows() {
     );
 }
 
+#[test]
+fn snapshots_of_many_rows_finish_while_all_regions_write_them() {
+    const ROWS: usize = 100;
+    let transfer = |node: &str, number: usize| {
+        let (from, to) = (number * 37 % ROWS, (number * 37 + 11) % ROWS);
+        format!("{node} transact : add registers/k{from} -1 : add registers/k{to} 1 &{node}")
+    };
+    let gets: String = (0..ROWS)
+        .map(|it| format!(" : get registers/k{it}"))
+        .collect();
+    let snapshot = format!("c transact{gets} within=4s &snapshot");
+    let mut play = Play::new(Rules::default());
+    for (number, node) in ["a", "b", "c"].into_iter().enumerate() {
+        play.run(&transfer(node, number));
+    }
+    let (mut transfers, mut snapshots, mut is_reading) = (3, 0, false);
+    for tick in 0..4000 {
+        if !is_reading && tick % 200 == 199 {
+            is_reading = true;
+            play.run(&snapshot);
+        }
+        for line in play.run("tick 5ms").lines() {
+            let (label, values) = line.split_once(": committed").expect(line);
+            if label == "snapshot" {
+                let balance = |it: &str| it.split_once('=')?.1.parse::<i64>().ok();
+                let (values, receipt) = values.split_once('|').unwrap();
+                assert_eq!(values.split(' ').filter_map(balance).sum::<i64>(), 0);
+                println!("{receipt}");
+                (snapshots, is_reading) = (snapshots + 1, false);
+            } else {
+                transfers += 1;
+                play.run(&transfer(label, transfers));
+            }
+        }
+    }
+    assert!(
+        snapshots >= 5 && transfers >= 100,
+        "{snapshots} snapshots, {transfers} transfers"
+    );
+}
+
 /// A strong write of an internal row that expires at once. It is delegated, so only two of the three regions accept it.
 fn record_write(play: &Play, number: u64, issued: Hlc) -> Request {
     let shard = play.cluster.topology.shards().next().unwrap();

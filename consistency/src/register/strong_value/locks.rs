@@ -200,6 +200,7 @@ impl StrongValue {
             }
             IntentStep::Finish { id, commit, claim } => self.finish(*id, *commit, *claim, place),
             IntentStep::Withdraw(priority) => self.locks.withdraw(*priority),
+            IntentStep::Claim(priority) => self.locks.claim(*priority, true, place),
         }
         Outcome::Read
     }

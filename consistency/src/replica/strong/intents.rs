@@ -292,7 +292,8 @@ pub(super) fn step_answer(step: &IntentStep, value: &StrongValue) -> Answer {
         IntentStep::Read
         | IntentStep::Prepare(_)
         | IntentStep::Finish { .. }
-        | IntentStep::Withdraw(_) => None,
+        | IntentStep::Withdraw(_)
+        | IntentStep::Claim(_) => None,
     };
     Answer::Intent(
         intent.map_or(IntentAnswer::Absent, |it| IntentAnswer::Held {

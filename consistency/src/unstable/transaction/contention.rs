@@ -14,6 +14,9 @@ use crate::unstable::{Answer, Command, Reply, Request};
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 pub(super) const RERUN_WITHIN: Duration = Duration::from_millis(250);
 
+/// The time after which a waiting transaction renews its claims.
+pub(super) const CLAIM_RENEWAL: Duration = Duration::from_millis(CLAIM_MS / 2);
+
 /// The claims that a call has left on its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Claims {
@@ -87,7 +90,7 @@ impl<H: Host> Steps<'_, H> {
         // The next attempt must also renew the transaction's claims in time.
         let limit = (self.round_time * 2)
             .saturating_mul(ahead)
-            .min(Duration::from_millis(CLAIM_MS / 2));
+            .min(CLAIM_RENEWAL);
         loop {
             self.host
                 .sleep((self.round_time / 16).max(Duration::from_millis(1)))

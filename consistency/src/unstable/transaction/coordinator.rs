@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::completion::Unfinished;
-use super::contention::Claims;
+use super::contention::{CLAIM_RENEWAL, Claims};
 use super::record::TransactionRecord;
 use super::steps::{Steps, intent_answer, unexpected_answer};
 use super::{
@@ -23,8 +23,12 @@ use crate::register::fence::fence_of;
 use crate::request::{Applied, Found, Level};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
-/// Rounds of strong reads after which a transaction without writes locks its rows instead.
-const VALIDATIONS_MAX: u32 = 3;
+/// Rounds of strong reads after which a transaction without writes claims its rows. The first round often fails only because the local
+/// replica lags.
+const VALIDATIONS_UNCLAIMED: u32 = 2;
+
+/// Rounds of strong reads after which it locks its rows instead, because claims do not stop eventual writes.
+const VALIDATIONS_MAX: u32 = 8;
 
 /// Attempts with an unknown outcome after which a call fails.
 const DOUBTS_MAX: u32 = 3;
@@ -156,7 +160,7 @@ impl<H: Host> Coordinator<'_, H> {
         evaluator: &mut impl Evaluator,
     ) -> Result<Evaluation, Refusal> {
         let may_write = self.call.targets.iter().any(|it| it.writes);
-        let (mut validations, mut in_doubt) = (0, Vec::new());
+        let (mut validations, mut in_doubt, mut claimed_at) = (0, Vec::new(), None);
         loop {
             let (values, record) = self.read().await?;
             if let Some(value) = &record.value {
@@ -186,17 +190,49 @@ impl<H: Host> Coordinator<'_, H> {
             }
             if !self.contended.is_empty() {
                 self.check_time_for(2)?;
+                let needs_claims = validations >= VALIDATIONS_UNCLAIMED
+                    && self.attempts == 0
+                    && claimed_at.is_none_or(|it| self.steps.host.now() > it + CLAIM_RENEWAL);
                 match self.turn.take() {
                     Some((at, turn)) => self.steps.wait_for_turn(self.row(at), turn).await,
+                    None if needs_claims => {
+                        claimed_at = Some(self.steps.host.now());
+                        self.claim_read_rows().await?;
+                    }
                     None => self.steps.pause().await,
                 }
             }
         }
     }
 
+    /// The transaction's place in the queues of its rows, which is fixed when it is first needed.
+    fn priority(&mut self, since: Hlc) -> Priority {
+        let number = self.steps.host.random();
+        *self.priority.get_or_insert(Priority { since, number })
+    }
+
+    /// Records that these rows may have the transaction's claims, which the cleanup then withdraws.
+    fn remember_claims(&mut self, priority: Priority, mut rows: Vec<Row>) {
+        let earlier = self.cleanup.claims.take();
+        rows.extend(earlier.into_iter().flat_map(|it| it.rows));
+        rows.sort_unstable();
+        rows.dedup();
+        self.cleanup.claims = Some(Claims { priority, rows });
+    }
+
+    /// Makes younger writes wait, so that the rows stop changing once the older writes have ended.
+    async fn claim_read_rows(&mut self) -> Result<(), Refusal> {
+        let priority = self.priority(self.start_time());
+        let positions = self.read_targets().into_iter();
+        let rows: Vec<Row> = positions.map(|at| self.row(at).clone()).collect();
+        self.remember_claims(priority, rows.clone());
+        let claimed = self.steps.each(&rows, IntentStep::Claim(priority)).await;
+        claimed.map(drop).map_err(not_applied)
+    }
+
     /// Gives up while the outcome is still known, unless there is time for this many rounds.
     fn check_time_for(&self, rounds: u32) -> Result<(), Refusal> {
-        let message = "other requests kept changing or locking rows of the transaction until its deadline; retry, allow more time, \
+        let message = "other requests kept changing or locking rows of the transaction until too little time was left; retry, allow more time, \
                        or spread the writes over more keys";
         match self.steps.has_time_for(rounds) {
             true => Ok(()),
@@ -248,7 +284,15 @@ impl<H: Host> Coordinator<'_, H> {
             values[*at] = observed(result?)?;
         }
         // The replica that finds a newer version logs it, but a read-only region may not receive that entry for a long time.
-        read.retain(|at| self.outdated.contains(&(*at, values[*at].etag.clone())));
+        read.retain(|&at| {
+            let is_outdated = |it: &Observed| self.outdated.contains(&(at, it.etag.clone()));
+            if is_outdated(&values[at])
+                && let Some(Some(confirmed)) = self.confirmed.get(at)
+            {
+                values[at] = confirmed.clone();
+            }
+            is_outdated(&values[at])
+        });
         let strong = self.read_strong(&read).await?;
         for (at, value) in read.into_iter().zip(strong) {
             if let Some(value) = value {
@@ -275,7 +319,8 @@ impl<H: Host> Coordinator<'_, H> {
     /// Returns the outcome in the record.
     fn replay(&self, value: &Bytes, own: Vec<Evaluation>) -> Result<Evaluation, Refusal> {
         let Some((id, failed)) = self.record.decode(value) else {
-            let message = "the request ID belongs to a transaction with other items, so nothing was written; use a new request ID for each transaction";
+            let message = "the request ID belongs to an earlier transaction that had other items, or whose keyspace has since been created again; \
+                           this call wrote nothing. If it was a retry, read the rows to check; otherwise use a new request ID";
             return Err(Refusal::not_applied(Reason::Invalid, message));
         };
         let verdict = match failed.is_empty() {
@@ -324,11 +369,7 @@ impl<H: Host> Coordinator<'_, H> {
         record_etag: Bytes,
     ) -> Result<bool, Refusal> {
         self.issued.get_or_insert(id.started);
-        let number = self.steps.host.random();
-        let priority = *self.priority.get_or_insert(Priority {
-            since: id.started,
-            number,
-        });
+        let priority = self.priority(id.started);
         let attempt = Abandoned {
             id,
             record: self.record.row.clone(),
@@ -524,16 +565,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
         }
         if !self.contended.is_empty() {
-            rows.extend(
-                self.cleanup
-                    .claims
-                    .take()
-                    .into_iter()
-                    .flat_map(|it| it.rows),
-            );
-            rows.sort_unstable();
-            rows.dedup();
-            self.cleanup.claims = Some(Claims { priority, rows });
+            self.remember_claims(priority, rows);
         }
         self.cleanup.attempt = Some((attempt.clone(), Unfinished::Aborted));
         error.map_or_else(|| self.check_time_for(3), Err)?;
@@ -542,12 +574,8 @@ impl<H: Host> Coordinator<'_, H> {
             commit: false,
             claim: Some(priority),
         };
-        if let Err(refusal) = self.steps.each(&attempt.rows, finish).await {
-            return Err(Refusal {
-                applied: Applied::No,
-                ..refusal
-            });
-        }
+        let finished = self.steps.each(&attempt.rows, finish).await;
+        finished.map_err(not_applied)?;
         self.cleanup.attempt = None;
         Ok(())
     }
@@ -639,6 +667,14 @@ impl<H: Host> Coordinator<'_, H> {
             })
             .collect();
         Failed { refusal, items }
+    }
+}
+
+/// The error of a step that cannot commit the transaction, even if the step has taken effect.
+fn not_applied(refusal: Refusal) -> Refusal {
+    Refusal {
+        applied: Applied::No,
+        ..refusal
     }
 }
 

@@ -5,7 +5,7 @@
 //!      get KEY, put KEY VALUE, delete KEY, add KEY N, if KEY absent|found|value:V|etag:NAME|at_least:N
 //!      record_ttl=TIME                 the record's time to live; also: session, id, retry, within, ttl and &LABEL
 //! stall STEP NODE KEY                  holds back the steps of that node's coordinators and recoveries, until the node crashes
-//!                                      STEP is get, validate, prepare, publish, inspect, decide, finish or withdraw
+//!                                      STEP is get, validate, claim, prepare, publish, inspect, decide, finish or withdraw
 //!                                      KEY can be `record`, or can be omitted to select all rows
 //! pass STEP NODE KEY                   sends the stalled steps, and keeps stalling later ones
 //! resume STEP NODE KEY                 sends the stalled steps, and ends the stall
