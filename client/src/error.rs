@@ -255,6 +255,33 @@ impl Error {
         self
     }
 
+    /// Replaces the positions of items with their keyspaces, because a transaction's function does
+    /// not number its rows.
+    pub(crate) fn in_function(mut self, keyspaces: &[String]) -> Error {
+        let mut named = "";
+        for (index, keyspace) in keyspaces.iter().enumerate() {
+            let item = format!("items[{index}]");
+            if let Some(rest) = self.0.field.strip_prefix(&item) {
+                named = keyspace.as_str();
+                self.0.field = rest.trim_start_matches('.').to_owned();
+                if let Some(rest) = self.0.message.strip_prefix(&item) {
+                    self.0.message = rest.trim_start_matches(['.', ':', ' ']).to_owned();
+                }
+            }
+            let row = format!("a row in `{}`", keyspace.escape_debug());
+            let message = self.0.message.replace(&format!("the row of {item}"), &row);
+            self.0.message = message.replace(&item, &row);
+        }
+        if self.applied() == Applied::Maybe {
+            // The caller does not have the items, so it cannot repeat the request.
+            self.0.named = None;
+            self.0.message = "the transaction may have committed: read its rows at level strong \
+                              before you run the function again"
+                .to_owned();
+        }
+        self.in_call("transaction", named)
+    }
+
     /// Records that the call was a step of this lock.
     pub(crate) fn in_lock(mut self, keyspace: &str, key: &[u8]) -> Error {
         self.0.lock = Some(String::from_utf8_lossy(key).into_owned());
@@ -492,6 +519,16 @@ mod tests {
         assert_eq!(whole.applied(), Applied::Maybe);
         assert_eq!(whole.kind(), ErrorKind::Indeterminate);
         assert_eq!(whole.reason(), "UNKNOWN_OUTCOME");
+    }
+
+    #[test]
+    fn the_error_of_a_function_names_the_keyspace_of_its_item() {
+        let error = Error::invalid("items[1].key: too long").with_field("items[1].key");
+        let error = error.in_function(&["profiles".to_owned(), "stock".to_owned()]);
+        assert_eq!(
+            (error.keyspace(), error.field(), error.message()),
+            ("stock", "key", "key: too long")
+        );
     }
 
     #[test]

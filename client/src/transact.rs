@@ -190,8 +190,8 @@ impl Committed {
 
     fn missing(&self, index: usize, needed: &str) -> Error {
         let error = if self.replayed {
-            let message = "an earlier attempt committed the transaction, so this reply has no \
-                           values: read the rows, and do not repeat the transaction";
+            let message = "a replayed result has no values: read the rows, and do not send the \
+                           transaction again";
             Error::new(
                 ErrorKind::Indeterminate,
                 Applied::Maybe,
@@ -203,8 +203,9 @@ impl Committed {
                 true => Applied::Maybe,
                 false => Applied::No,
             };
-            let message =
-                format!("the transaction committed, but items[{index}] does not have {needed}");
+            let message = format!(
+                "the result has no item {index} with {needed}: correct the index, and keep using this result"
+            );
             Error::new(ErrorKind::Invalid, applied, "INVALID", message)
         };
         error.in_call("transact", "")

@@ -52,9 +52,11 @@ impl Options {
         if items.is_empty() {
             return Ok(());
         }
+        let keyspaces: Vec<String> = items.iter().map(|it| it.name.keyspace.clone()).collect();
         let mut request = Transact::new(self.caller.clone()).items(items);
         request.call = self.apply(request.call);
-        request.await.map(drop)
+        let result = request.await.map(drop);
+        result.map_err(|error| error.in_function(&keyspaces))
     }
 }
 
@@ -84,6 +86,7 @@ impl Client {
     /// # Errors
     ///
     /// * The function's own error, once its reads are confirmed. Nothing was applied.
+    /// * The error of the first failed read, if the function ignored it. Nothing was applied.
     /// * `CONTENDED` if the rows kept changing until the deadline. Nothing was applied.
     /// * The other errors of a [`Transact`](Transact#errors). After [`Applied::Maybe`], the last
     ///   run may have committed, so the function does not run again.
@@ -175,7 +178,8 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
                 ));
             }
             rows = handle.into_rows();
-            if result.is_err() {
+            let ignored = rows.failure.take().filter(|_| result.is_ok());
+            if result.is_err() || ignored.is_some() {
                 rows.discard_writes();
             }
             let sent_at = Instant::now();
@@ -183,7 +187,7 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
                 break;
             }
             let Err(error) = self.options.commit(&rows).await else {
-                return Ok(result);
+                return ignored.map_or(Ok(result), Err);
             };
             match (error.applied(), error.reason()) {
                 (Applied::No, "CONDITION_FAILED") => stale_runs += 1,
@@ -227,7 +231,10 @@ impl<'a, T: Send + 'a, E: From<Error> + Send + 'a> IntoFuture for TransactionCal
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let outcome = self.run().await;
-            outcome.map_err(|error| error.in_call("transaction", ""))?
+            outcome.map_err(|error| {
+                let keyspace = error.keyspace().to_owned();
+                error.in_call("transaction", &keyspace)
+            })?
         })
     }
 }

@@ -89,7 +89,9 @@ async fn transaction_does_not_rerun_after_an_unknown_outcome() {
         tx.put("profiles", "a", "1");
         Ok::<_, Error>(())
     });
-    assert_eq!(write.await.unwrap_err().applied(), Applied::Maybe);
+    let error = write.await.unwrap_err();
+    assert_eq!(error.applied(), Applied::Maybe);
+    assert!(error.unfinished().is_none() && error.message().contains("read its rows"));
     assert_eq!(commands(&cluster), ["transact"]);
 }
 
@@ -143,6 +145,40 @@ async fn transaction_rejects_misuse_and_applies_nothing() {
     });
     assert!(large.await.unwrap_err().message().contains("not 101"));
     assert_eq!(cluster.executed(), 1);
+}
+
+#[tokio::test]
+async fn transaction_fails_if_the_function_ignores_an_error_of_its_handle() {
+    let (cluster, client) = three().await;
+    client.increment("stock", "tea", 1).await.unwrap();
+    let careless = client.transaction(|tx| async move {
+        assert!(tx.get("stock", "tea").await.is_err());
+        tx.put("profiles", "a", "1");
+        Ok::<_, Error>(())
+    });
+    let error = careless.await.unwrap_err();
+    assert_eq!(
+        (error.reason(), error.keyspace(), error.applied()),
+        ("WRONG_TYPE", "stock", Applied::No)
+    );
+
+    let large = client.transaction(|tx| async move {
+        for key in 0..150 {
+            tx.put("profiles", key.to_string(), "1");
+        }
+        Ok::<_, Error>(())
+    });
+    assert!(large.await.unwrap_err().message().contains("not 150"));
+
+    let brief = client.transaction(|tx| async move {
+        tx.put_with_ttl("profiles", "a", "1", Duration::from_millis(1));
+        Ok::<_, Error>(())
+    });
+    assert_eq!(
+        brief.await.unwrap_err().message(),
+        "a row in `profiles` needs a time to live of at least 1 s"
+    );
+    assert!(!commands(&cluster).contains(&"transact"));
 }
 
 #[tokio::test]

@@ -23,6 +23,8 @@ pub(super) struct Rows {
     known: BTreeMap<RowName, Option<Found>>,
     reads: BTreeMap<RowName, Found>,
     writes: BTreeMap<RowName, Item>,
+    /// The error of the first read that failed.
+    pub(super) failure: Option<Error>,
 }
 
 impl Rows {
@@ -73,6 +75,9 @@ impl Rows {
 ///
 /// Reads are repeatable and see the function's own writes. Writes are buffered until the function
 /// returns. The handle and its clones must not outlive the function.
+///
+/// If a read fails, the run writes nothing, even if the function ignores the error. An invalid
+/// write makes the commit fail.
 #[derive(Clone)]
 pub struct Transaction {
     options: Options,
@@ -174,7 +179,16 @@ impl Transaction {
         self.rows().writes.insert(item.name.clone(), item);
     }
 
+    /// A failed read cannot become a condition, so its error is kept to prevent the commit.
     async fn read(&self, name: RowName) -> Result<Option<Bytes>, Error> {
+        let result = self.look_up(name).await;
+        if let Err(error) = &result {
+            self.rows().failure.get_or_insert_with(|| error.clone());
+        }
+        result
+    }
+
+    async fn look_up(&self, name: RowName) -> Result<Option<Bytes>, Error> {
         let known = {
             let rows = self.rows();
             if let Some(item) = rows.writes.get(&name) {

@@ -16,7 +16,7 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
-use super::openapi;
+use super::{openapi, transact};
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages};
@@ -40,7 +40,14 @@ pub(super) async fn call(
     body: Result<Bytes, BytesRejection>,
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
-    let request = parse(body);
+    let request = body.map_err(|_| Failure::request_too_large(HTTP_BODY_BYTES_MAX));
+    let request = request.and_then(|body| {
+        let request = parse(&body)?;
+        if service == "kv" && call == "transact" {
+            transact::check(&gateway.messages, &body, &request)?;
+        }
+        Ok(request)
+    });
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
     let served = match (service.as_str(), request) {
         (_, Err(failure)) => Err(failure),
@@ -71,28 +78,6 @@ const MISSING_KEY_WARNING: &str = "299 - \"the key is empty, so the scan reads a
 fn has_missing_key(request: &Value) -> bool {
     let is_empty = |key: &Value| key.is_null() || key == "" || key["base64"] == "";
     request.get("key").is_some_and(is_empty)
-}
-
-/// Protobuf reads `null` as an absent field, so a missing variable would silently remove a condition or a change from a transaction.
-fn reject_null_in_items(request: &Value) -> Result<(), Failure> {
-    let fields = [
-        "found", "etag", "value", "at_least", "atLeast", "put", "delete", "add",
-    ];
-    for (index, item) in request["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .enumerate()
-    {
-        if let Some(field) = fields
-            .into_iter()
-            .find(|it| item.get(it).is_some_and(Value::is_null))
-        {
-            let message = "a condition or a change cannot be null; give it a value, or omit it";
-            return Err(Failure::invalid(field, message).in_item(index));
-        }
-    }
-    Ok(())
 }
 
 /// Middleware for `/metrics` and `/healthz`. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
@@ -133,9 +118,8 @@ fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
     (status, headers)
 }
 
-fn parse(body: Result<Bytes, BytesRejection>) -> Result<Value, Failure> {
-    let body = body.map_err(|_| Failure::request_too_large(HTTP_BODY_BYTES_MAX))?;
-    match serde_json::from_slice(&body) {
+fn parse(body: &[u8]) -> Result<Value, Failure> {
+    match serde_json::from_slice(body) {
         Ok(Value::Null) => Err(Failure::invalid(
             "",
             "the request body cannot be null; send {} for a request without fields",
@@ -186,9 +170,6 @@ impl Gateway {
         }
         // Check for a missing value while the request is still JSON, because protobuf cannot distinguish it from an empty value.
         let lacks_value = call == "put" && request["value"].is_null();
-        if call == "transact" {
-            reject_null_in_items(&request)?;
-        }
         // Parse the request as a `PipeRequest`, the message of the streaming call `Kv.Pipe`. That message has one variant for each
         // key-value call, so the gateway serves all of them without a list of its own.
         let piped = self

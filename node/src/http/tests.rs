@@ -265,6 +265,49 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
 }
 
 #[tokio::test]
+async fn errors_in_the_json_of_a_transaction_name_the_item_and_the_member() {
+    let node = run(TOPOLOGY).await;
+    node.edge.driver.format(FORMAT_4);
+    let address = serve(&node).await;
+    let hex_etag = format!(r#""etag":"{}""#, "0a".repeat(28));
+    for (members, expected) in [
+        (r#""field":"n""#, "items[1].field: expected an object"),
+        (r#""add":1.5"#, "items[1].add: expected a signed"),
+        (r#""add":9223372036854775808"#, "items[1].add: expected"),
+        (r#""put":5"#, "items[1].put: expected a string"),
+        (r#""etag":null"#, "items[1].etag: a condition or a change"),
+        (r#""atleast":1"#, "items[1]: `atleast` is not a member"),
+        (r#""found":true,"value":"""#, "items[1].value: the item"),
+        (r#""put":"1","add":1"#, "items[1].add: the item already"),
+        (r#""at_least":5,"atLeast":0"#, "items[1].atLeast: the item"),
+        (
+            r#""at_least":5,"at_least":0"#,
+            "items[1].at_least: the member",
+        ),
+        (
+            r#""read":true}],"items":[{"#,
+            "items: the member is repeated",
+        ),
+        (hex_etag.as_str(), "items[1].etag: the HTTP API does not"),
+    ] {
+        let row = r#""keyspace":"profiles","key""#;
+        let body = format!(r#"{{"items":[{{{row}:"a","add":-1}},{{{row}:"b",{members}}}]}}"#);
+        let (status, _, reply) = ask(address, "POST", "/v1/kv/transact", &body).await;
+        let reply: Value = serde_json::from_str(&reply).unwrap();
+        let message = reply["message"].as_str().unwrap_or_default();
+        assert!(
+            status == 400 && message.starts_with(expected),
+            "{body}: {reply}"
+        );
+    }
+    // Nothing was written, and the other calls still accept a repeated member.
+    let get = r#"{"keyspace":"profiles","key":"b","key":"a"}"#;
+    let (status, _, reply) = ask(address, "POST", "/v1/kv/get", get).await;
+    let reply: Value = serde_json::from_str(&reply).unwrap();
+    assert_eq!((status, &reply["found"]), (200, &json!(false)));
+}
+
+#[tokio::test]
 async fn a_missing_key_fails_a_query_and_adds_a_warning_to_a_scan() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;

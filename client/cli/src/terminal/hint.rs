@@ -201,6 +201,11 @@ fn fitting(doing: &str) -> Option<&'static str> {
 /// The next step after a write with an unknown outcome.
 fn after_unknown(error: &Error, doing: &str) -> String {
     match error.unfinished() {
+        // The error of a transaction already gives both choices, and lacks only the ID.
+        Some(before) if error.call() == "transact" => format!(
+            "add --request-id {} to the same command, within ten minutes",
+            quoted(&before.to_string())
+        ),
         // Suggest `--request-id` only if `doing` is empty. An import always sets `doing`, and reports a request ID for each line instead.
         Some(before) if doing.is_empty() => format!(
             "repeat the command with --request-id {} so that the write takes effect only \

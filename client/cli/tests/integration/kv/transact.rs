@@ -84,6 +84,11 @@ fn transact_with_a_request_id_applies_once_and_prints_no_rows() {
     assert_eq!(code(&unknown), 4, "{}", err(&unknown));
     let error = json(err(&unknown));
     let id = error["error"]["unfinished"].as_str().unwrap();
+    let text = error.to_string();
+    assert!(
+        text.contains("add --request-id") && !text.contains("kv get"),
+        "{text}"
+    );
     let again = transact(
         &world,
         &[&options[..], &["--request-id", id]].concat(),

@@ -5,7 +5,7 @@ use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::transact_item::{Change, Expect};
 
-use super::{Projection, Reported, object, project_content};
+use super::{OPTION, Projection, Reported, object, project_content};
 use crate::access::fields::Fields;
 use crate::access::grant::Verb;
 use crate::failure::Failure;
@@ -31,9 +31,14 @@ impl<'a> Projection<'a> {
     pub(super) fn check_items(&self, items: &[v1::TransactItem]) -> Result<(), Failure> {
         let mut items = items.iter().take(TRANSACTION_ITEMS_MAX).enumerate();
         items.try_for_each(|(index, item)| {
-            self.of_item(item)
-                .check_item(item)
-                .map_err(|it| it.in_item(index))
+            self.of_item(item).check_item(item).map_err(|mut failure| {
+                if failure.field != OPTION {
+                    return failure.in_item(index);
+                }
+                // The option belongs to the request, not to the item.
+                failure.message = format!("for items[{index}], {}", failure.message);
+                failure
+            })
         })
     }
 

@@ -387,7 +387,7 @@ Example:
 }
 
 const TRANSACT_HELP: &str = "\
-The transaction runs at level strong, and applies all changes or none. The file has the `items` of the HTTP request. \
+The transaction runs at level strong, and applies all changes or none. The file is a JSON object with a list of items. \
 This one moves 30 from anna to bert if anna has enough:
   {\"items\": [
     {\"keyspace\": \"accounts\", \"key\": \"anna\", \"at_least\": 30, \"add\": -30},
@@ -411,6 +411,9 @@ Each item names a different row, and has at most one condition and one change. I
 
 For `at_least` and `add`, an absent value counts as 0. Keys and values are strings, to which --hex and --base64 apply. \
 For binary data, you can also write `{\"base64\": \"/w==\"}`, or append `_base64` to the field's name.
+
+The command also accepts the items of an HTTP request that uses these names. The HTTP API does not accept a \
+hexadecimal `etag` or the `_base64` names, and needs `field` in the form `{\"register\": \"NAME\"}`.
 
 The output has a line for each read and each write, with `\\absent` for an absent value. If a condition fails, the \
 command lists the failed items and exits with code 1. After exit code 4, repeat the command within ten minutes with \
