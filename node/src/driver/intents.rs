@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::transaction::{Abandoned, TransactionId};
@@ -10,6 +11,9 @@ use tokio::sync::Notify;
 
 use crate::limits::RECOVERIES_QUEUED_MAX;
 use crate::lock::lock;
+
+/// How long a failed recovery counts as current. A recovery that keeps failing is repeated sooner.
+const FAILURE_LASTS: Duration = Duration::from_secs(30);
 
 /// The number of intents, and the queue of attempts that need recovery.
 #[derive(Debug, Default)]
@@ -25,6 +29,8 @@ struct RecoveryQueue {
     /// The waiting attempts that are not being recovered, in the order of their reports.
     ready: VecDeque<TransactionId>,
     running: BTreeSet<TransactionId>,
+    /// For each keyspace whose latest recovery has failed, the time of that failure.
+    failed_at: BTreeMap<KeyspaceId, Instant>,
 }
 
 impl IntentReports {
@@ -76,8 +82,21 @@ impl IntentReports {
         queue.waiting.remove(&id)
     }
 
-    pub(crate) fn end_recovery(&self, id: TransactionId) {
-        let mut queue = lock(&self.queue);
+    /// Whether the keyspace has intents, and this node has recently failed to recover one of them.
+    pub(crate) fn is_stuck(&self, keyspace: KeyspaceId) -> bool {
+        let failed_at = lock(&self.queue).failed_at.get(&keyspace).copied();
+        failed_at.is_some_and(|it| it.elapsed() < FAILURE_LASTS)
+            && lock(&self.held).get(&keyspace).is_some_and(|it| *it > 0)
+    }
+
+    pub(crate) fn end_recovery(&self, attempt: &Abandoned, has_failed: bool) {
+        let (mut queue, id) = (lock(&self.queue), attempt.id);
+        for keyspace in attempt.rows.iter().map(|it| it.shard().keyspace) {
+            match has_failed {
+                true => queue.failed_at.insert(keyspace, Instant::now()),
+                false => queue.failed_at.remove(&keyspace),
+            };
+        }
         queue.running.remove(&id);
         if queue.waiting.contains_key(&id) {
             queue.ready.push_back(id);
@@ -88,8 +107,6 @@ impl IntentReports {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::Row;
 
@@ -119,7 +136,7 @@ mod tests {
         }
         assert_eq!(reports.take_ready(), Some(attempt(2, b"a")));
         assert_eq!(reports.take_ready(), None);
-        reports.end_recovery(first.id);
+        reports.end_recovery(&first, false);
         assert_eq!(reports.take_ready().unwrap().rows.len(), 2);
     }
 }

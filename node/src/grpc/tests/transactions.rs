@@ -254,6 +254,22 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
 }
 
 #[tokio::test]
+async fn contended_names_a_failed_recovery_as_its_cause() {
+    let node = start().await;
+    abandon(&node, b"a").await;
+    let mut blocked = request(json!([{"key": "a", "put": "x"}]));
+    blocked.options.as_mut().unwrap().deadline_ms = 2000;
+    let reports = node.edge.driver.intents();
+    let attempt = reports.begin_recovery().await;
+    for has_failed in [true, false] {
+        reports.end_recovery(&attempt, has_failed);
+        let error = send(&node, blocked.clone()).await.unwrap_err();
+        assert_eq!(error.reason, "CONTENDED");
+        assert_eq!(error.message.contains("hansa check"), has_failed);
+    }
+}
+
+#[tokio::test]
 async fn a_repeated_transaction_gets_its_first_outcome() {
     let node = start().await;
     let with_id = |items| {

@@ -167,7 +167,10 @@ impl Edge {
                 self.count(&asker, command, Some(*keyspace), outcome);
             }
         });
-        let result = asker.caller.asks(counted).await;
+        let mut result = asker.caller.asks(counted).await;
+        if let Err(failure) = &mut result {
+            self.explain_stuck_locks(failure, id.iter().chain(&further));
+        }
         ending.with(&result);
         result
     }

@@ -6,10 +6,11 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::transaction::{self, Abandoned, Host, Recovered};
-use hansa_consistency::unstable::{Refusal, Reply, Request};
+use hansa_consistency::unstable::{Reason, Refusal, Reply, Request};
 use tokio::time::Instant;
 
 use crate::driver::Caller;
+use crate::failure::Failure;
 use crate::limits::RECOVERIES_RUNNING_MAX;
 use crate::service::Edge;
 
@@ -56,6 +57,22 @@ impl Host for NodeHost<'_> {
 }
 
 impl Edge {
+    /// Adds the likely cause to a `CONTENDED` error if one of the request's keyspaces has locks that waiting will not release.
+    pub(in crate::service) fn explain_stuck_locks<'a>(
+        &self,
+        failure: &mut Failure,
+        mut keyspaces: impl Iterator<Item = &'a KeyspaceId>,
+    ) {
+        if failure.has_reason(Reason::Contended)
+            && keyspaces.any(|it| self.driver.intents().is_stuck(*it))
+        {
+            failure.message.push_str(
+                ". This node cannot recover an interrupted transaction, whose rows stay locked until all of its keyspaces are available; \
+                 run `hansa check`",
+            );
+        }
+    }
+
     /// Recovers the attempts that the replica reports, until the future is dropped.
     pub(crate) async fn recover_transactions(&self) {
         let (mut running, mut log_at) = (FuturesUnordered::new(), Instant::now());
@@ -75,7 +92,9 @@ impl Edge {
             caller: Caller::NODE,
         };
         let result = transaction::recover(&host, &attempt).await;
-        self.driver.intents().end_recovery(attempt.id);
+        self.driver
+            .intents()
+            .end_recovery(&attempt, result.is_err());
         self.metrics.transactions.count_recovery(match result {
             Ok(Recovered::Committed) => "committed",
             Ok(Recovered::Released) => "released",
