@@ -853,6 +853,8 @@ rules! {
     PublishWithoutIntent: Script("a_late_publish_does_not_revive_a_collected_row");
     /// A node publishes the intent in its slot, although another execution of the prepare was chosen.
     UnchosenIntentPublished: Script("a_replica_does_not_publish_an_intent_that_was_not_chosen");
+    /// A node logs an eventual write as chosen, although an earlier intent still locks the row and may replace the write.
+    WriteBehindIntentLogged: Script("a_strong_stream_skips_an_eventual_write_that_loses_to_an_intent");
     /// A transaction's coordinator replies before it has published the values.
     ReplyBeforePublish: Script("a_transaction_prepares_publishes_decides_and_finishes");
     /// A transaction commits although the prepare of its record did not succeed.
@@ -893,6 +895,10 @@ rules! {
     EmptySlotNotAcceptedByAll: Script("every_voter_remembers_the_requests_of_a_collected_empty_slot");
     /// A voter that has never voted on an internal row agrees to collect it, but does not raise its watermark.
     MissingVoteNotCovered: Stories("transactions");
+    /// A read-only replica that has not retired a tombstone rejects the collection of the row's empty slot, so both remain forever.
+    ReadOnlyBlocksEmptySlot: Script("a_tombstone_of_a_read_only_replica_does_not_block_an_empty_slot");
+    /// A coordinator never forwards its batch to a distant proposer, so it starves while that proposer keeps writing.
+    NeverYieldsToDistantOwner: Script("a_write_that_keeps_losing_joins_the_batch_of_a_distant_proposer");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

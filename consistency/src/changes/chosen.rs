@@ -29,7 +29,8 @@ pub(super) fn chosen(change: &Change, entry: &Entry, rules: Rules) -> Option<Sta
 ///
 /// Versions are ordered first by the row's count of strong writes. That count can restart after the row's tombstone is collected, so a
 /// higher version is not always the later one. The timestamps are therefore compared too: a node that logs a later value of a row has
-/// advanced its clock past the earlier value.
+/// advanced its clock past the earlier value. A node that publishes an intent has not seen the eventual writes that the row absorbed after
+/// the prepare, so those are not logged as chosen while the intent locks the row.
 pub(super) fn supersedes(reported: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
     if rules.broken(Mutant::OlderChosenTold) {
         return reported == *version;

@@ -28,9 +28,10 @@ use writes::Writes;
 /// The capacity of each buffer that is kept for the next step. A larger step is rare, and its memory is freed.
 const BUFFERED_ITEMS_MAX: usize = 64;
 
-/// The empty collections that one step leaves for the next, which then does not have to allocate them.
+/// What remains of a step: its replaced votes, and empty collections that the next step then does not have to allocate.
 #[derive(Debug, Default)]
 pub(crate) struct TurnBuffers {
+    pub(crate) replaced_votes: Vec<Write>,
     moved: Vec<(ShardId, Origin)>,
     queued: Vec<Effect>,
     internal_events: BTreeSet<InternalEvent>,
@@ -43,6 +44,8 @@ pub(crate) struct Turn<'a> {
     /// The store, as earlier steps left it.
     pub(crate) reader: &'a dyn Reader,
     written: Writes,
+    /// The accepted values that this step has written and then overwritten.
+    replaced_votes: Vec<Write>,
     /// A row that this step has decoded and is about to change. A write to any row clears this cache.
     kept_row: Option<(Row, Option<Record>)>,
     /// The logs whose positions this step has changed.
@@ -61,6 +64,7 @@ impl<'a> Turn<'a> {
             now,
             reader,
             written: Writes::default(),
+            replaced_votes: Vec::new(),
             kept_row: None,
             moved: Vec::new(),
             has_read_own_writes: Cell::new(false),
@@ -174,6 +178,17 @@ impl<'a> Turn<'a> {
         self.written.insert(write);
     }
 
+    /// Keeps the accepted value that this step has written under `key`, if any. Call this before the value is overwritten.
+    pub(crate) fn keep_replaced_vote(&mut self, key: &Bytes) {
+        if let Some(value) = self.written.get(Family::Slot, key) {
+            self.replaced_votes.push(Write {
+                family: Family::Slot,
+                key: key.clone(),
+                value: value.clone(),
+            });
+        }
+    }
+
     /// Keeps a row that was just read, so that [`Turn::take_row`] does not have to read and decode it again.
     pub(crate) fn keep_row(&mut self, row: Row, record: Option<Record>) {
         self.kept_row = Some((row, record));
@@ -283,6 +298,7 @@ impl<'a> Turn<'a> {
         self.queued.shrink_to(BUFFERED_ITEMS_MAX);
         self.moved.shrink_to(BUFFERED_ITEMS_MAX);
         TurnBuffers {
+            replaced_votes: self.replaced_votes,
             moved: self.moved,
             queued: self.queued,
             internal_events: self.internal_events,

@@ -105,6 +105,19 @@ impl StrongValue {
         self.is_locked(false, at, rules) && !rules.broken(Mutant::ReadIgnoresIntent)
     }
 
+    /// Whether the state is an eventual write that was absorbed after an intent was prepared, and that loses to the intent if it commits.
+    pub(crate) fn has_write_behind_intent(&self) -> bool {
+        let Some(stamp) = self.state.as_ref().and_then(State::stamp) else {
+            return false;
+        };
+        self.intents().iter().any(|intent| {
+            // The etag of an expired value has a suffix after the stamp.
+            intent.write.is_some()
+                && !is_superseded(intent, self.state.as_ref())
+                && !intent.found.starts_with(&stamp.ordered_bytes())
+        })
+    }
+
     /// The answer to a step that this value has blocked.
     pub(crate) fn locked(&self, step: Option<&IntentStep>) -> IntentAnswer {
         let ahead = match step {

@@ -634,9 +634,13 @@ impl Replica {
         let slot = self.load_slot(turn, &tombstone.row)?;
         let moment = self.clock.moment(turn.now);
         let has_state = tombstone.state != NO_STATE;
+        // A read-only replica may have missed the phase in which the voters retired a tombstone. The voters repeat that phase only after
+        // they have collected the row's empty slot, so the tombstone must not block the slot's collection.
+        let ignores_tombstone =
+            !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyBlocksEmptySlot);
         let other = |it: &Record| match has_state {
             true => it.state.is_found(moment) || it.state.digest() != tombstone.state,
-            false => !it.retired,
+            false => !it.retired && (it.state.is_found(moment) || !ignores_tombstone),
         };
         // `unlogged` means that the slot has accepted a value whose log entry this replica has not applied. That entry may be in flight, or
         // may have been lost together with the row. The leader then proposes the row again.
@@ -733,7 +737,7 @@ impl Replica {
         watermarks.retired = watermarks.retired.max(ask.moment);
         let watermark = &mut watermarks.slots;
         watermark.ballot = watermark.ballot.max(ask.promised);
-        for Tombstone { row, .. } in &ask.rows {
+        for Tombstone { row, state, .. } in &ask.rows {
             let (Ok(slot), Ok(record)) = (self.load_slot(turn, row), self.record(turn, row)) else {
                 continue;
             };
@@ -743,7 +747,8 @@ impl Replica {
             };
             let version = record.state.strong_version();
             watermarks.slots.strong_version = watermarks.slots.strong_version.max(version);
-            if !record.retired {
+            // In a collection of empty slots, the replicas have not agreed on a tombstone.
+            if !record.retired && *state != NO_STATE {
                 record.retired = true;
                 turn.store(Family::Data, row.as_bytes().clone(), &record);
             }

@@ -188,6 +188,15 @@ impl Replica {
             return;
         };
         self.store_all_seen(turn);
+        if value.has_write_behind_intent() && !self.rules.broken(Mutant::WriteBehindIntentLogged) {
+            // The intent may have been published before this write was made. A strong change stream would then take the write for the later
+            // version (`changes/chosen.rs`). No client can read it from the locked row, and the session tokens cover its own entry through
+            // `value.deps`. The step that removes the intent logs the winner.
+            for (id, result) in results {
+                self.finish(turn, id, result);
+            }
+            return;
+        }
         let hlc = self.clock.tick(turn.now);
         let entry = Entry {
             hlc,

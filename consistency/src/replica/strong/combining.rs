@@ -10,10 +10,13 @@
 //! takes effect once regardless of its proposer (`register/batches.rs`). If the owner does not respond in time,
 //! the coordinator proposes the batch itself.
 //!
-//! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. A coordinator
-//! that holds forwarded batches yields only to an owner that ranks before it, by distance to a quorum and then by node
-//! ID. It returns those batches, and their coordinators forward them to the new owner. When two owners compete, one of
-//! them therefore yields, and returned batches move only toward the highest-ranked owner.
+//! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. In that case it
+//! first retries, and yields only if its retries also fail: the owner may never be rejected, because a delegation takes
+//! one round trip and a retry takes two.
+//!
+//! A coordinator that holds forwarded batches yields only to an owner that ranks before it, by distance to a quorum and
+//! then by node ID. It returns those batches, and their coordinators forward them to the new owner. When two owners
+//! compete, one of them therefore yields, and returned batches move only toward the highest-ranked owner.
 //!
 //! A *batch* is the strong operations on one row that a coordinator proposes together. A *round* is one numbered exchange of requests and
 //! responses.
@@ -29,6 +32,7 @@ use crate::limits::{
     OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS,
 };
 use crate::message::Vote;
+use crate::mutants::Mutant;
 use crate::request::Path;
 use crate::unstable::{Batch, Combined, Executed, Message};
 use crate::version::Ballot;
@@ -38,6 +42,9 @@ use crate::replica::strong::acceptor::unreported;
 use crate::replica::strong::delegation::bytes_of;
 use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
 use crate::replica::{Replica, Timer};
+
+/// Retries of a batch after which its coordinator also yields to a distant owner.
+const RETRIES_BEFORE_DISTANT_OWNER: u32 = 2;
 
 /// A batch that another coordinator has forwarded to this node.
 #[derive(Clone, Debug)]
@@ -85,7 +92,7 @@ impl Replica {
     pub(crate) fn yields(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) -> bool {
         let now = turn.now.monotonic;
         let owner = promised.origin.node;
-        if !self.is_suitable_owner(now, owner) {
+        if !self.is_suitable_owner(now, row, owner) {
             return false;
         }
         let combines = |group: &Group| !group.handed.is_empty();
@@ -107,16 +114,19 @@ impl Replica {
         true
     }
 
-    /// Whether batches may be forwarded to `owner`. It must be reachable and voting, and not much farther from its quorum
-    /// than this node is.
-    fn is_suitable_owner(&self, now: Duration, owner: NodeId) -> bool {
+    /// Whether batches may be forwarded to `owner`. It must be reachable and voting. Unless the row's batch keeps failing
+    /// here, it must also not be much farther from its quorum than this node is.
+    fn is_suitable_owner(&self, now: Duration, row: &Row, owner: NodeId) -> bool {
         let Some(peer) = self.peers.get(&owner) else {
             return false;
         };
         let own = self.regions_round_trip(now);
-        let near = |theirs| own.is_none_or(|own| theirs <= own * 5 / 4);
-        let near = peer.quorum.is_some_and(near);
-        peer.is_voting(now) && near && self.may_delegate()
+        let near = |theirs: Duration| own.is_none_or(|own| theirs <= own * 5 / 4);
+        let coordinator = self.strong.coordinators.get(row);
+        let is_starving = coordinator.is_some_and(|it| it.attempts >= RETRIES_BEFORE_DISTANT_OWNER)
+            && !self.rules.broken(Mutant::NeverYieldsToDistantOwner);
+        let suits = peer.quorum.is_some_and(|it| is_starving || near(it));
+        peer.is_voting(now) && suits && self.may_delegate()
     }
 
     /// Whether an owner ranks before this node: it is nearer to its quorum, or equally near with a lower ID. All nodes see
@@ -206,7 +216,7 @@ impl Replica {
         let stays = !group.handed.is_empty()
             || group.combiners.contains(&owner)
             || group.operations.is_empty();
-        if stays || !self.is_suitable_owner(now, owner) {
+        if stays || !self.is_suitable_owner(now, row, owner) {
             return false;
         }
         let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
@@ -274,7 +284,7 @@ impl Replica {
         };
         let asked = group.combiners.iter().filter(|it| **it == owner).count();
         let waits = group.jobs.iter().any(|id| self.jobs.contains_key(id));
-        if !waits || asked >= OWNER_ASKED_MAX || !self.is_suitable_owner(now, owner) {
+        if !waits || asked >= OWNER_ASKED_MAX || !self.is_suitable_owner(now, row, owner) {
             return false;
         }
         let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {

@@ -15,7 +15,7 @@ use crate::key::Row;
 use crate::layout;
 use crate::limits::REQUEST_ID_CACHE_BYTES;
 use crate::mutants::Mutant;
-use crate::port::{Damaged, Family, Prefetcher, Reader};
+use crate::port::{Damaged, Family, Prefetcher, Reader, Write};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::register::paged::{Paging, page_key};
@@ -98,6 +98,7 @@ impl Replica {
         value: &Arc<StrongValue>,
     ) {
         let (key, table) = (layout::slot(row, layout::ACCEPTED), value.request_ids());
+        turn.keep_replaced_vote(&key);
         let before = stored_paging(turn, &key);
         let may_page =
             self.writes_format_3() || self.rules.broken(Mutant::RequestIdsPagedBeforeFormat3);
@@ -124,6 +125,15 @@ impl Replica {
         }
         turn.put(Family::Slot, key, paging.head(ballot, value));
         self.strong.tables.insert(row, table.clone());
+    }
+
+    /// Removes and returns the accepted values that the last step wrote and then overwrote, oldest first. Only the simulator needs them.
+    ///
+    /// A step can accept several ballots for a row, but emits only the last write to each key. The earlier ballots are votes too, and count
+    /// once the step's writes are durable.
+    #[doc(hidden)]
+    pub fn take_replaced_votes(&mut self) -> Vec<Write> {
+        std::mem::take(&mut self.buffers.replaced_votes)
     }
 
     /// Deletes the pages of a row's accepted value. The caller deletes the head afterwards.

@@ -640,6 +640,9 @@ impl<H: Host> Coordinator<'_, H> {
             refusal.message = "this node cannot reach a majority of the replicas of every row in the transaction; try another \
                                region, or retry when the replicas are reachable"
                 .to_owned();
+        } else if refusal.reason == Reason::DeadlineExceeded {
+            // The replica's advice about retries applies to one step, and not to the transaction.
+            refusal.message = "the deadline passed before the transaction completed".to_owned();
         }
         // Like the error of any other write, this error describes only this call, so that the client can try another node. However, the
         // locks that stopped a retry may be those of its earlier call.

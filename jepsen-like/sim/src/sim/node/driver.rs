@@ -97,6 +97,10 @@ impl Node {
             Some(reader) => replica.handle(now, event, &reader, &mut effects),
             None => replica.handle(now, event, &self.disk, &mut effects),
         }
+        // These votes are missing from the step's writes, but become durable in the same batch.
+        let replaced = replica.take_replaced_votes();
+        let votes = replaced.iter().filter_map(vote_of);
+        self.driver.open.accepted.extend(votes);
         let read_pending = self.disk.take_touched_pending();
         self.work = is_transfer.then_some(BackgroundWork::Transfer);
         self.observe(now, &effects);
