@@ -59,7 +59,7 @@ impl Rules {
     /// The links of the user with this name, who calls from the region `from`, ordered by keyspace name.
     ///
     /// A link that the topology does not allow is listed with its `problem`. If it were omitted, the site would treat the grant as
-    /// withdrawn and delete its rows.
+    /// withdrawn and delete its rows. The prefixes that the user's own `region` may not store are omitted for exactly that reason.
     pub fn links(
         &self,
         name: &str,
@@ -86,6 +86,12 @@ impl Rules {
             prefixes.normalize();
             let id = names.keyspace(keyspace).map(|(id, ..)| id);
             let problem = validation::link_problem(names, keyspace, &prefixes, from);
+            // Without its own region, the user calls from the region of whichever node it has reached.
+            if let Some(id) = id.filter(|_| user.region.is_some()) {
+                for list in [&mut prefixes.downloads, &mut prefixes.uploads] {
+                    list.retain(|it| validation::residency_problem(names, id, it, from).is_none());
+                }
+            }
             links.push(v1::KeyspaceLink {
                 keyspace: keyspace.to_owned(),
                 r#type: id

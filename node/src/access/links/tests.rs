@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Now;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, RegionId};
 use hansa_proto::v1;
 
 use crate::access::grant::{Need, Verb};
@@ -289,7 +289,6 @@ fn link_that_the_topology_does_not_allow_keeps_its_prefixes_and_reports_the_prob
         ("visits", "a/", "counter", "has a `ttl`"),
         ("seats", "a/", "quota", "do not support"),
         ("users", "d", "register", "outside the part `de`"),
-        ("users", "de/", "register", "data residency"),
         ("orders", "a/", "register", "both download and upload"),
     ] {
         let grant = format!(
@@ -302,6 +301,20 @@ fn link_that_the_topology_does_not_allow_keeps_its_prefixes_and_reports_the_prob
         assert_eq!(found[0].uploads, prefixes(&[prefix]));
         assert!(found[0].problem.contains(why), "{found:?}");
     }
+}
+
+#[test]
+fn links_omit_the_prefixes_that_the_users_region_may_not_store() {
+    let grants = r#"{ may = ["download"], keyspace = "users", prefix = "de/" },
+        { may = ["download"], keyspace = "users", prefix = "fr/" }"#;
+    let found = links(&rules(grants, r#"users.shop-1.region = "us""#));
+    assert_eq!(found[0].downloads, prefixes(&["fr/"]));
+    assert!(found[0].problem.contains("data residency"), "{found:?}");
+
+    let (rules, names) = (rules(grants, ""), names());
+    let in_us = rules.links("shop-1", &rules.users["shop-1"], &names, RegionId(1));
+    assert_eq!(in_us[0].downloads, prefixes(&["de/", "fr/"]));
+    assert!(in_us[0].problem.contains("data residency"), "{in_us:?}");
 }
 
 #[test]

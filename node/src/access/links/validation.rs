@@ -326,7 +326,7 @@ fn overlap_problem(
     })
 }
 
-fn residency_problem(
+pub(super) fn residency_problem(
     names: &Names,
     id: KeyspaceId,
     prefix: &str,

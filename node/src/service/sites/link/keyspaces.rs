@@ -71,6 +71,15 @@ impl StoredLink {
         self.is_uploaded |= !link.uploads.is_empty();
         self.link = link;
     }
+
+    /// Records why the link cannot be used. It gains no prefix meanwhile, but loses those that the hub no longer grants.
+    fn suspend(&mut self, granted: &v1::KeyspaceLink, problem: String) {
+        let mut link = self.link.clone();
+        let covers = |list: &[Bytes], prefix: &Bytes| list.iter().any(|it| prefix.starts_with(it));
+        link.downloads.retain(|it| covers(&granted.downloads, it));
+        link.uploads.retain(|it| covers(&granted.uploads, it));
+        self.take(v1::KeyspaceLink { problem, ..link });
+    }
 }
 
 fn purge_advice(name: &str) -> String {
@@ -114,11 +123,11 @@ impl Links {
             let purge = purge_advice(name);
             match self.keyspaces.get_mut(name) {
                 Some(stored) if !link.problem.is_empty() => {
-                    stored.link.problem.clone_from(&link.problem)
+                    stored.suspend(link, link.problem.clone())
                 }
                 Some(stored) if stored.link.r#type != link.r#type => {
-                    stored.link.problem =
-                        format!("the hub's keyspace now has another type; {purge}")
+                    let problem = format!("the hub's keyspace now has another type; {purge}");
+                    stored.suspend(link, problem);
                 }
                 Some(stored) => stored.take(link.clone()),
                 None if !link.problem.is_empty() => {
@@ -462,5 +471,29 @@ impl Follower<'_> {
             }
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_with_a_problem_loses_withdrawn_prefixes_and_gains_none() {
+        let link = |prefixes: [&'static str; 2], problem: &str| v1::KeyspaceLink {
+            keyspace: "users".to_owned(),
+            downloads: prefixes.map(Bytes::from).into(),
+            uploads: prefixes.map(Bytes::from).into(),
+            problem: problem.to_owned(),
+            ..v1::KeyspaceLink::default()
+        };
+        let mut links = Links::default();
+        links.update(&[link(["de/", "fr/1/"], "")], |_| false);
+        links.update(&[link(["fr/", "it/"], "residency")], |_| true);
+        let stored = &links.keyspaces["users"];
+        assert_eq!(stored.withdrawn, ["de/"]);
+        assert_eq!(stored.link.downloads, ["fr/1/"]);
+        assert_eq!(stored.link.uploads, ["fr/1/"]);
+        assert_eq!(stored.link.problem, "residency");
     }
 }
