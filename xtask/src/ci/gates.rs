@@ -163,13 +163,13 @@ const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of this many parts of the matrix.
-const MATRIX_PARTS: u32 = 4;
+const MATRIX_PARTS: u32 = 8;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
 const MUTANT_PARTS: u32 = 16;
 /// The most simulated runs per mutant in a sample. A run takes about a second of CPU time.
 const SAMPLE_RUNS: &str = "40";
 /// The time limit of a sample, in seconds. A mutant may prevent a simulated run from ending.
-const SAMPLE_SECONDS: &str = "600";
+const SAMPLE_SECONDS: &str = "300";
 /// The exit code of `timeout` when the time limit is reached.
 const TIMED_OUT: i32 = 124;
 
@@ -456,6 +456,8 @@ mod tests {
         let parts = CI_SCRIPT.lines().filter(|line| line.starts_with("part "));
         let programs = parts.filter_map(|line| line.split_whitespace().nth(2));
         let scripts: Vec<&str> = programs.filter(|it| it.contains('/')).collect();
+        let scripts = [&[".ci/lint/run"], &scripts[..]].concat();
+        assert!(CI_SCRIPT.contains("\nstart lint chrt --idle 0 .ci/lint/run\n"));
         let gates = GATES.iter().filter_map(|gate| match gate.action {
             Script(path, _) => Some(path),
             _ => None,
