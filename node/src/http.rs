@@ -7,7 +7,6 @@
 //! | Path | File | Purpose |
 //! | --- | --- | --- |
 //! | `/v1/kv/CALL`, `/v1/admin/CALL` | `http/gateway.rs` | Calls of `hansa.v1` as JSON. Read this file first. |
-//! | `/v1/kv/transact` | `http/transact.rs` | Stricter checks of the JSON of a transaction |
 //! | `/v1/rows/KEYSPACE/KEY` | `http/rows.rs` | A read of one row that supports HTTP caching |
 //! | `/v1/changes/KEYSPACE` | `http/events.rs` | A change stream as server-sent events |
 //! | `/openapi.json` | `http/openapi.rs` | The OpenAPI description |
@@ -29,7 +28,6 @@ pub(crate) mod probes;
 mod rows;
 #[cfg(test)]
 mod tests;
-mod transact;
 
 use std::sync::Arc;
 

@@ -7,6 +7,8 @@
 //! - Bytes are strings, such as `"ada"`. Bytes that are not text are written as `{"base64": "/w=="}`.
 //! - Enum values are plain words: `"strong"` instead of `"LEVEL_STRONG"`.
 
+mod unique;
+
 use std::slice;
 
 use base64::Engine as _;
@@ -15,15 +17,44 @@ use bytes::Bytes;
 use prost::Message;
 pub use prost_reflect::DescriptorError;
 use prost_reflect::{
-    DescriptorPool, DynamicMessage, EnumDescriptor, Kind, MessageDescriptor, SerializeOptions,
-    ServiceDescriptor,
+    DescriptorPool, DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor,
+    SerializeOptions, ServiceDescriptor,
 };
+use serde::de::DeserializeSeed as _;
 use serde_json::{Value, json};
+
+use self::unique::UniqueMembers;
 
 /// The serialization options. Default values are included, so that a reader sees all fields.
 const WRITTEN: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .skip_default_fields(false);
+
+/// The treatment of JSON that would lose a member in the conversion, such as the condition of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Strictness {
+    /// The last of repeated members counts, and `null` means that the member is absent.
+    Lenient,
+    /// A repeated member is an error, and so is `null` in a `oneof`.
+    Strict,
+}
+
+/// Parses the body of a request.
+pub(crate) fn parse(body: &[u8], strictness: Strictness) -> Result<Value, String> {
+    let mut path = String::new();
+    let parsed: serde_json::Result<Value> = match strictness {
+        Strictness::Lenient => serde_json::from_slice(body),
+        Strictness::Strict => {
+            let mut parser = serde_json::Deserializer::from_slice(body);
+            let value = UniqueMembers(&mut path).deserialize(&mut parser);
+            value.and_then(|value| parser.end().map(|()| value))
+        }
+    };
+    parsed.map_err(|error| match error.is_data() && !path.is_empty() {
+        true => format!("{path}: the member is repeated; give it only once"),
+        false => format!("the request body is not valid JSON: {error}"),
+    })
+}
 
 /// The descriptors of the messages of `hansa.v1`.
 pub struct Messages {
@@ -53,12 +84,26 @@ impl Messages {
     /// Converts JSON to the message with this name in the package.
     ///
     /// # Errors
-    /// A description of the invalid field and the expected value.
-    pub fn read<M: Message + Default>(&self, name: &str, mut value: Value) -> Result<M, String> {
+    /// The path of the invalid member, such as `items[3].put`, and the problem.
+    pub fn read<M: Message + Default>(&self, name: &str, value: Value) -> Result<M, String> {
+        self.read_with(name, value, Strictness::Lenient)
+    }
+
+    /// Like [`Self::read`], with a choice of strictness.
+    pub(crate) fn read_with<M: Message + Default>(
+        &self,
+        name: &str,
+        mut value: Value,
+        strictness: Strictness,
+    ) -> Result<M, String> {
         let message = self.message(name).ok_or("unknown message type")?;
-        translate(&mut value, &message, to_protobuf).map_err(named)?;
-        let read = DynamicMessage::deserialize(message, value);
-        let read = read.map_err(|error| error.to_string())?;
+        translate(&mut value, &message, strictness, to_protobuf).map_err(named)?;
+        let read = DynamicMessage::deserialize(message.clone(), &value);
+        // The deserializer's error has no path, so search for the value that it has rejected.
+        let read = read.map_err(|error| {
+            let found = translate(&mut value, &message, strictness, check_scalar);
+            found.err().map_or_else(|| error.to_string(), named)
+        })?;
         read.transcode_to().map_err(|error| error.to_string())
     }
 
@@ -73,7 +118,7 @@ impl Messages {
         let dynamic = dynamic.map_err(|error| error.to_string())?;
         let written = dynamic.serialize_with_options(serde_json::value::Serializer, &WRITTEN);
         let mut value = written.map_err(|error| error.to_string())?;
-        translate(&mut value, &described, from_protobuf).map_err(named)?;
+        translate(&mut value, &described, Strictness::Lenient, from_protobuf).map_err(named)?;
         Ok(value)
     }
 }
@@ -88,48 +133,102 @@ pub(crate) fn words(of: &EnumDescriptor) -> Vec<(String, String)> {
     names.into_iter().map(word).collect()
 }
 
-type ValueConverter = fn(&Kind, &mut Value) -> Result<(), String>;
+type ValueConverter = fn(&FieldDescriptor, &mut Value) -> Result<(), String>;
 
-/// Converts each scalar value in a message, recursively. The error has the field's path and the problem.
+/// Checks the structure of a message and converts each of its scalar values, recursively. The error has the member's path and the problem.
 fn translate(
     value: &mut Value,
     message: &MessageDescriptor,
+    strictness: Strictness,
     change: ValueConverter,
 ) -> Result<(), (String, String)> {
-    let Value::Object(fields) = value else {
-        // The deserializer reports this error.
-        return Ok(());
+    let Value::Object(members) = value else {
+        return Err((String::new(), "expected an object".to_owned()));
     };
-    for (name, value) in fields {
+    let is_strict = strictness == Strictness::Strict;
+    let mut given: Vec<(&String, FieldDescriptor)> = Vec::new();
+    for (name, value) in members {
+        let invalid = |why: &str| (name.clone(), why.to_owned());
         let by_name = message.get_field_by_name(name);
         let Some(field) = by_name.or_else(|| message.get_field_by_json_name(name)) else {
-            continue;
+            return Err(invalid(
+                "unknown member; see /openapi.json for the valid members",
+            ));
         };
-        let each = match value {
-            Value::Array(values) => values.iter_mut(),
-            one => slice::from_mut(one).iter_mut(),
+        let each: &mut [Value] = match (&mut *value, field.is_list()) {
+            (Value::Null, _) => &mut [],
+            (Value::Array(values), true) => values,
+            (_, true) => return Err(invalid("expected a list")),
+            (one, false) => slice::from_mut(one),
         };
-        for (index, value) in each.enumerate() {
-            let path = || match field.is_list() {
-                true => format!("{name}[{index}]"),
-                false => name.clone(),
+        for (index, value) in each.iter_mut().enumerate() {
+            let changed = match field.kind() {
+                Kind::Message(inner) => translate(value, &inner, strictness, change),
+                _ => change(&field, value).map_err(|why| (String::new(), why)),
             };
-            match field.kind() {
-                Kind::Message(inner) => translate(value, &inner, change)
-                    .map_err(|(inner, why)| (format!("{}.{inner}", path()), why))?,
-                kind => change(&kind, value).map_err(|why| (path(), why))?,
-            }
+            changed.map_err(|(inner, why)| {
+                let path = match field.is_list() {
+                    true => format!("{name}[{index}]"),
+                    false => name.clone(),
+                };
+                match inner.is_empty() {
+                    true => (path, why),
+                    false => (format!("{path}.{inner}"), why),
+                }
+            })?;
         }
+        let oneof = field.containing_oneof();
+        // Check this after the conversion, which turns `{"base64": null}` into `null`.
+        if value.is_null() {
+            if is_strict && oneof.is_some_and(|it| !it.is_synthetic()) {
+                return Err(invalid(
+                    "the member cannot be null; give it a value, or omit it",
+                ));
+            }
+            continue;
+        }
+        // A field can appear twice, because its name can also be written in camel case.
+        let rival = given.iter().find(|(_, other)| {
+            (is_strict && *other == field) || (oneof.is_some() && other.containing_oneof() == oneof)
+        });
+        if let Some((first, _)) = rival {
+            let why = format!("`{first}` and `{name}` cannot be combined; give only one of them");
+            return Err((String::new(), why));
+        }
+        given.push((name, field));
     }
     Ok(())
 }
 
-fn named((field, why): (String, String)) -> String {
-    format!("{field}: {why}")
+fn named((path, why): (String, String)) -> String {
+    match path.is_empty() {
+        true => why,
+        false => format!("{path}: {why}"),
+    }
 }
 
-fn to_protobuf(kind: &Kind, value: &mut Value) -> Result<(), String> {
-    match (kind, &*value) {
+/// Checks that the deserializer accepts one value of a field.
+fn check_scalar(field: &FieldDescriptor, value: &mut Value) -> Result<(), String> {
+    let name = field.name();
+    let alone = match field.is_list() {
+        true => json!({ name: [value] }),
+        false => json!({ name: value }),
+    };
+    let Err(error) = DynamicMessage::deserialize(field.parent_message().clone(), alone) else {
+        return Ok(());
+    };
+    let integer = match field.kind() {
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => "a signed 32-bit",
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => "a signed 64-bit",
+        Kind::Uint32 | Kind::Fixed32 => "an unsigned 32-bit",
+        Kind::Uint64 | Kind::Fixed64 => "an unsigned 64-bit",
+        _ => return Err(error.to_string()),
+    };
+    Err(format!("expected {integer} integer"))
+}
+
+fn to_protobuf(field: &FieldDescriptor, value: &mut Value) -> Result<(), String> {
+    match (&field.kind(), &*value) {
         (_, Value::Null) => {}
         (Kind::Bytes, Value::String(text)) => *value = STANDARD.encode(text).into(),
         (Kind::Bytes, _) => {
@@ -154,8 +253,8 @@ fn to_protobuf(kind: &Kind, value: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-fn from_protobuf(kind: &Kind, value: &mut Value) -> Result<(), String> {
-    match (kind, &*value) {
+fn from_protobuf(field: &FieldDescriptor, value: &mut Value) -> Result<(), String> {
+    match (&field.kind(), &*value) {
         (Kind::Bytes, Value::String(encoded)) => {
             let bytes = STANDARD.decode(encoded);
             let bytes = bytes.map_err(|_| "the value is not valid base64")?;
@@ -220,8 +319,24 @@ mod tests {
             "options.level: `best` is not a valid value; expected one of unspecified, eventual, session, strong",
         );
         wrong(json!({"key": 5}), "key: expected a string");
-        wrong(json!({"kye": "ada"}), "kye");
-        wrong(json!({"keyspace": 5}), "string");
+        wrong(json!({"kye": "ada"}), "kye: unknown member");
+        wrong(json!({"keyspace": 5}), "keyspace: invalid type");
+        wrong(
+            json!({"options": {"deadline_ms": -1}}),
+            "options.deadline_ms: expected an unsigned 32-bit integer",
+        );
+        wrong(
+            json!({"options": {"wishes": {}}}),
+            "options.wishes: expected a list",
+        );
+        wrong(
+            json!({"options": {"wishes": [{}, 5]}}),
+            "options.wishes[1]: expected an object",
+        );
+        wrong(
+            json!({"options": {"fields": ["a", 5]}}),
+            "options.fields[1]: invalid type",
+        );
         wrong(json!([]), "expected");
     }
 

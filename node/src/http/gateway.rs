@@ -16,10 +16,10 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
-use super::{openapi, transact};
+use super::openapi;
 use crate::access::Credentials;
 use crate::failure::Failure;
-use crate::json::{DescriptorError, Messages};
+use crate::json::{DescriptorError, Messages, Strictness};
 use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::service::Edge;
 use crate::service::request::serve::RequestContext;
@@ -41,13 +41,7 @@ pub(super) async fn call(
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
     let request = body.map_err(|_| Failure::request_too_large(HTTP_BODY_BYTES_MAX));
-    let request = request.and_then(|body| {
-        let request = parse(&body)?;
-        if service == "kv" && call == "transact" {
-            transact::check(&gateway.messages, &body, &request)?;
-        }
-        Ok(request)
-    });
+    let request = request.and_then(|body| parse(&body, strictness(&call)));
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
     let served = match (service.as_str(), request) {
         (_, Err(failure)) => Err(failure),
@@ -118,17 +112,21 @@ fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
     (status, headers)
 }
 
-fn parse(body: &[u8]) -> Result<Value, Failure> {
-    match serde_json::from_slice(body) {
+/// The released calls must keep accepting repeated members and `null`. In a transaction, either could silently drop a condition.
+fn strictness(call: &str) -> Strictness {
+    match call {
+        "transact" => Strictness::Strict,
+        _ => Strictness::Lenient,
+    }
+}
+
+fn parse(body: &[u8], strictness: Strictness) -> Result<Value, Failure> {
+    match crate::json::parse(body, strictness) {
         Ok(Value::Null) => Err(Failure::invalid(
             "",
             "the request body cannot be null; send {} for a request without fields",
         )),
-        Ok(request) => Ok(request),
-        Err(error) => Err(Failure::invalid(
-            "",
-            format!("the request body is not valid JSON: {error}"),
-        )),
+        parsed => parsed.map_err(|why| Failure::invalid("", why)),
     }
 }
 
@@ -172,9 +170,11 @@ impl Gateway {
         let lacks_value = call == "put" && request["value"].is_null();
         // Parse the request as a `PipeRequest`, the message of the streaming call `Kv.Pipe`. That message has one variant for each
         // key-value call, so the gateway serves all of them without a list of its own.
-        let piped = self
-            .messages
-            .read::<v1::PipeRequest>("PipeRequest", json!({ call: request }));
+        let piped = self.messages.read_with::<v1::PipeRequest>(
+            "PipeRequest",
+            json!({ call: request }),
+            strictness(call),
+        );
         let piped = piped.map_err(|why| {
             let prefix = format!("{call}.");
             Failure::invalid("", why.strip_prefix(&prefix).unwrap_or(&why))

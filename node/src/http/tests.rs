@@ -275,11 +275,26 @@ async fn errors_in_the_json_of_a_transaction_name_the_item_and_the_member() {
         (r#""add":1.5"#, "items[1].add: expected a signed"),
         (r#""add":9223372036854775808"#, "items[1].add: expected"),
         (r#""put":5"#, "items[1].put: expected a string"),
-        (r#""etag":null"#, "items[1].etag: a condition or a change"),
-        (r#""atleast":1"#, "items[1]: `atleast` is not a member"),
-        (r#""found":true,"value":"""#, "items[1].value: the item"),
-        (r#""put":"1","add":1"#, "items[1].add: the item already"),
-        (r#""at_least":5,"atLeast":0"#, "items[1].atLeast: the item"),
+        (r#""etag":null"#, "items[1].etag: the member cannot be null"),
+        (
+            r#""etag":{"base64":null}"#,
+            "items[1].etag: the member cannot be null",
+        ),
+        (r#""atleast":1"#, "items[1].atleast: unknown member"),
+        // The members are in alphabetical order, so the errors do not depend on whether `serde_json` sorts them.
+        (
+            r#""found":true,"value":"""#,
+            "items[1]: `found` and `value`",
+        ),
+        (r#""add":1,"put":"1""#, "items[1]: `add` and `put`"),
+        (
+            r#""atLeast":0,"at_least":5"#,
+            "items[1]: `atLeast` and `at_least`",
+        ),
+        (
+            r#""ttlMs":0,"ttl_ms":5000"#,
+            "items[1]: `ttlMs` and `ttl_ms`",
+        ),
         (
             r#""at_least":5,"at_least":0"#,
             "items[1].at_least: the member",
@@ -288,7 +303,7 @@ async fn errors_in_the_json_of_a_transaction_name_the_item_and_the_member() {
             r#""read":true}],"items":[{"#,
             "items: the member is repeated",
         ),
-        (hex_etag.as_str(), "items[1].etag: the HTTP API does not"),
+        (hex_etag.as_str(), "items[1].etag: the etag is hexadecimal"),
     ] {
         let row = r#""keyspace":"profiles","key""#;
         let body = format!(r#"{{"items":[{{{row}:"a","add":-1}},{{{row}:"b",{members}}}]}}"#);

@@ -25,6 +25,9 @@ use crate::service::security::encrypted::check_encryptable;
 use crate::settings::Names;
 use crate::wire;
 
+/// A register's etag is shorter than this, and its hexadecimal form is longer.
+const HEX_ETAG_BYTES_MIN: usize = 32;
+
 impl Edge {
     /// Serves a transaction. `names` must be the topology with which its items were authorized.
     pub(in crate::service) async fn transact(
@@ -196,6 +199,13 @@ fn item_from_wire(names: &Names, item: v1::TransactItem) -> Result<Item, Failure
     let condition = match item.expect {
         None => None,
         Some(Expect::Found(found)) => Some(Condition::Found(found)),
+        Some(Expect::Etag(etag))
+            if etag.len() >= HEX_ETAG_BYTES_MIN && etag.iter().all(u8::is_ascii_hexdigit) =>
+        {
+            let message =
+                r#"the etag is hexadecimal text; send its bytes, in JSON as {"base64": "..."}"#;
+            return Err(Failure::invalid("etag", message));
+        }
         Some(Expect::Etag(etag)) => Some(Condition::Etag(
             wire::etag(etag).map_err(|it| it.at("etag"))?,
         )),

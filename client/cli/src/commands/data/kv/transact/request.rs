@@ -1,6 +1,7 @@
 //! Parses the JSON input of `hansa kv transact`.
 //!
-//! An unknown, repeated or `null` field is an error, because ignoring it could drop a condition.
+//! An unknown, repeated or `null` field is an error, because ignoring it could drop a condition. The node cannot check this, because it
+//! receives protobuf. The node's JSON reader does not accept this command's additional forms, such as `put_base64` and `--hex`.
 
 use std::io::Read as _;
 use std::path::Path;
