@@ -99,12 +99,19 @@ fn of_value(reason: &str, hansa: &str) -> Option<String> {
     })
 }
 
-/// The next step after a transaction that applied nothing, where it differs from that of other requests.
-fn of_transaction(error: &Error) -> Option<&'static str> {
-    if error.call() != "transact" || error.applied() == Applied::Maybe {
+/// The next step after a transaction, where it differs from that of other requests.
+fn of_transaction(error: &Error) -> Option<String> {
+    if error.call() != "transact" {
         return None;
     }
-    Some(match error.reason() {
+    if error.applied() == Applied::Maybe {
+        // The error already offers a retry or a read, and lacks only the ID.
+        let id = quoted(&error.unfinished()?.to_string());
+        return Some(format!(
+            "add --request-id {id} to the same command, within ten minutes"
+        ));
+    }
+    let next = match error.reason() {
         "CONDITION_FAILED" => {
             "check the failed items, then repeat the command with conditions that match them"
         }
@@ -117,7 +124,8 @@ fn of_transaction(error: &Error) -> Option<&'static str> {
         "NOT_SERVED" => "finish upgrading all nodes, then repeat the command",
         "INVALID" | "LEVEL_NOT_SUPPORTED" => "correct the problem that the error describes",
         _ => return None,
-    })
+    };
+    Some(next.to_owned())
 }
 
 /// The next step when a certificate, rather than the network or the node, prevented a connection.
@@ -201,11 +209,6 @@ fn fitting(doing: &str) -> Option<&'static str> {
 /// The next step after a write with an unknown outcome.
 fn after_unknown(error: &Error, doing: &str) -> String {
     match error.unfinished() {
-        // The error of a transaction already gives both choices, and lacks only the ID.
-        Some(before) if error.call() == "transact" => format!(
-            "add --request-id {} to the same command, within ten minutes",
-            quoted(&before.to_string())
-        ),
         // Suggest `--request-id` only if `doing` is empty. An import always sets `doing`, and reports a request ID for each line instead.
         Some(before) if doing.is_empty() => format!(
             "repeat the command with --request-id {} so that the write takes effect only \
@@ -241,7 +244,7 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
         return next;
     }
     if let Some(next) = of_transaction(error) {
-        return next.to_owned();
+        return next;
     }
     if let Some(again) = of_security(error, doing, &hansa).or_else(|| again(error, doing)) {
         return again;
