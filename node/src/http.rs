@@ -17,7 +17,9 @@
 //! Without certificates, every caller has all permissions. All paths except `/metrics` and `/healthz` are then served
 //! only to the local machine, unless the setting `console` says otherwise. `http/guard.rs` blocks requests that other
 //! websites make through the user's browser. `http/probes.rs` reserves connections for `/metrics` and `/healthz`.
+//! `http/body.rs` rejects bodies that are too large.
 
+mod body;
 mod console;
 mod events;
 mod gateway;
@@ -71,10 +73,11 @@ pub(crate) fn routes_with(
         .route("/v1/changes/{keyspace}", get(events::follow))
         .route("/v1/rows/{keyspace}/{*key}", get(rows::get))
         .route("/openapi.json", get(gateway::describe))
-        .with_state(gateway)
+        .with_state(Arc::clone(&gateway))
         .merge(console::routes())
         .fallback(hints::nowhere)
         .layer(DefaultBodyLimit::max(HTTP_BODY_BYTES_MAX))
+        .layer(from_fn_with_state(gateway, body::limit))
         .layer(from_fn_with_state(guard, guard::guard));
     Ok(routes)
 }

@@ -117,6 +117,12 @@ pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 /// times as much memory, and each runtime thread can parse one body at a time.
 pub const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
 
+/// The most bytes of a rejected HTTP body that the node reads and discards, so that the client can receive the error.
+pub(crate) const HTTP_DRAIN_BYTES_MAX: usize = 128 << 20;
+
+/// The longest time for which the node reads and discards a rejected HTTP body.
+pub(crate) const HTTP_DRAIN_WITHIN: Duration = Duration::from_secs(30);
+
 /// How long after startup strong requests may wait for a quorum. After this time, they fail immediately if there is no quorum.
 pub const MEET_WITHIN: Duration = Duration::from_secs(3);
 

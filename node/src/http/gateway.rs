@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::rejection::BytesRejection;
 use axum::extract::{Path, Request, State};
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WARNING, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
@@ -20,7 +19,6 @@ use super::openapi;
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages, Strictness};
-use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::service::Edge;
 use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
@@ -37,11 +35,10 @@ pub(super) async fn call(
     Path((service, call)): Path<(String, String)>,
     extensions: Extensions,
     headers: HeaderMap,
-    body: Result<Bytes, BytesRejection>,
+    body: Bytes,
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
-    let request = body.map_err(|_| Failure::request_too_large(HTTP_BODY_BYTES_MAX));
-    let request = request.and_then(|body| parse(&body, strictness(&call)));
+    let request = parse(&body, strictness(&call));
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
     let served = match (service.as_str(), request) {
         (_, Err(failure)) => Err(failure),

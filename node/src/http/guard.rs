@@ -25,9 +25,9 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::json;
 
-use super::events;
 use super::gateway::{Gateway, page};
 use super::probes::Reserved;
+use super::{body, events};
 use crate::settings::HttpSettings;
 
 /// The state of [`guard`].
@@ -48,7 +48,10 @@ pub(super) async fn guard(
         false => guard.rejection(&request),
     };
     let mut response = match early {
-        Some(response) => response,
+        Some(response) => {
+            body::discard(request).await;
+            response
+        }
         None => next.run(request).await,
     };
     let (headers, text) = (response.headers_mut(), HeaderValue::from_static);

@@ -323,6 +323,44 @@ async fn errors_in_the_json_of_a_transaction_name_the_item_and_the_member() {
 }
 
 #[tokio::test]
+async fn gateway_returns_an_error_for_an_oversized_body() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    // Like Python's `http.client`, this client sends the whole body before it reads.
+    let send = async |kind: &str, framing: &str, body: &str| {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        let head = format!(
+            "POST /v1/kv/put HTTP/1.1\r\nhost: {address}\r\ncontent-type: {kind}\r\n{framing}\r\nconnection: close\r\n\r\n"
+        );
+        socket.write_all(head.as_bytes()).await.unwrap();
+        socket.write_all(body.as_bytes()).await.unwrap();
+        let mut text = String::new();
+        socket.read_to_string(&mut text).await.unwrap();
+        text
+    };
+    let large = " ".repeat(40 << 20);
+    let length = format!("content-length: {}", large.len());
+    let chunked = format!("{:x}\r\n{large}\r\n0\r\n\r\n", large.len());
+    let waiting = format!("{length}\r\nexpect: 100-continue");
+    for (framing, body) in [
+        (length.as_str(), large.as_str()),
+        ("transfer-encoding: chunked", chunked.as_str()),
+        (waiting.as_str(), ""),
+        // The node does not wait for a body that is too large to drain.
+        ("content-length: 1000000000", ""),
+    ] {
+        let response = send("application/json", framing, body).await;
+        assert!(
+            response.starts_with("HTTP/1.1 413"),
+            "{framing}: {response}"
+        );
+        assert_contains(&response, &["INVALID", r#""applied":"no""#, "split it"]);
+    }
+    let response = send("text/plain", &length, &large).await;
+    assert!(response.starts_with("HTTP/1.1 415"), "{response}");
+}
+
+#[tokio::test]
 async fn a_missing_key_fails_a_query_and_adds_a_warning_to_a_scan() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
