@@ -272,6 +272,13 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     if !reply.healed.is_empty() {
         wrong.push(format!("{node} replaced damaged files: {}", reply.healed));
     }
+    if !reply.stuck_keyspaces.is_empty() {
+        wrong.push(format!(
+            "{node} cannot recover an interrupted transaction, so rows stay locked in {}: search the node's log for \
+             `cannot recover a transaction` to find the cause",
+            reply.stuck_keyspaces.join(", ")
+        ));
+    }
     for peer in &reply.peers {
         let other = &peer.node;
         let late = peer.staleness_ms.map(Duration::from_millis);

@@ -146,6 +146,7 @@ impl Edge {
                 None => String::new(),
             },
             lost_keyspaces: self.lost_keyspaces(),
+            stuck_keyspaces: self.stuck_keyspaces(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
             damage: self.damage(&status),
@@ -182,6 +183,16 @@ impl Edge {
                 .collect(),
             ..membership(names, self.node)
         }
+    }
+
+    /// The names of the keyspaces with locks of a transaction that this node has recently failed to recover.
+    fn stuck_keyspaces(&self) -> Vec<String> {
+        let (names, intents) = (self.names(), self.driver.intents());
+        let stuck = intents
+            .held()
+            .into_keys()
+            .filter(|id| intents.is_stuck(*id));
+        stuck.map(|id| names.keyspace_name(id).to_owned()).collect()
     }
 
     /// Describes the damage that the background verification (`scrub.rs`) or the core has found in the store.

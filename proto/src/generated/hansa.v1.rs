@@ -3560,6 +3560,9 @@ pub struct StatusReply {
     /// At an edge site, the problems that make it reject writes or that only an operator can fix. Otherwise empty.
     #[prost(string, repeated, tag = "43")]
     pub hub_failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keyspaces in which this node holds locks of a transaction that it has recently failed to recover.
+    #[prost(string, repeated, tag = "44")]
+    pub stuck_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -254,7 +254,7 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
 }
 
 #[tokio::test]
-async fn contended_names_a_failed_recovery_as_its_cause() {
+async fn contended_and_check_report_a_failed_recovery() {
     let node = start().await;
     abandon(&node, b"a").await;
     let mut blocked = request(json!([{"key": "a", "put": "x"}]));
@@ -266,6 +266,11 @@ async fn contended_names_a_failed_recovery_as_its_cause() {
         let error = send(&node, blocked.clone()).await.unwrap_err();
         assert_eq!(error.reason, "CONTENDED");
         assert_eq!(error.message.contains("hansa check"), has_failed);
+        let check = node.edge.check_reply(&Who::Anybody).await.unwrap();
+        let is_reported = check.findings.iter().any(|it| {
+            it.severity == "warning" && it.message.contains("rows stay locked in profiles")
+        });
+        assert_eq!(is_reported, has_failed, "{:?}", check.findings);
     }
 }
 
