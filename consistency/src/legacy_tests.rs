@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::clock::{Hlc, Now};
 use crate::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
 use crate::legacy::event::Event;
+use crate::legacy::register::Batches;
 use crate::legacy::{Answer, Command, Effect, Message, Reason, Refusal, Reply, Request, Scan};
 use crate::message::Transfer;
 use crate::mutants::Rules;
@@ -171,3 +172,5 @@ fn a_lost_keyspace_is_damage_with_a_fixed_message() {
         assert_eq!(Refusal::not_applied(reason, "other").reason, reason);
     }
 }
+
+crate::codec::round_trip::round_trip_tests!(Batches);
