@@ -113,12 +113,21 @@ impl Stamp {
         out
     }
 
+    /// Extracts the strong version and the timestamp from bytes that start with a stamp's [encoding](Stamp::ordered_bytes), such as a
+    /// register's etag. Returns `None` for the empty etag of a row that was never written.
+    #[doc(hidden)]
+    pub fn version_and_time(ordered: &[u8]) -> Option<(u32, Hlc)> {
+        let strong_version = u32::from_be_bytes(*ordered.first_chunk()?);
+        let hlc = u64::from_be_bytes(*ordered.get(4..)?.first_chunk()?);
+        Some((strong_version, Hlc(hlc)))
+    }
+
     /// Extracts the timestamp and the writer from bytes that start with a stamp's [encoding](Stamp::ordered_bytes).
     pub(crate) fn written(ordered: &[u8]) -> Option<(Hlc, NodeId)> {
         let node = if *ordered.get(12)? == 0 { 21 } else { 13 };
-        let hlc = u64::from_be_bytes(*ordered.get(4..)?.first_chunk()?);
+        let (_, hlc) = Stamp::version_and_time(ordered)?;
         let node = u16::from_be_bytes(*ordered.get(node..)?.first_chunk()?);
-        Some((Hlc(hlc), NodeId(node)))
+        Some((hlc, NodeId(node)))
     }
 }
 
@@ -163,6 +172,13 @@ mod tests {
         #[test]
         fn encoded_stamps_sort_in_the_same_order_as_the_stamps(a in stamps(), b in stamps()) {
             prop_assert_eq!(a.ordered_bytes().cmp(&b.ordered_bytes()), a.cmp(&b));
+        }
+
+        #[test]
+        fn encoded_stamps_keep_their_version_time_and_writer(stamp in stamps()) {
+            let bytes = stamp.ordered_bytes();
+            prop_assert_eq!(Stamp::version_and_time(&bytes), Some((stamp.strong_version, stamp.hlc)));
+            prop_assert_eq!(Stamp::written(&bytes), Some((stamp.hlc, stamp.writer())));
         }
     }
 

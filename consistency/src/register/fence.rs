@@ -25,9 +25,9 @@ pub fn fence_of(etag: &[u8]) -> Option<u64> {
 
 /// The strong version, or the timestamp once the version has reached its highest value. A timestamp is higher than every version.
 fn strong_version(etag: &[u8]) -> Option<u64> {
-    match u32::from_be_bytes(*etag.first_chunk()?) {
-        u32::MAX => Stamp::written(etag).map(|(hlc, _)| hlc.0.max(u32::MAX.into())),
-        version => Some(version.into()),
+    match Stamp::version_and_time(etag)? {
+        (u32::MAX, hlc) => Some(hlc.0.max(u32::MAX.into())),
+        (version, _) => Some(version.into()),
     }
 }
 

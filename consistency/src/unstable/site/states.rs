@@ -55,11 +55,11 @@ impl SiteWriter {
         })
     }
 
-    /// The state of an uploaded register write. `etag` is that of the hub's row, whose strong version the write takes, as any eventual write
-    /// does. The same arguments give the same state, so a repeated page creates no new version.
+    /// The state of an uploaded register write. Like any eventual write, it takes the `strong_version` of the hub's row.
+    /// The same arguments give the same state, so a repeated page creates no new version.
     pub fn register(
         self,
-        etag: &[u8],
+        strong_version: u32,
         hlc: Hlc,
         value: Option<Bytes>,
         ttl: Option<Duration>,
@@ -70,7 +70,7 @@ impl SiteWriter {
             .as_ref()
             .map_or(0, |it| xxh3_64_with_seed(it, seed) >> 32 | 1);
         let stamp = Stamp {
-            strong_version: etag.first_chunk().map_or(0, |it| u32::from_be_bytes(*it)),
+            strong_version,
             hlc,
             tag: Tag::Entry(Dot {
                 origin: self.0,

@@ -10,6 +10,7 @@ use crate::key::Row;
 use crate::limits::transactions::CLAIM_MS;
 use crate::request::Level;
 use crate::unstable::{Answer, Command, Reply, Request};
+use crate::version::Stamp;
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 pub(super) const RERUN_WITHIN: Duration = Duration::from_millis(250);
@@ -112,8 +113,7 @@ impl<H: Host> Steps<'_, H> {
         else {
             return None;
         };
-        // A register's etag starts with its strong version.
-        let version = etag.first_chunk().map_or(0, |it| u32::from_be_bytes(*it));
+        let (version, _) = Stamp::version_and_time(&etag).unwrap_or_default();
         (version < turn).then(|| turn - version)
     }
 }

@@ -149,8 +149,7 @@ fn copy_of_any_type_takes_the_hubs_expiry_time_and_changes_the_row() {
 
 #[test]
 fn uploaded_write_has_the_same_version_only_if_it_is_the_same() {
-    let write =
-        |value: &'static str, ttl| shop().register(&[0, 0, 0, 2], Hlc(9), Some(value.into()), ttl);
+    let write = |value: &'static str, ttl| shop().register(2, Hlc(9), Some(value.into()), ttl);
     assert_eq!(write("a", None), write("a", None));
     assert_eq!(write("a", None).strong_version(), 2);
     assert_ne!(write("a", None).etag(), write("b", None).etag());

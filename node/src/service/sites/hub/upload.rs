@@ -20,6 +20,7 @@ use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::{Keyspace, ValueType};
 use hansa_consistency::unstable::site::SiteWriter;
 use hansa_consistency::unstable::{Answer, Command, Reason};
+use hansa_consistency::version::Stamp;
 use hansa_proto::v1;
 use hansa_proto::v1::site_row::Content;
 
@@ -60,12 +61,12 @@ struct HubVersion {
 }
 
 impl HubVersion {
-    /// Decodes the start of a register's etag (`Stamp::ordered_bytes`).
+    /// The version that a read of a register has returned.
     fn new(found: &Found, etag: &[u8]) -> HubVersion {
-        let hlc = etag.get(4..).and_then(|it| it.first_chunk::<8>());
+        let (strong_version, hlc) = Stamp::version_and_time(etag).unwrap_or_default();
         HubVersion {
-            strong_version: etag.first_chunk().map_or(0, |it| u32::from_be_bytes(*it)),
-            hlc: Hlc(hlc.map_or(0, |it| u64::from_be_bytes(*it))),
+            strong_version,
+            hlc,
             is_absent: matches!(found, Found::Nothing),
         }
     }
@@ -293,9 +294,8 @@ impl Edge {
                 let state = match write {
                     Write::Counter(totals) => writer.counter(totals),
                     Write::Register(hlc, value) => {
-                        // The writer reads only the strong version, which is the start of an etag.
                         let version = versions[&row].for_write(record.pinned_version(&row), hlc);
-                        writer.register(&version.to_be_bytes(), hlc, value, group.policy.ttl)
+                        writer.register(version, hlc, value, group.policy.ttl)
                     }
                 };
                 merges.push(Command::Merge(row, cluster, state));
@@ -314,7 +314,7 @@ impl Edge {
 #[cfg(test)]
 mod tests {
     use hansa_consistency::key::NodeId;
-    use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
+    use hansa_consistency::version::{Dot, Origin, Tag};
 
     use super::*;
 
