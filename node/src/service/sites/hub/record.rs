@@ -43,6 +43,16 @@ pub(super) fn pin_key(row: &Row) -> u64 {
     xxh3_64(row.as_bytes())
 }
 
+/// A request's page, as the steps that change the [`UploadRecord`] need it.
+pub(super) struct PageUpload<'a> {
+    pub(super) request: &'a v1::UploadRequest,
+    pub(super) page: &'a v1::UploadPage,
+    /// The page's keyspace, if it holds counters.
+    pub(super) counters: Option<KeyspaceId>,
+    /// Every register of the page, with version 0 if the request does not need to pin it.
+    pub(super) rows: Pins,
+}
+
 /// What the hub knows about one site. Times are in Unix milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -125,9 +135,53 @@ impl UploadRecord {
         self.pins.get(&pin_key(row)).copied().unwrap_or(0)
     }
 
+    /// The step before the merge: claims the page and pins its rows. Returns `None` if the record needs no change. `pin_claims` is the result
+    /// of [`Self::pin_claims`] from before the request read the rows.
+    pub(super) fn claim_and_pin(
+        &self,
+        upload: &PageUpload<'_>,
+        pin_claims: u64,
+    ) -> Result<Option<UploadRecord>, Failure> {
+        let Some(claimed) = self.claim_unfinished(upload, pin_claims)? else {
+            return Ok(None);
+        };
+        let next = claimed.with_pins(&upload.rows)?;
+        Ok((next != *self).then_some(next))
+    }
+
+    /// The step after the merge: drops the page's pins, and marks the page as applied. Returns `None` if another request has done so.
+    /// `pin_claims` is the result of [`Self::pin_claims`] after the request's own claim.
+    pub(super) fn unpin_and_finish(
+        &self,
+        upload: &PageUpload<'_>,
+        pin_claims: u64,
+        now_ms: u64,
+    ) -> Result<Option<UploadRecord>, Failure> {
+        let Some(claimed) = self.claim_unfinished(upload, pin_claims)? else {
+            return Ok(None);
+        };
+        let next = claimed.without_pins(&upload.rows);
+        Ok(next.after_applying(upload.request, upload.page, now_ms))
+    }
+
+    /// Returns the record with this page as the last one, or `None` if another request has finished the page.
+    fn claim_unfinished(
+        &self,
+        upload: &PageUpload<'_>,
+        pin_claims: u64,
+    ) -> Result<Option<UploadRecord>, Failure> {
+        let claimed = self.claimed_by(upload.request, upload.page, upload.counters)?;
+        let claimed = claimed.unwrap_or_else(|| self.clone());
+        if claimed.has_applied(upload.page) {
+            return Ok(None);
+        }
+        claimed.check_pin_claims(pin_claims)?;
+        Ok(Some(claimed))
+    }
+
     /// Fails if another request has claimed pinned rows since [`Self::pin_claims`] returned `expected`. The request that finishes a page
     /// has therefore read the rows after every other request that can still merge them with a pinned version.
-    pub(super) fn check_pin_claims(&self, expected: u64) -> Result<(), Failure> {
+    fn check_pin_claims(&self, expected: u64) -> Result<(), Failure> {
         if self.pin_claims == expected {
             return Ok(());
         }
@@ -137,8 +191,8 @@ impl UploadRecord {
         ))
     }
 
-    /// Adds a request's pins to its claim. `rows` has every register of the page, with version 0 if the request does not need to pin it.
-    pub(super) fn with_pins(mut self, rows: &Pins) -> Result<UploadRecord, Failure> {
+    /// Adds a request's pins to its claim.
+    fn with_pins(mut self, rows: &Pins) -> Result<UploadRecord, Failure> {
         for (key, version) in rows.iter().filter(|it| *it.1 > 0) {
             let pinned = self.pins.entry(*key).or_default();
             *pinned = (*pinned).max(*version);
@@ -157,13 +211,13 @@ impl UploadRecord {
     }
 
     /// Drops the pins of the rows of an applied page.
-    pub(super) fn without_pins(mut self, rows: &Pins) -> UploadRecord {
+    fn without_pins(mut self, rows: &Pins) -> UploadRecord {
         self.pins.retain(|key, _| !rows.contains_key(key));
         self
     }
 
     /// Returns the record after the claimed page is applied, or `None` if that is already recorded.
-    pub(super) fn after_applying(
+    fn after_applying(
         mut self,
         request: &v1::UploadRequest,
         page: &v1::UploadPage,

@@ -24,7 +24,7 @@ use hansa_consistency::version::Stamp;
 use hansa_proto::v1;
 use hansa_proto::v1::site_row::Content;
 
-use super::record::{Pins, UploadRecord, pin_key};
+use super::record::{PageUpload, Pins, UploadRecord, pin_key};
 use crate::access::Asker;
 use crate::access::grant::Verb;
 use crate::driver::plain;
@@ -89,6 +89,16 @@ impl HubVersion {
     }
 }
 
+/// The strong version to pin for each register of a page, or 0.
+fn pins_of(versions: &BTreeMap<Row, HubVersion>) -> Pins {
+    let mut pins = Pins::new();
+    for (row, version) in versions {
+        let pin = pins.entry(pin_key(row)).or_default();
+        *pin = version.pin().max(*pin);
+    }
+    pins
+}
+
 impl Edge {
     /// Serves `Sites.Upload`. The page is completed even if the site disconnects, so that only the failure of a node leaves it unrecorded.
     pub(crate) async fn serve_upload(
@@ -133,9 +143,8 @@ impl Edge {
             .keyspace(&page.keyspace)
             .filter(|it| it.1.value_type == ValueType::Counter)
             .map(|it| it.0);
-        let claim = |record: &UploadRecord| record.claimed_by(request, page, counters);
         let mut read = self.upload_record(name, Level::Strong, deadline).await?;
-        if claim(&read.0)?.is_none() && read.0.has_applied(page) {
+        if read.0.claimed_by(request, page, counters)?.is_none() && read.0.has_applied(page) {
             return Ok(());
         }
         let groups = self.checked_groups(user, page)?;
@@ -143,29 +152,17 @@ impl Edge {
             .read_versions(&groups, deadline)
             .await
             .map_err(partly_applied)?;
-        let mut rows = Pins::new();
-        for (row, version) in &versions {
-            let pin = rows.entry(pin_key(row)).or_default();
-            *pin = version.pin().max(*pin);
-        }
-        // The record with this page as the last one, or `None` if another request has finished the page.
-        let unfinished =
-            |record: &UploadRecord, pin_claims: u64| -> Result<Option<UploadRecord>, Failure> {
-                let claimed = claim(record)?.unwrap_or_else(|| record.clone());
-                if claimed.has_applied(page) {
-                    return Ok(None);
-                }
-                claimed.check_pin_claims(pin_claims)?;
-                Ok(Some(claimed))
-            };
+        let upload = PageUpload {
+            request,
+            page,
+            counters,
+            rows: pins_of(&versions),
+        };
         if !groups.is_empty() {
             let pin_claims = read.0.pin_claims();
-            let claim_and_pin = |record: &UploadRecord| {
-                let next = unfinished(record, pin_claims)?.map(|it| it.with_pins(&rows));
-                Ok(next.transpose()?.filter(|it| it != record))
-            };
+            let claim = |record: &UploadRecord| record.claim_and_pin(&upload, pin_claims);
             read = self
-                .change_upload_record(name, read, deadline, claim_and_pin)
+                .change_upload_record(name, read, deadline, claim)
                 .await?;
             if read.0.has_applied(page) {
                 return Ok(());
@@ -177,9 +174,7 @@ impl Edge {
         }
         let pin_claims = read.0.pin_claims();
         let finish = |record: &UploadRecord| {
-            let now_ms = self.driver.now().wall_ms;
-            let next = unfinished(record, pin_claims)?.map(|it| it.without_pins(&rows));
-            Ok(next.and_then(|it| it.after_applying(request, page, now_ms)))
+            record.unpin_and_finish(&upload, pin_claims, self.driver.now().wall_ms)
         };
         self.change_upload_record(name, read, deadline, finish)
             .await
