@@ -191,6 +191,13 @@ pub struct Observed {
     pub expires_at: Hlc,
 }
 
+impl Observed {
+    /// The total size of the values of these rows, in bytes.
+    pub fn total_bytes(rows: &[Observed]) -> usize {
+        rows.iter().flat_map(|it| &it.value).map(Bytes::len).sum()
+    }
+}
+
 /// A transaction's write to one row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {

@@ -27,7 +27,6 @@ mod purge;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::unstable::transaction::{
     self, AttemptIds, Call, Committed, KeptClaims, Observed, TRANSACTION_BYTES_MAX, Verdict,
@@ -182,7 +181,7 @@ impl Edge {
 
 /// Returns the size of the values that a transaction has read, unless it exceeds the limit.
 fn size_of_values(values: &[Observed]) -> Result<usize, Failure> {
-    let bytes = values.iter().flat_map(|it| &it.value).map(Bytes::len).sum();
+    let bytes = Observed::total_bytes(values);
     if bytes > TRANSACTION_BYTES_MAX {
         let message = format!(
             "the rows with a condition, `add` or `read` hold {bytes} bytes, but a transaction can read at most {TRANSACTION_BYTES_MAX}, \

@@ -427,9 +427,9 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Recovery aborts an attempt whose prepares are still in flight. A large attempt, or one that follows such an abort, gets more time.
     fn intent_timeout(&self, evaluation: &Evaluation) -> Duration {
-        let written = evaluation.writes().iter().flatten().map(|it| &it.value);
-        let values = written.chain(evaluation.values.iter().map(|it| &it.value));
-        let bytes: usize = values.flatten().map(Bytes::len).sum();
+        let writes = evaluation.writes().iter().flatten();
+        let written: usize = writes.flat_map(|it| &it.value).map(Bytes::len).sum();
+        let bytes = written + Observed::total_bytes(&evaluation.values);
         let usual = Duration::from_millis(INTENT_TIMEOUT_MS + bytes as u64 / INTENT_BYTES_PER_MS);
         let left = self.call.deadline.saturating_sub(self.steps.host.now());
         let raised = (usual * 4u32.pow(self.doubts)).min(left);
