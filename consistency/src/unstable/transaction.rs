@@ -25,7 +25,9 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `register/intent.rs`, `register/strong_value/locks.rs` | The steps on one row |
-//! | `coordinator.rs` | Steps 1 and 2, and transactions without writes |
+//! | `coordinator.rs` | The loop of a call, and step 2 |
+//! | `coordinator/validation.rs` | Step 1, and transactions without writes |
+//! | `coordinator/errors.rs` | The errors of a call |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `contention.rs` | Waiting for rows that other requests use |
 //! | `record.rs` | The name and the value of a record |

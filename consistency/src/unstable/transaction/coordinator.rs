@@ -1,14 +1,18 @@
 //! The coordinator of one call: reads and evaluates the transaction, and tries to commit it until the deadline.
 
+mod errors;
+mod validation;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::errors::{not_applied, too_old, verdict_error};
 use super::completion::Unfinished;
 use super::contention::{CLAIM_RENEWAL, Claims};
 use super::record::TransactionRecord;
-use super::steps::{Steps, intent_answer, unexpected_answer};
+use super::steps::{Steps, intent_answer};
 use super::{
     Abandoned, AttemptIds, Call, Cleanup, Committed, Ended, Evaluator, Failed, FailedItem, Host,
     IntentAnswer, IntentStep, Observed, Owner, Prepare, Priority, Recovered, TransactionId,
@@ -19,9 +23,8 @@ use crate::key::{RegionId, Row};
 use crate::limits::transactions::{INTENT_BYTES_PER_MS, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_MAX};
 use crate::mutants::Mutant;
 use crate::record::RequestId;
-use crate::register::fence::fence_of;
-use crate::request::{Applied, Found, Level};
-use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
+use crate::request::Applied;
+use crate::unstable::{Reason, Refusal, Reply, Request};
 
 /// Rounds of strong reads after which a transaction without writes claims its rows. The first round often fails only because the local
 /// replica lags.
@@ -32,9 +35,6 @@ const VALIDATIONS_MAX: u32 = 8;
 
 /// Attempts with an unknown outcome after which a call fails.
 const DOUBTS_MAX: u32 = 3;
-
-/// Failed items that an error message names. The message must fit into the trailers of a gRPC call.
-const NAMED_ITEMS_MAX: usize = 5;
 
 /// Serves one call of a transaction. The caller replies to the client, and then runs the cleanup.
 pub async fn transact(
@@ -220,38 +220,12 @@ impl<H: Host> Coordinator<'_, H> {
         self.cleanup.claims = Some(Claims { priority, rows });
     }
 
-    /// Makes younger writes wait, so that the rows stop changing once the older writes have ended.
-    async fn claim_read_rows(&mut self) -> Result<(), Refusal> {
-        let priority = self.priority(self.start_time());
-        let positions = self.read_targets().into_iter();
-        let rows: Vec<Row> = positions.map(|at| self.row(at).clone()).collect();
-        self.remember_claims(priority, rows.clone());
-        let claimed = self.steps.each(&rows, IntentStep::Claim(priority)).await;
-        claimed.map(drop).map_err(not_applied)
-    }
-
-    /// Gives up while the outcome is still known, unless there is time for this many rounds.
-    fn check_time_for(&self, rounds: u32) -> Result<(), Refusal> {
-        let message = "other requests kept changing or locking rows of the transaction until too little time was left; retry, allow more time, \
-                       or spread the writes over more keys";
-        match self.steps.has_time_for(rounds) {
-            true => Ok(()),
-            false => Err(Refusal::not_applied(Reason::Contended, message)),
-        }
-    }
-
     /// The start time of the next attempt. A restore dates the attempt by it, so it must follow the writes that the attempt has read.
     /// An inspection must also cover the client's time in the record's prepare.
     fn start_time(&self) -> Hlc {
         let issued = self.issued.unwrap_or(Hlc::ZERO);
         let summary = &self.steps.summary;
         summary.hlc.max(summary.context.newest()).max(issued)
-    }
-
-    /// The positions of the targets that are read.
-    fn read_targets(&self) -> Vec<usize> {
-        let targets = &self.call.targets;
-        (0..targets.len()).filter(|at| targets[*at].reads).collect()
     }
 
     fn in_session(&self, request: Request) -> Request {
@@ -269,53 +243,6 @@ impl<H: Host> Coordinator<'_, H> {
             .map_or(&self.record.row, |it| &it.row)
     }
 
-    /// Reads the targets and the record from the nearest replicas.
-    async fn read(&mut self) -> Result<(Vec<Observed>, Observed), Refusal> {
-        let mut read = self.read_targets();
-        read.push(self.call.targets.len());
-        let get = |at: &usize| {
-            let command = Command::Get(self.row(*at).clone());
-            self.in_session(Request::new(command, Level::Session, self.call.deadline))
-        };
-        let requests = read.iter().map(get).collect();
-        let results = self.steps.send(requests).await;
-        let mut values = vec![Observed::default(); self.call.targets.len() + 1];
-        for (at, result) in read.iter().zip(results) {
-            values[*at] = observed(result?)?;
-        }
-        // The replica that finds a newer version logs it, but a read-only region may not receive that entry for a long time.
-        read.retain(|&at| {
-            let is_outdated = |it: &Observed| self.outdated.contains(&(at, it.etag.clone()));
-            if is_outdated(&values[at])
-                && let Some(Some(confirmed)) = self.confirmed.get(at)
-            {
-                values[at] = confirmed.clone();
-            }
-            is_outdated(&values[at])
-        });
-        let strong = self.read_strong(&read).await?;
-        for (at, value) in read.into_iter().zip(strong) {
-            if let Some(value) = value {
-                values[at] = value;
-            }
-        }
-        let record = values.pop().unwrap_or_default();
-        Ok((values, record))
-    }
-
-    /// Reads the rows at these positions at level strong. A locked row gives `None`.
-    async fn read_strong(&mut self, positions: &[usize]) -> Result<Vec<Option<Observed>>, Refusal> {
-        let request =
-            |at: &usize| self.in_session(self.steps.request(self.row(*at), IntentStep::Read));
-        let requests = positions.iter().map(request).collect();
-        let results = self.steps.send(requests).await;
-        let value = |reply: Reply| match reply.answer {
-            Answer::Intent(IntentAnswer::Locked { .. }) => Ok(None),
-            _ => observed(reply).map(Some),
-        };
-        results.into_iter().map(|it| it.and_then(value)).collect()
-    }
-
     /// Returns the outcome in the record.
     fn replay(&self, value: &Bytes, own: Vec<Evaluation>) -> Result<Evaluation, Refusal> {
         let Some((id, failed)) = self.record.decode(value) else {
@@ -329,36 +256,6 @@ impl<H: Host> Coordinator<'_, H> {
         };
         let own = own.into_iter().find(|it| it.id == Some(id));
         Ok(own.unwrap_or_else(|| Evaluation::new(Vec::new(), verdict, Some(id))))
-    }
-
-    /// Returns whether strong reads prove that the values are a snapshot. A strong write took effect before it could be read locally, so
-    /// if it is still current, it was current when this round began.
-    async fn validate(&mut self, values: &mut [Observed]) -> Result<bool, Refusal> {
-        let read = self.read_targets();
-        let results = self.read_strong(&read).await?;
-        self.contended.clear();
-        let mut is_ordered = true;
-        for (at, strong) in read.into_iter().zip(results) {
-            if let Some(strong) = strong
-                .as_ref()
-                .filter(|_| self.steps.broken(Mutant::ReadsNotValidated))
-            {
-                values[at] = strong.clone();
-            }
-            let etag = &values[at].etag;
-            if strong.as_ref().is_none_or(|it| it.etag != *etag) {
-                self.contended.push(at);
-                self.outdated
-                    .extend(strong.is_some().then(|| (at, etag.clone())));
-            }
-            // An eventual write or an expiry takes effect only when a strong operation returns it, so it needs two rounds.
-            let is_weak = !etag.is_empty() && fence_of(etag).is_none();
-            is_ordered &= !is_weak
-                || self.confirmed[at] == strong
-                || self.steps.broken(Mutant::WeakValueTrusted);
-            self.confirmed[at] = strong;
-        }
-        Ok(is_ordered && self.contended.is_empty())
     }
 
     /// Runs one attempt, and returns whether it is known to have committed.
@@ -632,77 +529,6 @@ impl<H: Host> Coordinator<'_, H> {
             items: failed.iter().map(item).collect(),
         })
     }
-
-    /// The reply for a call that ends without an outcome.
-    fn failure(&self, mut refusal: Refusal) -> Failed {
-        if refusal.reason == Reason::QuorumUnreachable {
-            // The replica's message recommends a weaker level, which a transaction does not have.
-            refusal.message = "this node cannot reach a majority of the replicas of every row in the transaction; try another \
-                               region, or retry when the replicas are reachable"
-                .to_owned();
-        } else if refusal.reason == Reason::DeadlineExceeded {
-            // The replica's advice about retries applies to one step, and not to the transaction.
-            refusal.message = "the deadline passed before the transaction completed".to_owned();
-        }
-        // Like the error of any other write, this error describes only this call, so that the client can try another node. However, the
-        // locks that stopped a retry may be those of its earlier call.
-        let is_in_doubt = self.doubts > 0 || (self.is_retry && refusal.reason == Reason::Contended);
-        if self.call.targets.iter().all(|it| !it.writes) {
-            refusal.applied = Applied::No;
-        } else if is_in_doubt {
-            refusal.applied = Applied::Maybe;
-            if refusal.reason != Reason::UnknownOutcome {
-                refusal.message = format!(
-                    "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {}",
-                    refusal.message
-                );
-            }
-        }
-        let reason = refusal.reason;
-        let is_reported =
-            |at: &&usize| reason == Reason::Contended && **at < self.call.targets.len();
-        let contended = self.contended.iter().filter(is_reported);
-        let items = contended
-            .map(|&index| FailedItem {
-                index,
-                reason,
-                current: None,
-            })
-            .collect();
-        Failed { refusal, items }
-    }
-}
-
-/// The error of a step that cannot commit the transaction, even if the step has taken effect.
-fn not_applied(refusal: Refusal) -> Refusal {
-    Refusal {
-        applied: Applied::No,
-        ..refusal
-    }
-}
-
-fn observed(reply: Reply) -> Result<Observed, Refusal> {
-    let Answer::Read {
-        found,
-        etag,
-        expires_at,
-    } = reply.answer
-    else {
-        return Err(unexpected_answer());
-    };
-    let value = match found {
-        Found::Nothing => None,
-        Found::Value(value) => Some(value),
-        _ => {
-            let message = "a transaction can use only registers and the register fields of maps";
-            return Err(Refusal::not_applied(Reason::WrongType, message));
-        }
-    };
-    Ok(Observed {
-        value,
-        etag,
-        expires_at,
-    })
 }
 
 fn new_etag(answer: &Result<IntentAnswer, Refusal>) -> Bytes {
@@ -720,44 +546,4 @@ fn durable_regions(results: &[Result<Reply, Refusal>]) -> Vec<RegionId> {
         regions.retain(|it| others.contains(it));
     }
     regions
-}
-
-/// The error for a verdict with these failed targets. A failed condition takes precedence, because it may guard the other items.
-fn verdict_error(failed: &[(usize, Reason)]) -> Refusal {
-    let reasons = failed.iter().map(|it| it.1);
-    let reason = reasons
-        .min_by_key(|it| *it != Reason::ConditionFailed)
-        .unwrap_or(Reason::ConditionFailed);
-    let mut rest = failed.iter().filter(|it| it.1 == reason);
-    let named = rest.by_ref().take(NAMED_ITEMS_MAX);
-    let named: Vec<String> = named.map(|it| format!("items[{}]", it.0)).collect();
-    let items = match rest.count() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
-    };
-    let (problem, fix) = match reason {
-        Reason::ConditionFailed => (
-            "the condition was not met",
-            "base the next attempt on the current values",
-        ),
-        Reason::WrongType => (
-            "the value is not a 64-bit decimal integer",
-            "use `add` and `at_least` only on such values",
-        ),
-        Reason::Overflow => ("the sum would overflow 64 bits", "add a smaller amount"),
-        _ => (
-            "the change does not fit the current value",
-            "correct the request",
-        ),
-    };
-    Refusal::not_applied(
-        reason,
-        format!("{problem} for {items}, so nothing was written; {fix}"),
-    )
-}
-
-fn too_old() -> Refusal {
-    let message = "the request ID is older than the records of transactions, so the transaction may already have been applied; read its \
-                   rows to check. For a new transaction, use the server clock from a recent reply";
-    Refusal::maybe_applied(Reason::UnknownOutcome, message)
 }

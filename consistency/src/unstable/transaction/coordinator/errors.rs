@@ -1,0 +1,108 @@
+//! The errors of a call, and whether they leave its outcome unknown.
+
+use super::Coordinator;
+use crate::request::Applied;
+use crate::unstable::transaction::{Failed, FailedItem, Host};
+use crate::unstable::{Reason, Refusal};
+
+/// Failed items that an error message names. The message must fit into the trailers of a gRPC call.
+const NAMED_ITEMS_MAX: usize = 5;
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Gives up while the outcome is still known, unless there is time for this many rounds.
+    pub(super) fn check_time_for(&self, rounds: u32) -> Result<(), Refusal> {
+        let message = "other requests kept changing or locking rows of the transaction until too little time was left; retry, allow more time, \
+                       or spread the writes over more keys";
+        match self.steps.has_time_for(rounds) {
+            true => Ok(()),
+            false => Err(Refusal::not_applied(Reason::Contended, message)),
+        }
+    }
+
+    /// The reply for a call that ends without an outcome.
+    pub(super) fn failure(&self, mut refusal: Refusal) -> Failed {
+        if refusal.reason == Reason::QuorumUnreachable {
+            // The replica's message recommends a weaker level, which a transaction does not have.
+            refusal.message = "this node cannot reach a majority of the replicas of every row in the transaction; try another \
+                               region, or retry when the replicas are reachable"
+                .to_owned();
+        } else if refusal.reason == Reason::DeadlineExceeded {
+            // The replica's advice about retries applies to one step, and not to the transaction.
+            refusal.message = "the deadline passed before the transaction completed".to_owned();
+        }
+        // Like the error of any other write, this error describes only this call, so that the client can try another node. However, the
+        // locks that stopped a retry may be those of its earlier call.
+        let is_in_doubt = self.doubts > 0 || (self.is_retry && refusal.reason == Reason::Contended);
+        if self.call.targets.iter().all(|it| !it.writes) {
+            refusal.applied = Applied::No;
+        } else if is_in_doubt {
+            refusal.applied = Applied::Maybe;
+            if refusal.reason != Reason::UnknownOutcome {
+                refusal.message = format!(
+                    "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {}",
+                    refusal.message
+                );
+            }
+        }
+        let reason = refusal.reason;
+        let is_reported =
+            |at: &&usize| reason == Reason::Contended && **at < self.call.targets.len();
+        let contended = self.contended.iter().filter(is_reported);
+        let items = contended
+            .map(|&index| FailedItem {
+                index,
+                reason,
+                current: None,
+            })
+            .collect();
+        Failed { refusal, items }
+    }
+}
+
+/// The error of a step that cannot commit the transaction, even if the step has taken effect.
+pub(super) fn not_applied(refusal: Refusal) -> Refusal {
+    Refusal {
+        applied: Applied::No,
+        ..refusal
+    }
+}
+
+/// The error for a verdict with these failed targets. A failed condition takes precedence, because it may guard the other items.
+pub(super) fn verdict_error(failed: &[(usize, Reason)]) -> Refusal {
+    let reasons = failed.iter().map(|it| it.1);
+    let reason = reasons
+        .min_by_key(|it| *it != Reason::ConditionFailed)
+        .unwrap_or(Reason::ConditionFailed);
+    let mut rest = failed.iter().filter(|it| it.1 == reason);
+    let named = rest.by_ref().take(NAMED_ITEMS_MAX);
+    let named: Vec<String> = named.map(|it| format!("items[{}]", it.0)).collect();
+    let items = match rest.count() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    };
+    let (problem, fix) = match reason {
+        Reason::ConditionFailed => (
+            "the condition was not met",
+            "base the next attempt on the current values",
+        ),
+        Reason::WrongType => (
+            "the value is not a 64-bit decimal integer",
+            "use `add` and `at_least` only on such values",
+        ),
+        Reason::Overflow => ("the sum would overflow 64 bits", "add a smaller amount"),
+        _ => (
+            "the change does not fit the current value",
+            "correct the request",
+        ),
+    };
+    Refusal::not_applied(
+        reason,
+        format!("{problem} for {items}, so nothing was written; {fix}"),
+    )
+}
+
+pub(super) fn too_old() -> Refusal {
+    let message = "the request ID is older than the records of transactions, so the transaction may already have been applied; read its \
+                   rows to check. For a new transaction, use the server clock from a recent reply";
+    Refusal::maybe_applied(Reason::UnknownOutcome, message)
+}
