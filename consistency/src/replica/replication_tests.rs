@@ -11,6 +11,7 @@ mod costs;
 mod forwarding;
 mod large_sets;
 mod ranges;
+mod replaced_votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

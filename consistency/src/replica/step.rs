@@ -31,7 +31,8 @@ const BUFFERED_ITEMS_MAX: usize = 64;
 /// What remains of a step: its replaced votes, and empty collections that the next step then does not have to allocate.
 #[derive(Debug, Default)]
 pub(crate) struct TurnBuffers {
-    pub(crate) replaced_votes: Vec<Write>,
+    /// `None` unless the simulator is recording the votes.
+    pub(crate) replaced_votes: Option<Vec<Write>>,
     moved: Vec<(ShardId, Origin)>,
     queued: Vec<Effect>,
     internal_events: BTreeSet<InternalEvent>,
@@ -44,8 +45,8 @@ pub(crate) struct Turn<'a> {
     /// The store, as earlier steps left it.
     pub(crate) reader: &'a dyn Reader,
     written: Writes,
-    /// The accepted values that this step has written and then overwritten.
-    replaced_votes: Vec<Write>,
+    /// The accepted values that this step has written and then overwritten. `None` unless the simulator is recording them.
+    replaced_votes: Option<Vec<Write>>,
     /// A row that this step has decoded and is about to change. A write to any row clears this cache.
     kept_row: Option<(Row, Option<Record>)>,
     /// The logs whose positions this step has changed.
@@ -64,7 +65,7 @@ impl<'a> Turn<'a> {
             now,
             reader,
             written: Writes::default(),
-            replaced_votes: Vec::new(),
+            replaced_votes: None,
             kept_row: None,
             moved: Vec::new(),
             has_read_own_writes: Cell::new(false),
@@ -76,6 +77,7 @@ impl<'a> Turn<'a> {
 
     /// Lets a new step use the buffers that [`Turn::finish`] returned.
     pub(crate) fn reuse(&mut self, buffers: TurnBuffers) {
+        self.replaced_votes = buffers.replaced_votes;
         self.moved = buffers.moved;
         self.queued = buffers.queued;
         self.internal_events = buffers.internal_events;
@@ -178,10 +180,12 @@ impl<'a> Turn<'a> {
         self.written.insert(write);
     }
 
-    /// Keeps the accepted value that this step has written under `key`, if any. Call this before the value is overwritten.
+    /// Keeps the accepted value that this step has written under `key`, if votes are being recorded. Call this before the value is overwritten.
     pub(crate) fn keep_replaced_vote(&mut self, key: &Bytes) {
-        if let Some(value) = self.written.get(Family::Slot, key) {
-            self.replaced_votes.push(Write {
+        if let Some(votes) = &mut self.replaced_votes
+            && let Some(value) = self.written.get(Family::Slot, key)
+        {
+            votes.push(Write {
                 family: Family::Slot,
                 key: key.clone(),
                 value: value.clone(),

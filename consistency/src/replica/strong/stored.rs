@@ -127,13 +127,17 @@ impl Replica {
         self.strong.tables.insert(row, table.clone());
     }
 
-    /// Removes and returns the accepted values that the last step wrote and then overwrote, oldest first. Only the simulator needs them.
+    /// Runs `step`, and returns the accepted values that it wrote and then overwrote, oldest first. Only the simulator needs them, so other
+    /// steps do not look for them.
     ///
     /// A step can accept several ballots for a row, but emits only the last write to each key. The earlier ballots are votes too, and count
     /// once the step's writes are durable.
     #[doc(hidden)]
-    pub fn take_replaced_votes(&mut self) -> Vec<Write> {
-        std::mem::take(&mut self.buffers.replaced_votes)
+    #[must_use]
+    pub fn record_replaced_votes(&mut self, step: impl FnOnce(&mut Replica)) -> Vec<Write> {
+        self.buffers.replaced_votes = Some(Vec::new());
+        step(self);
+        self.buffers.replaced_votes.take().unwrap_or_default()
     }
 
     /// Deletes the pages of a row's accepted value. The caller deletes the head afterwards.

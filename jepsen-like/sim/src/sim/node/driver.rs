@@ -93,12 +93,11 @@ impl Node {
             .predictions
             .predict(replica, now, &event, &self.disk, is_timer_due);
         self.disk.take_touched_pending();
-        match checked {
+        let replaced = replica.record_replaced_votes(|replica| match checked {
             Some(reader) => replica.handle(now, event, &reader, &mut effects),
             None => replica.handle(now, event, &self.disk, &mut effects),
-        }
+        });
         // These votes are missing from the step's writes, but become durable in the same batch.
-        let replaced = replica.take_replaced_votes();
         let votes = replaced.iter().filter_map(vote_of);
         self.driver.open.accepted.extend(votes);
         let read_pending = self.disk.take_touched_pending();

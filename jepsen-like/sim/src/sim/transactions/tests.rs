@@ -43,14 +43,6 @@ fn transactions_have_the_same_history_for_the_same_seed() {
     assert!(!first.1.history.transactions.is_empty());
 }
 
-/// In this seed, one step accepts the prepare of a record and then a higher ballot for the same row.
-#[test]
-fn vote_that_its_own_step_overwrites_still_counts() {
-    let focus = Some(Focus::Transactions);
-    let (run, _) = run_with_report(500, Rules::default(), None, focus, |_| {});
-    assert_eq!(run.violations, []);
-}
-
 #[test]
 fn counts_report_runs_that_never_commit() {
     let mut counts = Counts::default();
