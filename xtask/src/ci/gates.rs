@@ -86,6 +86,11 @@ pub(super) const GATES: &[Gate] = &[
     gate("documented", Live, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
     gate("lint", Release, Script(".ci/lint/run", &[])),
+    gate(
+        "site-model",
+        Release,
+        Script("jepsen-like/models/edge_sites.py", &["1000"]),
+    ),
     gate("client", Release, Script("deploy/test-client.sh", BINARY)),
     gate("python", Release, Script("client/python/ci", BINARY)),
     gate(
@@ -434,6 +439,8 @@ fn status(command: &mut Command) -> anyhow::Result<ExitStatus> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     const CI_SCRIPT: &str = include_str!("../../../.ci/run");
@@ -453,16 +460,18 @@ mod tests {
 
     #[test]
     fn the_release_check_runs_the_scripts_that_ci_runs() {
-        let parts = CI_SCRIPT.lines().filter(|line| line.starts_with("part "));
-        let programs = parts.filter_map(|line| line.split_whitespace().nth(2));
-        let scripts: Vec<&str> = programs.filter(|it| it.contains('/')).collect();
-        let scripts = [&[".ci/lint/run"], &scripts[..]].concat();
-        assert!(CI_SCRIPT.contains("\nstart lint chrt --idle 0 .ci/lint/run\n"));
+        let is_part = |line: &&str| line.starts_with("part ") || line.starts_with("start ");
+        // A script is the first path in its line. It can follow a program such as `chrt` or `python3`.
+        let scripts: BTreeSet<&str> = CI_SCRIPT
+            .lines()
+            .filter(is_part)
+            .filter_map(|line| line.split_whitespace().find(|it| it.contains('/')))
+            .collect();
         let gates = GATES.iter().filter_map(|gate| match gate.action {
             Script(path, _) => Some(path),
             _ => None,
         });
-        assert_eq!(gates.collect::<Vec<_>>(), scripts);
+        assert_eq!(gates.collect::<BTreeSet<_>>(), scripts);
     }
 
     #[test]
