@@ -8,6 +8,8 @@
 )]
 
 mod bench;
+#[path = "../integration/say.rs"]
+mod say;
 mod scale;
 #[path = "../integration/support/mod.rs"]
 mod support;

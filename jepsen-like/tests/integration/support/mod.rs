@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::SystemTime;
+
+use crate::say::say;
 
 /// The binary of this build profile. This package does not depend on it, so it is built here if it is missing or older
 /// than its sources.
@@ -15,8 +16,11 @@ pub(crate) fn program() -> PathBuf {
         }
         let own = std::env::current_exe().unwrap();
         let beside = own.parent().and_then(Path::parent).unwrap().join("hansa");
-        let built = std::fs::metadata(&beside).and_then(|it| it.modified());
-        if !built.is_ok_and(|built| built >= newest_source()) {
+        if let Some(reason) = reason_to_build(&beside) {
+            say(&format!(
+                "building {}, because {reason}. This can take minutes; set HANSA_BIN to use an existing binary",
+                beside.display()
+            ));
             let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
             let mut command = Command::new(cargo);
             command.args(["build", "--quiet", "--package", "hansa"]);
@@ -31,8 +35,11 @@ pub(crate) fn program() -> PathBuf {
     FOUND.get_or_init(find).clone()
 }
 
-/// The latest modification time of the binary's sources.
-fn newest_source() -> SystemTime {
+/// Returns the reason why the binary must be built, or `None` if it is current.
+fn reason_to_build(binary: &Path) -> Option<String> {
+    let Ok(built) = std::fs::metadata(binary).and_then(|it| it.modified()) else {
+        return Some("it does not exist".to_owned());
+    };
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let parts = [
         "client/src",
@@ -44,14 +51,25 @@ fn newest_source() -> SystemTime {
         "proto/certs/src",
     ];
     let mut folders: Vec<PathBuf> = parts.iter().map(|part| root.join(part)).collect();
-    let mut newest = SystemTime::UNIX_EPOCH;
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-            match entry.file_type().unwrap().is_dir() {
-                true => folders.push(entry.path()),
-                false => newest = newest.max(entry.metadata().unwrap().modified().unwrap()),
+            let path = entry.path();
+            if is_test_module(&path) {
+                continue;
+            }
+            if entry.file_type().unwrap().is_dir() {
+                folders.push(path);
+            } else if entry.metadata().unwrap().modified().unwrap() > built {
+                let source = path.strip_prefix(&root).unwrap();
+                return Some(format!("{} is newer", source.display()));
             }
         }
     }
-    newest
+    None
+}
+
+/// Whether a file or folder contains only unit tests. Cargo does not rebuild the binary when they change, so they can stay newer than it.
+fn is_test_module(path: &Path) -> bool {
+    let name = path.file_stem().unwrap().to_string_lossy();
+    name == "tests" || name.ends_with("_tests") || name == "round_trip"
 }
