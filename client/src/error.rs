@@ -255,22 +255,26 @@ impl Error {
         self
     }
 
-    /// Replaces the positions of items with their keyspaces, because a transaction's function does
-    /// not number its rows.
+    /// Names the keyspace of the item in `field`, or else of the first failed item, because a
+    /// transaction's function does not number its rows. `keyspaces` has one entry for each item.
     pub(crate) fn in_function(mut self, keyspaces: &[String]) -> Error {
+        let (item, field) = self.field().split_once('.').unwrap_or((self.field(), ""));
+        let mut index = (0..keyspaces.len()).find(|it| item == format!("items[{it}]"));
+        if index.is_some() {
+            self.0.field = field.to_owned();
+        } else {
+            index = self.failed_items().first().map(|it| it.index);
+        }
         let mut named = "";
-        for (index, keyspace) in keyspaces.iter().enumerate() {
-            let item = format!("items[{index}]");
-            if let Some(rest) = self.0.field.strip_prefix(&item) {
-                named = keyspace.as_str();
-                self.0.field = rest.trim_start_matches('.').to_owned();
-                if let Some(rest) = self.0.message.strip_prefix(&item) {
-                    self.0.message = rest.trim_start_matches(['.', ':', ' ']).to_owned();
-                }
-            }
-            let row = format!("a row in `{}`", keyspace.escape_debug());
-            let message = self.0.message.replace(&format!("the row of {item}"), &row);
-            self.0.message = message.replace(&item, &row);
+        if let Some(index) = index
+            && let Some(keyspace) = keyspaces.get(index)
+        {
+            named = keyspace.as_str();
+            self.0.message = format!(
+                "{}; items[{index}] is a row in keyspace `{}`",
+                self.message(),
+                keyspace.escape_debug()
+            );
         }
         if self.applied() == Applied::Maybe {
             // The caller does not have the items, so it cannot repeat the request.
@@ -523,12 +527,30 @@ mod tests {
 
     #[test]
     fn the_error_of_a_function_names_the_keyspace_of_its_item() {
-        let error = Error::invalid("items[1].key: too long").with_field("items[1].key");
-        let error = error.in_function(&["profiles".to_owned(), "stock".to_owned()]);
-        assert_eq!(
-            (error.keyspace(), error.field(), error.message()),
-            ("stock", "key", "key: too long")
-        );
+        let keyspaces = ["profiles".to_owned(), "stock".to_owned()];
+        let message = "the key `items[0]` is wrong";
+        let named = format!("{message}; items[1] is a row in keyspace `stock`");
+        let failed = FailedItem {
+            index: 1,
+            keyspace: "stock".to_owned(),
+            key: "tea".into(),
+            field: None,
+            reason: "CONTENDED".to_owned(),
+            current: None,
+        };
+        for (field, failed_items, expected) in [
+            ("items[1].key", vec![], ("stock", "key", named.as_str())),
+            ("items[1]", vec![], ("stock", "", named.as_str())),
+            ("", vec![failed], ("stock", "", named.as_str())),
+            ("items[10]", vec![], ("", "items[10]", message)),
+            ("", vec![], ("", "", message)),
+        ] {
+            let error = Error::invalid(message)
+                .with_field(field)
+                .with_failed_items(failed_items)
+                .in_function(&keyspaces);
+            assert_eq!((error.keyspace(), error.field(), error.message()), expected);
+        }
     }
 
     #[test]

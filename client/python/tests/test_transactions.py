@@ -258,18 +258,22 @@ def test_rejected_write_of_a_task_that_was_not_awaited_fails_the_transaction(fak
 
 
 @pytest.mark.parametrize(
-    ("field", "message", "expected"),
+    ("details", "keyspace", "field"),
     [
-        ("items[1].keyspace", "items[1].keyspace: wrong", ("stock", "keyspace", "keyspace: wrong")),
-        ("items[1]", "items[1]: wrong", ("stock", "", "wrong")),
-        ("", "items[0], the row of items[1] are wrong", ("", "", "a row in `k`, a row in `stock` are wrong")),
+        ({"field": "items[1].key"}, "stock", "key"),
+        ({"field": "items[1]"}, "stock", ""),
+        ({"failed_items": [pb.FailedItem(index=1)]}, "stock", ""),
+        ({"field": "items[10]"}, "", "items[10]"),
+        ({}, "", ""),
     ],
 )
-def test_errors_of_a_function_name_keyspaces_instead_of_items(fakes, client, background, field, message, expected):
+def test_error_of_a_function_names_the_keyspace_of_its_item(fakes, client, background, details, keyspace, field):
+    message = f"{details.get('field', 'items[1]')}: the key `items[0]` is wrong"
     call = background(client.transaction, lambda tx: (tx.delete("k", "a"), tx.delete("stock", "a")))
-    fakes.next().reject("WRONG_TYPE", StatusCode.INVALID_ARGUMENT, field=field, message=message)
+    fakes.next().reject("WRONG_TYPE", StatusCode.INVALID_ARGUMENT, message=message, **details)
     error = call.exception()
-    assert (error.keyspace, error.field, error.message) == expected and "items[" not in repr(error)
+    added = "; items[1] is a row in keyspace `stock`" if keyspace else ""
+    assert (error.keyspace, error.field, error.message) == (keyspace, field, message + added)
 
 
 def test_mistakes_fail_before_anything_is_sent(fakes, client):

@@ -176,7 +176,7 @@ async fn transaction_fails_if_the_function_ignores_an_error_of_its_handle() {
     });
     assert_eq!(
         brief.await.unwrap_err().message(),
-        "a row in `profiles` needs a time to live of at least 1 s"
+        "items[0] needs a time to live of at least 1 s; items[0] is a row in keyspace `profiles`"
     );
     assert!(!commands(&cluster).contains(&"transact"));
 }

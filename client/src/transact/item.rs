@@ -203,9 +203,10 @@ pub(crate) fn check_count(count: usize) -> Result<(), Error> {
 /// Checks the items and builds their request.
 pub(super) fn request(items: &[Item]) -> Result<v1::TransactRequest, Error> {
     check_count(items.len())?;
-    let invalid = |message: String| Err(Error::invalid(message).with_field("items"));
     let mut positions = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
+        let invalid =
+            |message: String| Err(Error::invalid(message).with_field(format!("items[{index}]")));
         if let Some(problem) = item.problem() {
             return invalid(format!("items[{index}] {problem}"));
         }

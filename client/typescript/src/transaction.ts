@@ -264,18 +264,16 @@ class Runs {
   }
 }
 
-/** Replaces the positions of items in an error with their keyspaces, because a function does not number its rows. */
+/** Names the keyspace of the item in `field`, or else of the first failed item. A function does not number its rows. */
 function withKeyspaces(error: unknown, rows: Access[]): unknown {
   if (!(error instanceof HansaError)) return error;
-  const keyspaces = new Map(rows.map((it, index) => [`items[${index}]`, it.row.keyspace]));
-  const [item = "", ...path] = (error.field ?? "").split(".");
-  const keyspace = keyspaces.get(item);
-  const description = error.description
-    .replace(/^items\[\d+](\.|: )/, (prefix) => (keyspace === undefined ? prefix : ""))
-    .replace(/(?:the row of )?(items\[\d+])/g, (text, it: string) =>
-      keyspaces.has(it) ? `a row in \`${keyspaces.get(it)}\`` : text,
-    );
-  return amend(error, { description, ...(keyspace !== undefined && { keyspace, field: path.join(".") || undefined }) });
+  const [item, ...path] = (error.field ?? "").split(".");
+  const inField = rows.findIndex((_, index) => item === `items[${index}]`);
+  const index = inField >= 0 ? inField : error.failedItems[0]?.index;
+  const keyspace = index === undefined ? undefined : rows[index]?.row.keyspace;
+  if (keyspace === undefined) return error;
+  const description = `${error.description}; items[${index}] is a row in keyspace \`${keyspace}\``;
+  return amend(error, { description, keyspace, field: inField >= 0 ? path.join(".") || undefined : error.field });
 }
 
 function itemOf({ row, read, write = row }: Access): pb.TransactItem {

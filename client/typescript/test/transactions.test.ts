@@ -175,16 +175,21 @@ describe("transaction", TIMEOUT, () => {
     assert.deepEqual(changes(stale[3]), ["put", undefined]);
   });
 
-  test("errors name keyspaces instead of items", async (t) => {
+  test("an error names the keyspace of its item", async (t) => {
     const [client, node] = await oneNode(t);
-    for (const [field, message, expected] of [
-      ["items[1].keyspace", "items[1].keyspace: wrong", { keyspace: "stock", field: "keyspace" }],
-      ["items[1]", "items[1]: wrong", { keyspace: "stock", field: undefined, description: "wrong" }],
-      ["", "items[0], the row of items[1] are wrong", { description: "a row in `k`, a row in `stock` are wrong" }],
+    for (const [field, indexes, expected] of [
+      ["items[1].key", [], { keyspace: "stock", field: "key" }],
+      ["items[1]", [], { keyspace: "stock", field: undefined }],
+      ["", [1], { keyspace: "stock" }],
+      ["items[10]", [], { keyspace: undefined, field: "items[10]" }],
+      ["", [], { keyspace: undefined }],
     ] as const) {
-      node.handle = (it) => it.reject("WRONG_TYPE", { code: status.INVALID_ARGUMENT, field, message });
+      const message = `${field || "items[1]"}: the key \`items[0]\` is wrong`;
+      const added = expected.keyspace ? "; items[1] is a row in keyspace `stock`" : "";
+      const failedItems = indexes.map((index) => create(FailedItemSchema, { index }));
+      node.handle = (it) => it.reject("WRONG_TYPE", { code: status.INVALID_ARGUMENT, field, message, failedItems });
       const call = client.transaction((tx) => ["k", "stock"].forEach((it) => tx.delete(it, "a")));
-      assert.doesNotMatch((await failure(call, expected)).message, /items\[/);
+      await failure(call, { ...expected, description: message + added });
     }
   });
 

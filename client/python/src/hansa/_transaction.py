@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import functools
 import inspect
-import re
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -69,7 +68,7 @@ def _failing_the_run(method: F) -> F:
 
 @contextlib.contextmanager
 def _naming_keyspaces(rows: list[_RowKey]) -> Iterator[None]:
-    """Replaces the positions of items in an error with their keyspaces, because a function does not number its rows."""
+    """Names the keyspace of the item in `field`, or else of the first failed item. A function does not number rows."""
     try:
         yield
     except HansaError as error:
@@ -77,12 +76,11 @@ def _naming_keyspaces(rows: list[_RowKey]) -> Iterator[None]:
         item, _, field = error.field.partition(".")
         if item in keyspaces:
             error.field = field
-            error.message = error.message.removeprefix(f"{item}." if field else f"{item}: ")
-        error.message = re.sub(
-            r"(?:the row of )?(items\[\d+])",
-            lambda it: f"a row in `{keyspaces[it[1]]}`" if it[1] in keyspaces else it[0],
-            error.message,
-        )
+        elif error.failed_items:
+            item = f"items[{error.failed_items[0].index}]"
+        # The message for an unknown outcome does not mention items.
+        if item in keyspaces and error.applied == "no":
+            error.message += f"; {item} is a row in keyspace `{keyspaces[item]}`"
         with naming("transaction", keyspaces.get(item, "")):
             raise
 
