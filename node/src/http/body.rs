@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream, HttpBody as _};
 use axum::extract::{Request, State};
+use axum::http::HeaderValue;
 use axum::http::header::{CONNECTION, EXPECT};
-use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::StreamExt as _;
@@ -18,7 +18,7 @@ use super::gateway::Gateway;
 use crate::failure::Failure;
 use crate::limits::{HTTP_BODY_BYTES_MAX, HTTP_DRAIN_BYTES_MAX, HTTP_DRAIN_WITHIN};
 
-/// Middleware that reads the body, and responds with status 413 if the body is too large.
+/// Middleware that reads the body, and responds with an error if the body is too large.
 pub(super) async fn limit(
     State(gateway): State<Arc<Gateway>>,
     request: Request,
@@ -78,7 +78,6 @@ async fn drain(mut chunks: BodyDataStream) {
 
 fn too_large(gateway: &Gateway) -> Response {
     let mut response = gateway.answer(Err(Failure::request_too_large(HTTP_BODY_BYTES_MAX)));
-    *response.status_mut() = StatusCode::PAYLOAD_TOO_LARGE;
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(CONNECTION, close);
     response

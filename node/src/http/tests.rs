@@ -351,7 +351,7 @@ async fn gateway_returns_an_error_for_an_oversized_body() {
     ] {
         let response = send("application/json", framing, body).await;
         assert!(
-            response.starts_with("HTTP/1.1 413"),
+            response.starts_with("HTTP/1.1 400"),
             "{framing}: {response}"
         );
         assert_contains(&response, &["INVALID", r#""applied":"no""#, "split it"]);
