@@ -98,7 +98,7 @@ async fn apply_next_page(
     changes: &mut Changes,
     rows: &Mutex<CachedRows>,
 ) -> Result<bool, Error> {
-    let asked_at = Instant::now();
+    let requested_at = Instant::now();
     let page = changes.next().await.unwrap_or_else(|| {
         Err(Error::invalid(
             "the cache's change stream has ended: create a new cache",
@@ -107,7 +107,7 @@ async fn apply_next_page(
     // Rounded up, as expiration times are.
     let unix_ms = client.shared().newest_hlc().div_ceil(1 << COUNTER_BITS);
     let time = UNIX_EPOCH + Duration::from_millis(unix_ms);
-    lock(rows).apply_page(&page, ServerClock { time, asked_at }, Instant::now())?;
+    lock(rows).apply_page(&page, ServerClock { time, requested_at }, Instant::now())?;
     Ok(page.more)
 }
 
@@ -130,14 +130,14 @@ impl Cache {
     /// Fails like a bounded read. If a permanent error, such as a revoked permission, has ended the
     /// change stream, every call returns that error. Create a new cache to recover.
     pub async fn get(&self, key: impl Into<Key>, within: Duration) -> Result<Cached, Error> {
-        let (key, asked_at) = (key.into(), Instant::now());
-        if let Some(cached) = lock(&self.rows).get(&key, asked_at, within)? {
+        let (key, requested_at) = (key.into(), Instant::now());
+        if let Some(cached) = lock(&self.rows).get(&key, requested_at, within)? {
             return Ok(cached);
         }
         let read = self.client.get(&self.keyspace, key.clone());
         let got = read.level(Consistency::Bounded(within)).await?;
         let staleness = got.receipt.staleness.unwrap_or(within);
-        if let Some(as_of) = asked_at.checked_sub(staleness) {
+        if let Some(as_of) = requested_at.checked_sub(staleness) {
             lock(&self.rows).remember_read(&key, &got.found, as_of, Instant::now());
         }
         Ok(Cached {

@@ -426,9 +426,9 @@ impl<R> Call<R> {
     fn reply(&self, mut body: ReplyBody, about: CallSummary) -> Result<R, Error> {
         wire::range::check_applied(&self.body, &body)?;
         wire::fields::check_applied(&self.body, &body)?;
-        if let (RequestBody::Scan(asked), ReplyBody::Scan(page)) = (&self.body, &mut body) {
+        if let (RequestBody::Scan(scan), ReplyBody::Scan(page)) = (&self.body, &mut body) {
             // A node of version 0.1.0 ignores the prefix and returns all rows.
-            page.rows.retain(|it| it.key.starts_with(&asked.key_prefix));
+            page.rows.retain(|it| it.key.starts_with(&scan.key_prefix));
         }
         let written = self.effect != Effect::Read;
         let has_withheld_row = wire::fields::has_withheld_row(&body);

@@ -241,7 +241,7 @@ impl Stream {
             // An oversized message would end the stream and all its calls, so `wire::check_size` rejects it
             // earlier.
             .max_encoding_message_size(usize::MAX);
-        let (asked, opened) = (Instant::now(), Moment::now());
+        let (started, opened) = (Instant::now(), Moment::now());
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let requests = UnboundedReceiverStream::new(outgoing).map(Outgoing::into_request);
         let mut requests = tonic::Request::new(requests);
@@ -273,7 +273,7 @@ impl Stream {
         };
         Ok(Stream {
             hello,
-            handshake_time: asked.elapsed(),
+            handshake_time: started.elapsed(),
             calls,
             receiver: tokio::spawn(receiver.run(replies)),
         })

@@ -2,7 +2,7 @@
 //!
 //! The *access rules* are one versioned document. A *grant* allows a set of permissions (`Verb` in the code),
 //! optionally limited to a keyspace, key prefix, consistency level or region. A *role* is a named list of grants. For
-//! each request, the node resolves the caller's credentials to an `Asker`, and checks every `Need` of the request
+//! each request, the node resolves the caller's credentials to a `Principal`, and checks every `Need` of the request
 //! against the caller's grants. Grants only allow: a request that no grant covers is rejected.
 //!
 //! The cluster stores the rules in one linearizable row, and every node keeps a copy in its data directory. Authorization uses that copy,
@@ -15,17 +15,17 @@
 //! 1. `access/rules.rs`: users, roles and tokens, as operators write them and as nodes store them.
 //! 2. `access/grant.rs`: one grant and the requests that it covers.
 //! 3. `access/credentials.rs`: the certificate and token that a caller presents.
-//! 4. `access/asker.rs`: the caller's identity and the authorization decision.
+//! 4. `access/principal.rs`: the caller's identity and the authorization decision.
 //! 5. `access/links.rs`: the `download` and `upload` grants of edge sites.
 //! 6. `access/fields.rs`: grants that cover only some fields of a value.
 
-mod asker;
 mod credentials;
 pub(crate) mod fields;
 pub(crate) mod grant;
 #[cfg(test)]
 mod legacy_tests;
 mod links;
+mod principal;
 #[cfg(test)]
 mod round_trip;
 pub(crate) mod rules;
@@ -40,10 +40,10 @@ use std::{fs, io};
 use hansa_consistency::key::NodeId;
 use tokio::sync::watch;
 
-use self::asker::Users;
-pub(crate) use self::asker::{Asker, Denial};
 pub(crate) use self::credentials::{Credentials, Who, credentials_of};
 pub use self::grant::GrantLevel;
+use self::principal::Users;
+pub(crate) use self::principal::{Denial, Principal};
 pub use self::rules::{ANONYMOUS, ROOT, Token};
 #[doc(hidden)]
 #[allow(deprecated, reason = "released paths")]

@@ -414,7 +414,7 @@ impl DriverHandle {
             )
         };
         let caller = Caller::current();
-        let mut asked = RequestGuard::open(self, caller).ok_or_else(full)?;
+        let mut guard = RequestGuard::open(self, caller).ok_or_else(full)?;
         let id = OpId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let read = request.command.is_read();
         let (reply_to, outcome) = oneshot::channel();
@@ -424,9 +424,9 @@ impl DriverHandle {
                 MailboxError::Full => full(),
                 MailboxError::Closed => stopping(Applied::No),
             })?;
-        asked.id = Some(id);
+        guard.id = Some(id);
         let outcome = outcome.await;
-        asked.id = None;
+        guard.id = None;
         outcome.unwrap_or_else(|_| {
             Err(stopping(match read {
                 true => Applied::No,

@@ -41,7 +41,7 @@ pub(crate) struct Feed {
     /// The pending expirations, if this feed reports them. They reflect at least all changes up to the newest cached tip.
     ends: Option<RwLock<Ends>>,
     /// Whether a call has used the feed since the last tip.
-    was_asked: AtomicBool,
+    was_used: AtomicBool,
     /// Notified at every tip.
     pub(crate) moved: Notify,
     /// The prefixes of the open calls. The driver defers the tips of other writes.
@@ -77,7 +77,7 @@ impl Feeds {
                     waiters: Waiters::default(),
                 }),
                 ends: ends.then(RwLock::default),
-                was_asked: AtomicBool::new(false),
+                was_used: AtomicBool::new(false),
                 moved: Notify::new(),
                 demand: Arc::default(),
             });
@@ -86,7 +86,7 @@ impl Feeds {
             feed
         };
         let feed = Arc::clone(lock(&self.0).entry((source, ends)).or_insert_with(start));
-        feed.was_asked.store(true, Ordering::Relaxed);
+        feed.was_used.store(true, Ordering::Relaxed);
         feed
     }
 
@@ -113,7 +113,7 @@ impl Feeds {
             }
             let mut all = lock(&self.0);
             // The map and this task each hold one reference, so a count above 2 means that a call is still using the feed.
-            if feed.was_asked.swap(false, Ordering::Relaxed) || Arc::strong_count(&feed) > 2 {
+            if feed.was_used.swap(false, Ordering::Relaxed) || Arc::strong_count(&feed) > 2 {
                 used_at = Instant::now();
             } else if used_at.elapsed() > FEED_LINGER {
                 all.remove(&name);

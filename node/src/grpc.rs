@@ -47,7 +47,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
-use crate::access::{Asker, credentials_of};
+use crate::access::{Principal, credentials_of};
 use crate::failure::{Failure, unreadable};
 use crate::greeting::Greeting;
 use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -88,7 +88,7 @@ impl Edge {
     }
 
     /// Identifies the caller of a call that the middleware has authorized.
-    fn asker<T>(&self, request: &tonic::Request<T>) -> Asker {
+    fn principal<T>(&self, request: &tonic::Request<T>) -> Principal {
         self.access()
             .identify(&credentials_of(request), self.driver.now())
     }

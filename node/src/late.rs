@@ -219,10 +219,10 @@ impl LateRowMerger {
             self.until_writable().await;
             let deadline = self.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
             let merge = Command::Merge(row.clone(), self.cluster, state.clone());
-            let asked = self
+            let submitted = self
                 .driver
                 .submit(plain(merge, Level::Eventual, 0, deadline));
-            match asked.await {
+            match submitted.await {
                 Err(refusal) if refusal.reason.may_pass_for_merge() => {}
                 done => return done.map(drop),
             }

@@ -17,7 +17,7 @@
 //!    (`http/gateway.rs`) call the same function.
 //! 2. `service/request/serve.rs` identifies the caller, checks access rules, residency and rate limits, and dispatches
 //!    on the type of the request.
-//! 3. `service/kv.rs` uses `wire.rs` to validate the message and convert it to a request of the core. `Edge::ask` in
+//! 3. `service/kv.rs` uses `wire.rs` to validate the message and convert it to a request of the core. `Edge::execute` in
 //!    `service.rs` submits that request and enforces its deadline.
 //! 4. `DriverHandle::request` in `driver.rs` queues the request in `driver/mailbox.rs`. The async task now waits.
 //! 5. The driver thread (`driver/turns.rs`) passes the request to the core, which reads through `store/overlay.rs`. The

@@ -598,7 +598,7 @@ impl Metrics {
     }
 
     /// Describes the certificate problems that need an operator's attention. Empty if there are none.
-    pub fn certs_trouble(&self, now: SystemTime, asker_is_plain: bool) -> String {
+    pub fn certs_trouble(&self, now: SystemTime, caller_is_plain: bool) -> String {
         let mut wrong = Vec::new();
         let ends_at = self.certificate_expires.get();
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -624,7 +624,7 @@ impl Metrics {
             self.plain_connections.get_or_create(&labels).get()
         };
         // Do not count the connection of the client that requested this report.
-        let clients = plain("clients") + plain("metrics") - i64::from(asker_is_plain);
+        let clients = plain("clients") + plain("metrics") - i64::from(caller_is_plain);
         let nodes = plain("peers");
         if clients.max(0) + nodes > 0 {
             wrong.push(format!(

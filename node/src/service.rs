@@ -6,7 +6,7 @@
 //!
 //! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge` and owns one
 //! of its fields. Handlers take and return the protobuf messages of `hansa.v1`, and fail with a [`Failure`], which each
-//! transport converts to its own kind of error. `Edge::ask` submits a request to the core, and `Edge::keep` runs the
+//! transport converts to its own kind of error. `Edge::execute` submits a request to the core, and `Edge::keep` runs the
 //! background tasks.
 //!
 //! The topology can change at any time. A handler gets the current topology from `Edge::names` and must not keep it
@@ -220,10 +220,10 @@ impl Edge {
     }
 
     /// Serves a request with the core. At an edge site, the request must also follow the rules of the link.
-    async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+    async fn execute(&self, request: Request) -> Result<Reply, Failure> {
         match self.link.get() {
             // Box this future, so that it does not enlarge the future of every request.
-            Some(link) => Box::pin(self.ask_at_site(link, request)).await,
+            Some(link) => Box::pin(self.execute_at_site(link, request)).await,
             None => self.submit(request).await,
         }
     }

@@ -4,7 +4,7 @@
 //! and credentials with a name. A command reaches the cluster in one of three ways:
 //!
 //! * `client_in` and `builder` create an SDK client, which routes and retries data requests.
-//! * `ask_all` queries every endpoint concurrently and returns each reply or error.
+//! * `query_all` queries every endpoint concurrently and returns each reply or error.
 //! * `nodes::ReachableNodes` also finds the nodes that are listed in the topology but were not given as endpoints.
 //!
 //! A *session* lets a request see the writes that earlier requests made or saw. It also numbers its writes, and nodes
@@ -48,7 +48,7 @@ use crate::terminal::exit::Failure;
 /// them, so no number is reused. A session has 2^32 numbers.
 const WRITES_AHEAD: u32 = 1 << 20;
 
-/// The polling interval of [`ask_until`].
+/// The polling interval of [`poll_until`].
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The maximum number of bytes to read from a session file. An exported session has at most 264.
@@ -133,34 +133,34 @@ impl ConnectionOptions {
 pub(crate) type EndpointReply<T> = (String, Result<T, Error>);
 
 /// Queries all endpoints concurrently. The replies are in the order of the endpoints.
-pub(crate) async fn ask_all<T, F>(
+pub(crate) async fn query_all<T, F>(
     reach: &ConnectionOptions,
-    ask: impl Fn(Admin) -> F + Clone + Send + 'static,
+    query: impl Fn(Admin) -> F + Clone + Send + 'static,
 ) -> Vec<EndpointReply<T>>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
 {
-    let mut asking = JoinSet::new();
+    let mut queries = JoinSet::new();
     for (index, text) in reach.endpoints.iter().enumerate() {
         let (_, url) = reach.endpoint(text);
-        let (reach, ask) = (reach.clone(), ask.clone());
-        asking.spawn(async move {
+        let (reach, query) = (reach.clone(), query.clone());
+        queries.spawn(async move {
             let answer = match reach.admin(&url).await {
-                Ok(admin) => ask(admin).await,
+                Ok(admin) => query(admin).await,
                 Err(error) => Err(error),
             };
             (index, (url, answer))
         });
     }
-    let mut answers: Vec<(usize, EndpointReply<T>)> = asking.join_all().await;
+    let mut answers: Vec<(usize, EndpointReply<T>)> = queries.join_all().await;
     answers.sort_by_key(|(index, _)| *index);
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
 /// Fetches the status of every endpoint.
-pub(crate) async fn ask_statuses(reach: &ConnectionOptions) -> Vec<EndpointReply<StatusReply>> {
-    ask_all(reach, |admin| async move { admin.status().await }).await
+pub(crate) async fn query_statuses(reach: &ConnectionOptions) -> Vec<EndpointReply<StatusReply>> {
+    query_all(reach, |admin| async move { admin.status().await }).await
 }
 
 /// Derives the cluster's health from the endpoints' status. A replication lag above `stale` causes a warning.
@@ -193,17 +193,17 @@ pub(crate) fn answered<T>(answers: Vec<EndpointReply<T>>) -> Result<Vec<T>, Fail
 }
 
 /// Polls until a reply is acceptable or the time is up, and returns the last reply.
-pub(crate) async fn ask_until<T, F>(
+pub(crate) async fn poll_until<T, F>(
     within: Duration,
     is_acceptable: impl Fn(&T) -> bool,
-    ask: impl Fn() -> F,
+    query: impl Fn() -> F,
 ) -> T
 where
     F: Future<Output = T>,
 {
     let give_up = Instant::now() + within;
     loop {
-        let answer = ask().await;
+        let answer = query().await;
         if is_acceptable(&answer) || Instant::now() >= give_up {
             return answer;
         }

@@ -94,8 +94,8 @@ fn json(arguments: impl Iterator<Item = OsString>) -> Option<Format> {
         .take_while(|argument| argument != "--")
         .collect();
     let attached = arguments.iter().filter_map(|it| it.strip_prefix("-o"));
-    let asked = given(&arguments, "--output").chain(given(&arguments, "-o"));
-    asked.chain(attached).find_map(|format| match format {
+    let requested = given(&arguments, "--output").chain(given(&arguments, "-o"));
+    requested.chain(attached).find_map(|format| match format {
         "json" => Some(Format::Json),
         "jsonl" => Some(Format::Jsonl),
         _ => None,

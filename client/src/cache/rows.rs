@@ -30,7 +30,7 @@ pub(super) struct ServerClock {
     /// The time that a node reported.
     pub(super) time: SystemTime,
     /// A moment before the node read its clock.
-    pub(super) asked_at: Instant,
+    pub(super) requested_at: Instant,
 }
 
 /// A copy of a keyspace.
@@ -105,7 +105,7 @@ fn copy_value(value: &Value) -> Value {
 }
 
 impl CachedRows {
-    /// Applies a page that was requested at `clock.asked_at` and arrived at `now`.
+    /// Applies a page that was requested at `clock.requested_at` and arrived at `now`.
     pub(super) fn apply_page(
         &mut self,
         page: &ChangePage,
@@ -130,7 +130,7 @@ impl CachedRows {
             self.removals_since.get_or_insert(now);
         }
         let staleness = page.receipt.staleness;
-        if let Some(moment) = staleness.and_then(|it| clock.asked_at.checked_sub(it)) {
+        if let Some(moment) = staleness.and_then(|it| clock.requested_at.checked_sub(it)) {
             self.confirm(moment);
         }
         Ok(())
@@ -272,7 +272,7 @@ impl CachedRows {
     fn may_have_expired(&self, found: &Found, now: Instant) -> bool {
         found.expires_at.is_some_and(|expires_at| {
             self.clock.is_none_or(|clock| {
-                expires_at <= clock.time + now.saturating_duration_since(clock.asked_at)
+                expires_at <= clock.time + now.saturating_duration_since(clock.requested_at)
             })
         })
     }

@@ -56,10 +56,10 @@ impl Discovery {
             };
             match finished {
                 None => return first_error.filter(|_| !has_answer).map_or(Ok(()), Err),
-                Some(Ok((asked, Ok(topology)))) if topology.epoch >= self.epoch => {
-                    self.apply(client, &asked, &topology)?;
+                Some(Ok((queried, Ok(topology)))) if topology.epoch >= self.epoch => {
+                    self.apply(client, &queried, &topology)?;
                     let is_newest = self.epoch >= client.shared().newest_epoch();
-                    if is_newest && is_member(&topology, &asked) == Some(true) {
+                    if is_newest && is_member(&topology, &queried) == Some(true) {
                         return Ok(());
                     }
                     has_answer = true;
@@ -76,11 +76,11 @@ impl Discovery {
     fn apply(
         &mut self,
         client: &Client,
-        asked: &Endpoint,
+        queried: &Endpoint,
         topology: &TopologyReply,
     ) -> Result<(), Error> {
         self.epoch = topology.epoch;
-        let is_secure = asked.url.starts_with("https://");
+        let is_secure = queried.url.starts_with("https://");
         let scheme = if is_secure { "https" } else { "http" };
         let url_of = |node: &NodeInfo| format!("{scheme}://{}", node.client_address);
         let known = client.all_endpoints();

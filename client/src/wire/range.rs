@@ -8,11 +8,11 @@ use crate::error::{Applied, Error, ErrorKind};
 /// Rejects a reply that does not confirm the range of its request.
 pub(crate) fn check_applied(request: &RequestBody, reply: &ReplyBody) -> Result<(), Error> {
     let is_ignored = match (request, reply) {
-        (RequestBody::Scan(asked), ReplyBody::Scan(page)) => {
-            asked.range.is_some() && !page.range_applied
+        (RequestBody::Scan(sent), ReplyBody::Scan(page)) => {
+            sent.range.is_some() && !page.range_applied
         }
-        (RequestBody::Members(asked), ReplyBody::Members(page)) => {
-            asked.range.is_some() && !page.range_applied
+        (RequestBody::Members(sent), ReplyBody::Members(page)) => {
+            sent.range.is_some() && !page.range_applied
         }
         _ => false,
     };

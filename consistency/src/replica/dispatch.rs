@@ -281,9 +281,9 @@ impl Replica {
             } => self.on_start_answer(turn, from, seen, seen_start, lost),
             Message::Snapshot(page) => self.on_page_of_rows(turn, from, page),
             Message::Repair(what) => self.on_repair(turn, from, what),
-            Message::Collect(ask) => self.on_collect(turn, from, ask),
+            Message::Collect(peer_request) => self.on_collect(turn, from, peer_request),
             Message::Collected(answer) => self.on_collected(turn, from, answer),
-            Message::Readmit(ask) => self.on_readmit(turn, from, ask),
+            Message::Readmit(peer_request) => self.on_readmit(turn, from, peer_request),
             Message::Handover(page) => self.on_handover(turn, from, page),
             Message::Relayed(envelope) if self.is_valid_relayed_message(&envelope) => {
                 turn.note(Note::Relayed);

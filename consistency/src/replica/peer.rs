@@ -157,7 +157,7 @@ pub(crate) struct Peer {
     /// Whether the peer has answered this node's startup check.
     pub(crate) has_answered: bool,
     /// When this node last sent the startup check to the peer.
-    pub(crate) asked_at: Duration,
+    pub(crate) start_check_sent_at: Duration,
     /// Whether the peer had itself lost data when it answered.
     pub(crate) answered_lost: bool,
     /// Whether the peer, although it has lost data, still remembers its region's decisions about where logs end.
@@ -245,7 +245,7 @@ impl Peer {
             votes: false,
             lost: false,
             has_answered: false,
-            asked_at: Duration::ZERO,
+            start_check_sent_at: Duration::ZERO,
             answered_lost: false,
             remembers: false,
             merged: false,

@@ -17,7 +17,7 @@ use hansa_proto::v1;
 pub(super) use self::validation::problems;
 use super::grant::{Grant, USER_PLACEHOLDER, Verb};
 use super::rules::{Rules, User};
-use super::{Access, Asker};
+use super::{Access, Principal};
 use crate::settings::Names;
 
 /// The expanded prefixes of one user in one keyspace.
@@ -171,7 +171,7 @@ impl Rules {
     }
 }
 
-impl Asker {
+impl Principal {
     /// The version of the rules, and the caller's [links](Rules::links). Returns version 0 and no links if the caller is rejected or is
     /// not a user of the rules.
     pub(crate) fn links(&self, names: &Names) -> (u64, Vec<v1::KeyspaceLink>) {

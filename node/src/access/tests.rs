@@ -75,12 +75,17 @@ fn each_optional_field_of_a_grant_restricts_what_the_grant_allows() {
         (r#"prefix = "fr/""#, true, false),
         (r#"levels = ["eventual"]"#, false, false),
     ] {
-        let asker = applying(&rules(&format!("{GET}, {narrowed}"), "")).identify(&user(), at(0));
+        let principal =
+            applying(&rules(&format!("{GET}, {narrowed}"), "")).identify(&user(), at(0));
         let need = Need {
             level: Some(GrantLevel::Strong),
             ..Need::to(Verb::Get)
         };
-        let may = |id, key| asker.check(&names(), need.of(KeyspaceId(id), key)).is_ok();
+        let may = |id, key| {
+            principal
+                .check(&names(), need.of(KeyspaceId(id), key))
+                .is_ok()
+        };
         assert_eq!(
             (may(0, b"fr/1"), may(1, b"de/1")),
             (whole, part),
@@ -158,9 +163,9 @@ fn rules_change_counts_as_a_revocation_only_if_it_just_removes_tokens() {
 #[test]
 fn grant_with_a_prefix_does_not_cover_a_shorter_prefix() {
     holds_unless(DiskMutant::PrefixEndIgnored, || {
-        let asker =
+        let principal =
             applying(&rules(r#"may = ["read"], prefix = "eu/""#, "")).identify(&user(), at(0));
-        asker
+        principal
             .check(&names(), Need::to(Verb::Scan).of(KeyspaceId(0), b"eu"))
             .is_err()
     });
@@ -355,9 +360,9 @@ fn fields_are_the_union_of_the_grants_for_a_key_permission_and_level() {
           { may = ["get"], keyspace = "all", prefix = "open/" },
         ]
         users.a_b = { roles = ["r"], purpose = "marketing" }"#;
-    let asker = applying(&read(text).unwrap()).identify(&user(), at(0));
-    assert!(asker.has_field_grants());
-    assert_eq!(asker.purpose.as_deref(), Some("marketing"));
+    let principal = applying(&read(text).unwrap()).identify(&user(), at(0));
+    assert!(principal.has_field_grants());
+    assert_eq!(principal.purpose.as_deref(), Some("marketing"));
     let (eventual, strong) = (GrantLevel::Eventual, GrantLevel::Strong);
     for (verb, key, level, expected) in [
         (Verb::Get, "us/1", eventual, Some(vec!["town"])),
@@ -374,7 +379,7 @@ fn fields_are_the_union_of_the_grants_for_a_key_permission_and_level() {
         let expected = expected.map_or(fields::Fields::All, |it| {
             fields::Fields::Only(it.into_iter().collect())
         });
-        assert_eq!(asker.fields(&names(), need), expected, "{verb} {key}");
+        assert_eq!(principal.fields(&names(), need), expected, "{verb} {key}");
     }
 }
 

@@ -24,7 +24,7 @@ impl Caller {
     }
 
     /// Attributes all requests that `work` makes to this caller.
-    pub fn asks<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+    pub(crate) fn scope<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
         CALLER.scope(self, work)
     }
 

@@ -71,8 +71,8 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::ConflictsRequest>,
     ) -> Result<Response<v1::ConflictsReply>, Status> {
-        let asker = self.edge.asker(&request);
-        let page = self.edge.conflicts(&asker, request.into_inner()).await;
+        let principal = self.edge.principal(&request);
+        let page = self.edge.conflicts(&principal, request.into_inner()).await;
         self.edge.answer(page)
     }
 
@@ -91,7 +91,7 @@ impl Admin for NodeAdmin {
     ) -> Result<Response<v1::RepairReply>, Status> {
         let reply = self
             .edge
-            .repair(&self.edge.asker(&request), request.get_ref())
+            .repair(&self.edge.principal(&request), request.get_ref())
             .await;
         self.edge.answer(reply)
     }
@@ -102,7 +102,7 @@ impl Admin for NodeAdmin {
     ) -> Result<Response<v1::CompactReply>, Status> {
         let reply = self
             .edge
-            .compact(&self.edge.asker(&request), request.get_ref())
+            .compact(&self.edge.principal(&request), request.get_ref())
             .await;
         self.edge.answer(reply)
     }
@@ -111,10 +111,10 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::EvictRegionRequest>,
     ) -> Result<Response<v1::EvictRegionReply>, Status> {
-        let asker = self.edge.asker(&request);
+        let principal = self.edge.principal(&request);
         let evicted = self
             .edge
-            .serve_evict_region(&asker, request.get_ref())
+            .serve_evict_region(&principal, request.get_ref())
             .await;
         self.edge.answer(evicted.map(|()| v1::EvictRegionReply {}))
     }
@@ -125,7 +125,7 @@ impl Admin for NodeAdmin {
     ) -> Result<Response<v1::SetDefaultLevelReply>, Status> {
         let reply = self
             .edge
-            .set_default_level(&self.edge.asker(&request), request.get_ref())
+            .set_default_level(&self.edge.principal(&request), request.get_ref())
             .await;
         self.edge.answer(reply)
     }
@@ -134,8 +134,8 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::DrainReply>, Status> {
-        let asker = self.edge.asker(&request);
-        let reply = self.edge.drain(&asker, !request.get_ref().resume).await;
+        let principal = self.edge.principal(&request);
+        let reply = self.edge.drain(&principal, !request.get_ref().resume).await;
         self.edge.answer(reply)
     }
 
@@ -144,7 +144,7 @@ impl Admin for NodeAdmin {
         request: Request<v1::HotKeysRequest>,
     ) -> Result<Response<v1::HotKeysReply>, Status> {
         Ok(Response::new(
-            self.edge.hot_keys_reply(&self.edge.asker(&request)),
+            self.edge.hot_keys_reply(&self.edge.principal(&request)),
         ))
     }
 
@@ -153,8 +153,10 @@ impl Admin for NodeAdmin {
         request: Request<v1::RestoreProgressRequest>,
     ) -> Result<Response<v1::RestoreProgressReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (asker, request) = (self.edge.asker(&request), request.into_inner());
-        let reply = self.edge.serve_restore_progress(&asker, request, within);
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let reply = self
+            .edge
+            .serve_restore_progress(&principal, request, within);
         self.edge.answer(reply.await)
     }
 
@@ -163,8 +165,8 @@ impl Admin for NodeAdmin {
         request: Request<v1::RestoreRowsRequest>,
     ) -> Result<Response<v1::RestoreRowsReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (asker, request) = (self.edge.asker(&request), request.into_inner());
-        let reply = self.edge.serve_restore_rows(&asker, request, within);
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let reply = self.edge.serve_restore_rows(&principal, request, within);
         self.edge.answer(reply.await)
     }
 
@@ -173,8 +175,8 @@ impl Admin for NodeAdmin {
         request: Request<v1::UndoRowsRequest>,
     ) -> Result<Response<v1::UndoRowsReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (asker, request) = (self.edge.asker(&request), request.into_inner());
-        let reply = self.edge.serve_undo_rows(&asker, request, within);
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let reply = self.edge.serve_undo_rows(&principal, request, within);
         self.edge.answer(reply.await)
     }
 
@@ -184,9 +186,9 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::ReadShardRequest>,
     ) -> Result<Response<Pages>, Status> {
-        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
         self.edge
-            .answer(self.edge.serve_read_shard(&asker, request).await)
+            .answer(self.edge.serve_read_shard(&principal, request).await)
     }
 
     async fn read_log(
@@ -194,8 +196,8 @@ impl Admin for NodeAdmin {
         request: Request<v1::ReadLogRequest>,
     ) -> Result<Response<v1::ReadLogReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (asker, request) = (self.edge.asker(&request), request.into_inner());
-        let reply = self.edge.serve_read_log(&asker, request, within).await;
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let reply = self.edge.serve_read_log(&principal, request, within).await;
         self.edge.answer(reply)
     }
 
@@ -204,8 +206,11 @@ impl Admin for NodeAdmin {
         request: Request<v1::MergePageRequest>,
     ) -> Result<Response<v1::MergePageReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (asker, request) = (self.edge.asker(&request), request.into_inner());
-        let reply = self.edge.serve_merge_page(&asker, request, within).await;
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let reply = self
+            .edge
+            .serve_merge_page(&principal, request, within)
+            .await;
         self.edge.answer(reply)
     }
 }

@@ -20,9 +20,12 @@ impl Cluster for NodeCluster {
         &self,
         request: Request<v1::ApplyTopologyRequest>,
     ) -> Result<Response<v1::ApplyTopologyReply>, Status> {
-        let asker = self.edge.asker(&request);
-        self.edge
-            .answer(self.edge.apply_topology(&asker, request.get_ref()).await)
+        let principal = self.edge.principal(&request);
+        self.edge.answer(
+            self.edge
+                .apply_topology(&principal, request.get_ref())
+                .await,
+        )
     }
 
     async fn check(

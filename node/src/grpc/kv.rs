@@ -7,7 +7,7 @@ use futures_util::Stream;
 use hansa_proto::v1;
 use hansa_proto::v1::kv_server::Kv;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::pipe::Replies;
@@ -36,13 +36,17 @@ macro_rules! unary {
         let shown = credentials_of(&$request);
         let (metadata, _, request) = $request.into_parts();
         let traced = metadata.get(TRACEPARENT).and_then(|it| it.to_str().ok());
-        let asked = RequestContext {
+        let context = RequestContext {
             shown: &shown,
             within: transport_deadline(&metadata),
             traceparent: traced,
             batch_capacity: None,
         };
-        match $service.edge.serve(Ask::$call(request), asked).await {
+        match $service
+            .edge
+            .serve(RequestBody::$call(request), context)
+            .await
+        {
             Ok(Reply::$call(reply)) => Ok(Response::new(reply)),
             Ok(_) => Err(Failure::internal(
                 "internal error: the reply does not match the type of the request",

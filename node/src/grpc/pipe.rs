@@ -22,7 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1::pipe_reply::Body;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use hansa_proto::{UNANSWERED_TRAILER, v1};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -50,7 +50,10 @@ struct InFlight {
 
 /// Whether a request may wait for changes.
 fn waits(request: &v1::PipeRequest) -> bool {
-    matches!(request.body, Some(Ask::Changes(_) | Ask::Pull(_)))
+    matches!(
+        request.body,
+        Some(RequestBody::Changes(_) | RequestBody::Pull(_))
+    )
 }
 
 /// The reply stream of one Pipe, whose requests arrive on `S`.
@@ -224,18 +227,18 @@ impl<S> Replies<S> {
         Ok(())
     }
 
-    fn serve(&self, id: u64, body: Option<Ask>) -> PendingReply {
+    fn serve(&self, id: u64, body: Option<RequestBody>) -> PendingReply {
         let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_capacity));
         let shown = Arc::clone(&self.shown);
         Box::pin(async move {
-            let asked = RequestContext {
+            let context = RequestContext {
                 shown: &shown,
                 within: None,
                 traceparent: None,
                 batch_capacity: Some(&room),
             };
             let served = match body {
-                Some(body) => edge.serve(body, asked).await,
+                Some(body) => edge.serve(body, context).await,
                 None => Err(Failure::invalid(
                     "body",
                     "the request has no body; set one operation, such as `get` or `put`",

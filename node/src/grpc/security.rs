@@ -28,9 +28,9 @@ impl Security for NodeSecurity {
         &self,
         request: Request<v1::SetAccessRequest>,
     ) -> Result<Response<v1::AccessReply>, Status> {
-        let asker = self.edge.asker(&request);
+        let principal = self.edge.principal(&request);
         self.edge
-            .answer(self.edge.set_access(&asker, request.into_inner()).await)
+            .answer(self.edge.set_access(&principal, request.into_inner()).await)
     }
 
     async fn residency(
@@ -45,27 +45,30 @@ impl Security for NodeSecurity {
         &self,
         request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditReply>, Status> {
-        let asker = self.edge.asker(&request);
+        let principal = self.edge.principal(&request);
         self.edge
-            .answer(self.edge.audit_page(&asker, request.into_inner()).await)
+            .answer(self.edge.audit_page(&principal, request.into_inner()).await)
     }
 
     async fn keys(
         &self,
         request: Request<v1::KeysRequest>,
     ) -> Result<Response<v1::KeysReply>, Status> {
-        let asker = self.edge.asker(&request);
+        let principal = self.edge.principal(&request);
         self.edge
-            .answer(self.edge.data_keys(&asker, request.get_ref()).await)
+            .answer(self.edge.data_keys(&principal, request.get_ref()).await)
     }
 
     async fn erase(
         &self,
         request: Request<v1::EraseRequest>,
     ) -> Result<Response<v1::EraseReply>, Status> {
-        let asker = self.edge.asker(&request);
+        let principal = self.edge.principal(&request);
         let within = transport_deadline(request.metadata());
-        self.edge
-            .answer(self.edge.erase(&asker, request.into_inner(), within).await)
+        self.edge.answer(
+            self.edge
+                .erase(&principal, request.into_inner(), within)
+                .await,
+        )
     }
 }

@@ -37,9 +37,12 @@ impl Sites for NodeSites {
         &self,
         request: Request<v1::UploadRequest>,
     ) -> Result<Response<v1::UploadReply>, Status> {
-        let asker = self.edge.asker(&request);
-        self.edge
-            .answer(self.edge.serve_upload(asker, request.into_inner()).await)
+        let principal = self.edge.principal(&request);
+        self.edge.answer(
+            self.edge
+                .serve_upload(principal, request.into_inner())
+                .await,
+        )
     }
 
     async fn list(
@@ -53,8 +56,8 @@ impl Sites for NodeSites {
         &self,
         request: Request<v1::ResetSiteRequest>,
     ) -> Result<Response<v1::ResetSiteReply>, Status> {
-        let asker = self.edge.asker(&request);
+        let principal = self.edge.principal(&request);
         self.edge
-            .answer(self.edge.reset_site(&asker, request.get_ref()).await)
+            .answer(self.edge.reset_site(&principal, request.get_ref()).await)
     }
 }

@@ -58,7 +58,7 @@ pub(super) async fn follow(
             String::from_utf8_lossy(cursor.as_bytes()).into(),
         );
     }
-    let first = match ask(&gateway, &shown, &request).await {
+    let first = match read_page(&gateway, &shown, &request).await {
         Err(failure) if is_permanent(&failure) => return reject(&gateway, &headers, failure),
         first => first,
     };
@@ -70,7 +70,7 @@ pub(super) async fn follow(
             let request = request?;
             Some(event(
                 &gateway,
-                ask(&gateway, &shown, &request).await,
+                read_page(&gateway, &shown, &request).await,
                 request,
             ))
         }
@@ -130,9 +130,13 @@ fn error_event(mut error: Value, is_permanent: bool) -> String {
     format!("retry: {delay}\nevent: refused\ndata: {error}\n\n")
 }
 
-async fn ask(gateway: &Gateway, shown: &Credentials, request: &Request) -> Result<Value, Failure> {
-    let asked = RequestContext::alone(shown, None);
-    gateway.kv("changes", request.clone().into(), asked).await
+async fn read_page(
+    gateway: &Gateway,
+    shown: &Credentials,
+    request: &Request,
+) -> Result<Value, Failure> {
+    let context = RequestContext::alone(shown, None);
+    gateway.kv("changes", request.clone().into(), context).await
 }
 
 fn go_on(request: &mut Request, cursor: Value) {

@@ -49,8 +49,8 @@ pub(super) async fn call(
         }),
         ("kv", Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
-            let asked = RequestContext::alone(&shown, traced);
-            gateway.kv(&call, request, asked).await
+            let context = RequestContext::alone(&shown, traced);
+            gateway.kv(&call, request, context).await
         }
         ("admin", Ok(request)) => gateway.admin(&call, request, &shown).await,
         _ => Err(unknown(&service)),
@@ -154,7 +154,7 @@ impl Gateway {
         &self,
         call: &str,
         request: Value,
-        asked: RequestContext<'_>,
+        context: RequestContext<'_>,
     ) -> Result<Value, Failure> {
         let is_query = call == "query";
         let call = if is_query { "scan" } else { call };
@@ -187,7 +187,7 @@ impl Gateway {
         }
         let reply = v1::PipeReply {
             id: 0,
-            body: Some(self.edge.serve(body, asked).await?),
+            body: Some(self.edge.serve(body, context).await?),
         };
         let mut reply = self.write("PipeReply", &reply)?;
         Ok(reply[call].take())
@@ -199,34 +199,43 @@ impl Gateway {
         request: Value,
         shown: &Credentials,
     ) -> Result<Value, Failure> {
-        let asker = self.edge.admit(shown, call).await?;
+        let principal = self.edge.admit(shown, call).await?;
         let wrong = |why: String| Failure::invalid("", why);
         match call {
             "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
             "check" => self.write("CheckReply", &self.edge.check_reply(&shown.who).await?),
             "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
-            "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&asker)),
+            "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&principal)),
             "sites" => self.write("ListSitesReply", &self.edge.list_sites().await?),
             "reset_site" => {
-                let asked = self.messages.read("ResetSiteRequest", request);
-                let reply = self.edge.reset_site(&asker, &asked.map_err(wrong)?).await?;
+                let parsed = self.messages.read("ResetSiteRequest", request);
+                let reply = self
+                    .edge
+                    .reset_site(&principal, &parsed.map_err(wrong)?)
+                    .await?;
                 self.write("ResetSiteReply", &reply)
             }
             "repair" => {
-                let asked = self.messages.read("RepairRequest", request);
-                let reply = self.edge.repair(&asker, &asked.map_err(wrong)?).await?;
+                let parsed = self.messages.read("RepairRequest", request);
+                let reply = self
+                    .edge
+                    .repair(&principal, &parsed.map_err(wrong)?)
+                    .await?;
                 self.write("RepairReply", &reply)
             }
             "conflicts" => {
-                let asked = self.messages.read("ConflictsRequest", request);
-                let reply = self.edge.conflicts(&asker, asked.map_err(wrong)?).await?;
+                let parsed = self.messages.read("ConflictsRequest", request);
+                let reply = self
+                    .edge
+                    .conflicts(&principal, parsed.map_err(wrong)?)
+                    .await?;
                 self.write("ConflictsReply", &reply)
             }
             "apply_topology" => {
-                let asked = self.messages.read("ApplyTopologyRequest", request);
+                let parsed = self.messages.read("ApplyTopologyRequest", request);
                 let reply = self
                     .edge
-                    .apply_topology(&asker, &asked.map_err(wrong)?)
+                    .apply_topology(&principal, &parsed.map_err(wrong)?)
                     .await?;
                 self.write("ApplyTopologyReply", &reply)
             }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use hansa_consistency::configuration::FORMAT_4;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use hansa_proto::v1::{self, kv_client::KvClient};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -96,24 +96,26 @@ impl Way {
 }
 
 /// Sends a request as the unary gRPC call that matches its variant.
-async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::Status> {
+async fn unary(kv: &mut KvClient<Channel>, body: RequestBody) -> Result<Reply, tonic::Status> {
     Ok(match body {
-        Ask::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
-        Ask::Put(it) => Reply::Put(kv.put(it).await?.into_inner()),
-        Ask::Delete(it) => Reply::Delete(kv.delete(it).await?.into_inner()),
-        Ask::Clear(it) => Reply::Clear(kv.clear(it).await?.into_inner()),
-        Ask::CompareAndSet(it) => Reply::CompareAndSet(kv.compare_and_set(it).await?.into_inner()),
-        Ask::Update(it) => Reply::Update(kv.update(it).await?.into_inner()),
-        Ask::Scan(it) => Reply::Scan(kv.scan(it).await?.into_inner()),
-        Ask::BatchGet(it) => Reply::BatchGet(kv.batch_get(it).await?.into_inner()),
-        Ask::Members(it) => Reply::Members(kv.members(it).await?.into_inner()),
-        Ask::Changes(it) => Reply::Changes(kv.changes(it).await?.into_inner()),
-        Ask::Pull(it) => Reply::Pull(kv.pull(it).await?.into_inner()),
-        Ask::Ack(it) => Reply::Ack(kv.ack(it).await?.into_inner()),
-        Ask::Consumers(it) => Reply::Consumers(kv.consumers(it).await?.into_inner()),
-        Ask::Overlap(it) => Reply::Overlap(kv.overlap(it).await?.into_inner()),
-        Ask::Transact(it) => Reply::Transact(kv.transact(it).await?.into_inner()),
-        Ask::Atomic(it) => Reply::Atomic(kv.atomic(it).await?.into_inner()),
+        RequestBody::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
+        RequestBody::Put(it) => Reply::Put(kv.put(it).await?.into_inner()),
+        RequestBody::Delete(it) => Reply::Delete(kv.delete(it).await?.into_inner()),
+        RequestBody::Clear(it) => Reply::Clear(kv.clear(it).await?.into_inner()),
+        RequestBody::CompareAndSet(it) => {
+            Reply::CompareAndSet(kv.compare_and_set(it).await?.into_inner())
+        }
+        RequestBody::Update(it) => Reply::Update(kv.update(it).await?.into_inner()),
+        RequestBody::Scan(it) => Reply::Scan(kv.scan(it).await?.into_inner()),
+        RequestBody::BatchGet(it) => Reply::BatchGet(kv.batch_get(it).await?.into_inner()),
+        RequestBody::Members(it) => Reply::Members(kv.members(it).await?.into_inner()),
+        RequestBody::Changes(it) => Reply::Changes(kv.changes(it).await?.into_inner()),
+        RequestBody::Pull(it) => Reply::Pull(kv.pull(it).await?.into_inner()),
+        RequestBody::Ack(it) => Reply::Ack(kv.ack(it).await?.into_inner()),
+        RequestBody::Consumers(it) => Reply::Consumers(kv.consumers(it).await?.into_inner()),
+        RequestBody::Overlap(it) => Reply::Overlap(kv.overlap(it).await?.into_inner()),
+        RequestBody::Transact(it) => Reply::Transact(kv.transact(it).await?.into_inner()),
+        RequestBody::Atomic(it) => Reply::Atomic(kv.atomic(it).await?.into_inner()),
     })
 }
 

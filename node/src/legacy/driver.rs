@@ -9,7 +9,9 @@ use hansa_consistency::replica::{Config, Opened, Replica};
 use hansa_consistency::request::{Refusal, Reply, Request};
 use hansa_consistency::unstable;
 
-use crate::driver::{Driver, DriverHandle, DriverParts, NextStart, Observer, PeerSender, spawn};
+use crate::driver::{
+    Caller, Driver, DriverHandle, DriverParts, NextStart, Observer, PeerSender, spawn,
+};
 use crate::peers::Outboxes;
 use crate::store::sequence::SequenceFile;
 use crate::store::{Store, View};
@@ -54,6 +56,13 @@ pub fn start(parts: Parts) -> io::Result<Driver> {
         outbound: Arc::new(parts.outbound),
         observer: parts.observer,
     })
+}
+
+#[doc(hidden)]
+impl Caller {
+    pub fn asks<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.scope(work)
+    }
 }
 
 #[doc(hidden)]

@@ -79,8 +79,8 @@ async fn health_page(
     RawQuery(query): RawQuery,
 ) -> (StatusCode, String) {
     let query = query.unwrap_or_default();
-    let mut asked = query.split('&').filter_map(|it| it.strip_prefix("level="));
-    let wanted = match asked.next().map(level_from) {
+    let mut levels = query.split('&').filter_map(|it| it.strip_prefix("level="));
+    let wanted = match levels.next().map(level_from) {
         Some(None) => {
             let advice = "unknown consistency level: use eventual, session or strong\n";
             return (StatusCode::BAD_REQUEST, advice.to_owned());

@@ -41,7 +41,7 @@ use self::healing::HealingTurn;
 use self::health::DriverWatchdog;
 use self::trips::Trips;
 use super::Edge;
-use crate::access::{Asker, Who};
+use crate::access::{Principal, Who};
 use crate::driver::{Condition, DriverHandle};
 use crate::failure::Failure;
 use crate::health::HubProblems;
@@ -101,9 +101,9 @@ impl Edge {
         shards.filter(|shard| self.holds(*shard))
     }
 
-    /// Returns the node's status. `asker` shows whether the caller connected without TLS, which affects the reported certificate
+    /// Returns the node's status. `caller` shows whether the caller connected without TLS, which affects the reported certificate
     /// problems.
-    pub(crate) fn status_reply(&self, asker: &Who) -> v1::StatusReply {
+    pub(crate) fn status_reply(&self, caller: &Who) -> v1::StatusReply {
         let names = &self.names();
         let (status, disk) = (self.driver.status(), self.driver.condition());
         let answers = self.disk_answers();
@@ -169,7 +169,7 @@ impl Edge {
             clock_trouble: clock_trouble(&status),
             certs_trouble: self
                 .metrics
-                .certs_trouble(SystemTime::now(), *asker == Who::Anybody),
+                .certs_trouble(SystemTime::now(), *caller == Who::Anybody),
             incarnation: self.opened.incarnation,
             trips: self.admin.trips.between(names, &status),
             drained: self.is_drained(),
@@ -257,9 +257,9 @@ impl Edge {
         }
     }
 
-    pub(crate) fn hot_keys_reply(&self, asker: &Asker) -> v1::HotKeysReply {
+    pub(crate) fn hot_keys_reply(&self, principal: &Principal) -> v1::HotKeysReply {
         let mut keys = self.hot_keys().hottest(&self.names(), Instant::now());
-        keys.retain(|it| self.shows(asker, &it.keyspace, &it.key));
+        keys.retain(|it| self.shows(principal, &it.keyspace, &it.key));
         v1::HotKeysReply { keys }
     }
 

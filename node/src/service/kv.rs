@@ -1,7 +1,7 @@
 //! Handlers for reads and writes: get, put, delete, compare-and-set, update, atomic writes and batch gets.
 //!
 //! A handler receives a request that `service/request/serve.rs` has already authorized. It resolves the keyspace's name
-//! to a `Target`, validates the fields, builds a `Command` for the core, and submits the command through `Edge::ask`.
+//! to a `Target`, validates the fields, builds a `Command` for the core, and submits the command through `Edge::execute`.
 //! The core provides the consistency guarantee. The handler converts the core's answer to a reply, whose header reports
 //! the level that was achieved.
 //!
@@ -128,7 +128,7 @@ impl Edge {
             return Err(Failure::level_not_supported(message));
         }
         options.ttl = ttl;
-        let reply = self.ask(options.request(command)).await?;
+        let reply = self.execute(options.request(command)).await?;
         let header = self.header_at(wire::reached(reply.level, None), &reply);
         match reply.answer {
             Answer::Written { etag, total } => Ok(Written {

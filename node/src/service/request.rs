@@ -40,7 +40,7 @@ use hansa_proto::v1;
 use self::closing::Streams;
 use self::slow::SlowLog;
 use super::Edge;
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::failure::Failure;
 use crate::traces::Traces;
 
@@ -100,7 +100,7 @@ impl Edge {
     /// Serves `Admin.Drain`: stops or resumes accepting client requests.
     pub(crate) async fn drain(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         drained: bool,
     ) -> Result<v1::DrainReply, Failure> {
         let drain = async {
@@ -112,7 +112,7 @@ impl Edge {
             Ok(v1::DrainReply { open_requests })
         };
         let about = if drained { "on" } else { "off" }.to_owned();
-        self.recorded(asker, "drain", None, about, drain).await
+        self.recorded(principal, "drain", None, about, drain).await
     }
 
     /// Flushes the traces that have not been exported yet.

@@ -34,7 +34,7 @@ use hansa_proto::v1;
 use self::heard::PeerReports;
 use super::Edge;
 use crate::access::grant::{Need, Verb};
-use crate::access::{Access, Asker};
+use crate::access::{Access, Principal};
 use crate::audit::Audit;
 use crate::certs::Certs;
 use crate::failure::Failure;
@@ -164,7 +164,7 @@ impl Edge {
 
     pub(crate) async fn data_keys(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::KeysRequest,
     ) -> Result<v1::KeysReply, Failure> {
         let names = self.names();
@@ -173,10 +173,10 @@ impl Edge {
         })?;
         match (rotate, request.keyspace.as_str()) {
             (v1::Rotate::Unspecified, "") => {}
-            (v1::Rotate::Plain, "") => self.rotate(asker, Rotation::Plain).await?,
-            (v1::Rotate::New, "") => self.rotate(asker, Rotation::All).await?,
+            (v1::Rotate::Plain, "") => self.rotate(principal, Rotation::Plain).await?,
+            (v1::Rotate::New, "") => self.rotate(principal, Rotation::All).await?,
             (v1::Rotate::New, name) => {
-                self.rotate(asker, Rotation::Keyspace(self.target(name)?.id))
+                self.rotate(principal, Rotation::Keyspace(self.target(name)?.id))
                     .await?
             }
             _ => {
@@ -209,8 +209,12 @@ impl Edge {
         })
     }
 
-    async fn rotate(self: &Arc<Edge>, asker: &Asker, rotation: Rotation) -> Result<(), Failure> {
-        self.require(asker, "rotate_keys", Need::to(Verb::Operate))?;
+    async fn rotate(
+        self: &Arc<Edge>,
+        principal: &Principal,
+        rotation: Rotation,
+    ) -> Result<(), Failure> {
+        self.require(principal, "rotate_keys", Need::to(Verb::Operate))?;
         let refused = |why: &str| Err(Failure::invalid("rotate", why));
         let Some(keys) = self.security.safeguards.keys.clone() else {
             return refused(
@@ -241,7 +245,13 @@ impl Edge {
                 Failure::key_unreachable(format!("{error}; the existing keys remain in use"))
             })
         };
-        self.recorded(asker, "rotate_keys", keyspace, about.to_owned(), rotated)
-            .await
+        self.recorded(
+            principal,
+            "rotate_keys",
+            keyspace,
+            about.to_owned(),
+            rotated,
+        )
+        .await
     }
 }

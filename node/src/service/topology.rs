@@ -42,7 +42,7 @@ use tokio::sync::watch;
 use self::deciding::undecided;
 use self::joining::JoiningNodes;
 use super::Edge;
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
 use crate::greeting::Greeting;
@@ -290,7 +290,7 @@ impl Edge {
     /// Changes the topology, or only reports the changes if `plan_only` is set.
     pub(crate) async fn apply_topology(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         if request.plan_only {
@@ -298,8 +298,8 @@ impl Edge {
         }
         // The audit line has only a hash of the request. Every node records the resulting configuration in its own audit log, as
         // `use_configuration`.
-        let asked = [request.file.as_str(), &request.set.join("\n")].concat();
-        let mut about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
+        let input = [request.file.as_str(), &request.set.join("\n")].concat();
+        let mut about = format!("sha256 {} of file and values", sha256(input.as_bytes()));
         if request.back {
             about += ", back";
         }
@@ -319,8 +319,14 @@ impl Edge {
         {
             about = format!("{about}, purges {name}");
         }
-        self.recorded(asker, "apply_topology", None, about, self.decide(request))
-            .await
+        self.recorded(
+            principal,
+            "apply_topology",
+            None,
+            about,
+            self.decide(request),
+        )
+        .await
     }
 
     /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.

@@ -152,8 +152,8 @@ fn body_to(message: Message) -> Option<Body> {
         Message::Roster(decree) => Body::Roster(v1::PeerRoster {
             decree: decree.to_record(),
         }),
-        Message::Collect(ask) => Body::Collect(v1::PeerCollect {
-            step: ask.to_record(),
+        Message::Collect(peer_request) => Body::Collect(v1::PeerCollect {
+            step: peer_request.to_record(),
         }),
         Message::Collected(answer) => Body::Collected(v1::PeerCollected {
             answer: answer.to_record(),
@@ -172,7 +172,7 @@ fn body_to(message: Message) -> Option<Body> {
             lost,
         }),
         Message::ClockRefused { ahead_ms } => Body::ClockRefused(v1::PeerClockRefused { ahead_ms }),
-        Message::Readmit(ask) => Body::Readmit(readmit_to(ask)),
+        Message::Readmit(peer_request) => Body::Readmit(readmit_to(peer_request)),
         Message::Handover(page) => Body::Handover(handover_to(page)),
         other => return log_to(other),
     })

@@ -13,23 +13,27 @@ use super::envelope::{
     shard_from, shard_to, stored,
 };
 
-pub(super) fn readmit_to(ask: Readmit) -> v1::PeerReadmit {
+pub(super) fn readmit_to(request: Readmit) -> v1::PeerReadmit {
     v1::PeerReadmit {
-        shard: shard_to(ask.shard),
-        epoch: Some(epoch_to(ask.epoch)),
-        ballot: ballot_to(ask.ballot),
-        after: ask.after,
-        logs: ask.logs.into_iter().map(prefix_to).collect(),
+        shard: shard_to(request.shard),
+        epoch: Some(epoch_to(request.epoch)),
+        ballot: ballot_to(request.ballot),
+        after: request.after,
+        logs: request.logs.into_iter().map(prefix_to).collect(),
     }
 }
 
-pub(super) fn readmit_from(ask: v1::PeerReadmit) -> Read<Readmit> {
+pub(super) fn readmit_from(request: v1::PeerReadmit) -> Read<Readmit> {
     Ok(Readmit {
-        shard: shard_from(ask.shard)?,
-        epoch: epoch_from(ask.epoch)?,
-        ballot: ballot_from(ask.ballot)?,
-        after: ask.after,
-        logs: ask.logs.into_iter().map(prefix_from).collect::<Read<_>>()?,
+        shard: shard_from(request.shard)?,
+        epoch: epoch_from(request.epoch)?,
+        ballot: ballot_from(request.ballot)?,
+        after: request.after,
+        logs: request
+            .logs
+            .into_iter()
+            .map(prefix_from)
+            .collect::<Read<_>>()?,
     })
 }
 

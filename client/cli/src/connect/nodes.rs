@@ -138,28 +138,28 @@ impl ReachableNodes {
             ))),
             None => Ok(FailoverRequest {
                 nodes,
-                asked: 0,
+                attempts: 0,
                 last: None,
             }),
         }
     }
 
     /// Queries all nodes of the selected regions concurrently.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn query<T, F>(
         &self,
         is_meant: impl Fn(&String) -> bool,
-        ask: impl Fn(Admin) -> F,
+        query: impl Fn(Admin) -> F,
     ) -> RepliesByNode<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let mut asking = JoinSet::new();
+        let mut queries = JoinSet::new();
         for (admin, status) in self.found.iter().filter(|(_, it)| is_meant(&it.region)) {
-            let (node, answer) = (status.node.clone(), ask(admin.clone()));
-            asking.spawn(async { (node, answer.await) });
+            let (node, answer) = (status.node.clone(), query(admin.clone()));
+            queries.spawn(async { (node, answer.await) });
         }
-        asking.join_all().await.into_iter().collect()
+        queries.join_all().await.into_iter().collect()
     }
 }
 
@@ -229,10 +229,10 @@ async fn connect_all(
     reach: &ConnectionOptions,
     urls: Vec<String>,
 ) -> (Vec<RespondingNode>, Option<Error>) {
-    let mut asking = JoinSet::new();
+    let mut queries = JoinSet::new();
     for (at, url) in urls.into_iter().enumerate() {
         let reach = reach.clone();
-        asking.spawn(async move {
+        queries.spawn(async move {
             let greeted = match reach.admin(&url).await {
                 Ok(admin) => admin.status().await.map(|status| (admin, status)),
                 Err(error) => Err(error),
@@ -240,7 +240,7 @@ async fn connect_all(
             (at, greeted)
         });
     }
-    let mut answers = asking.join_all().await;
+    let mut answers = queries.join_all().await;
     answers.sort_by_key(|(at, _)| *at);
     let (mut found, mut failed) = (Vec::new(), None);
     for (_, answer) in answers {
@@ -267,7 +267,7 @@ fn others(
 /// A request that is tried on one node after another until it succeeds.
 pub(crate) struct FailoverRequest<'a> {
     nodes: Vec<&'a Admin>,
-    asked: usize,
+    attempts: usize,
     /// The latest error. `NOT_HERE` only means that a node does not store the shard, so it never replaces an earlier error.
     last: Option<Error>,
 }
@@ -275,18 +275,18 @@ pub(crate) struct FailoverRequest<'a> {
 impl<'a> FailoverRequest<'a> {
     /// The node to try next.
     pub(crate) fn node(&self) -> &'a Admin {
-        self.nodes[self.asked % self.nodes.len()]
+        self.nodes[self.attempts % self.nodes.len()]
     }
 
     /// Tries each node in turn until one succeeds. The next call starts with that node.
-    pub(crate) async fn run<T, F>(&mut self, ask: impl Fn(&'a Admin) -> F) -> Result<T, Error>
+    pub(crate) async fn run<T, F>(&mut self, query: impl Fn(&'a Admin) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         loop {
-            match ask(self.node()).await {
+            match query(self.node()).await {
                 Ok(answer) => {
-                    self.asked %= self.nodes.len();
+                    self.attempts %= self.nodes.len();
                     self.last = None;
                     return Ok(answer);
                 }
@@ -306,17 +306,17 @@ impl<'a> FailoverRequest<'a> {
                 | ErrorKind::Indeterminate
                 | ErrorKind::Corrupt
         );
-        self.asked += 1;
+        self.attempts += 1;
         let pause = error.retry_after().unwrap_or(PAUSE);
         let last = match self.last.take() {
             Some(last) if error.reason() == "NOT_HERE" => last,
             _ => error,
         };
-        if !passes || self.asked >= ROUNDS_MAX * self.nodes.len() {
+        if !passes || self.attempts >= ROUNDS_MAX * self.nodes.len() {
             return Err(last);
         }
         self.last = Some(last);
-        if self.asked.is_multiple_of(self.nodes.len()) {
+        if self.attempts.is_multiple_of(self.nodes.len()) {
             sleep(pause).await;
         }
         Ok(())

@@ -54,8 +54,8 @@ pub(crate) struct Output {
 
 impl Output {
     /// Uses the requested format. The default is a table on a terminal, and plain text otherwise.
-    pub(crate) fn new(asked: Option<Format>) -> Output {
-        let style = match asked {
+    pub(crate) fn new(requested: Option<Format>) -> Output {
+        let style = match requested {
             Some(Format::Table) => Style::Table,
             Some(Format::Json) => Style::Json,
             Some(Format::Jsonl) => Style::Jsonl,

@@ -147,7 +147,7 @@ fn a_value_that_may_have_expired_is_not_served_from_memory() {
     // The client's wall clock is decades ahead of this one.
     rows.clock = Some(ServerClock {
         time: UNIX_EPOCH + 10 * SECOND,
-        asked_at: start,
+        requested_at: start,
     });
     let expiring = Change {
         expires_at: Some(UNIX_EPOCH + 11 * SECOND),

@@ -42,7 +42,7 @@ pub(crate) type ShareWaiters = BTreeMap<JobId, ShareWaiter>;
 pub(crate) struct ShareWaiter {
     /// The quota, and the amount that the write spends.
     wanted: (Row, u64),
-    asked_at: Duration,
+    requested_at: Duration,
 }
 
 /// Spending this node's share, and requesting shares from other nodes.
@@ -190,16 +190,16 @@ impl Replica {
             return Err(Refusal::not_applied(Reason::SharesUnreachable, message));
         }
         let mut lacking = amount - self.own_share(&row, quota);
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for (node, share) in self.nearest_shares(turn.now.monotonic, &row, quota) {
             if lacking > 0 {
-                asked.push((node, share.min(lacking)));
+                requests.push((node, share.min(lacking)));
                 lacking -= share.min(lacking);
             }
         }
         if lacking > 0 && self.is_handed_over(&row) {
             // The missing amount may become available when rebalancing ends, so wait without requesting shares instead of failing.
-            asked.clear();
+            requests.clear();
         } else if lacking > 0 {
             let message = format!(
                 "cannot take {amount} from the quota: it has {left} left, but {lacking} of the requested amount would \
@@ -209,17 +209,17 @@ impl Replica {
             return Err(Refusal::not_applied(Reason::SharesUnreachable, message));
         }
         turn.note(Note::SharesAsked);
-        let far = asked.iter().any(|(node, _)| !self.is_near(*node));
+        let far = requests.iter().any(|(node, _)| !self.is_near(*node));
         if let Some(job) = self.jobs.get_mut(&id) {
             job.round_trips += u8::from(far);
         }
-        for (node, amount) in asked {
+        for (node, amount) in requests {
             let row = row.clone();
             self.send(turn, node, Message::AskShare { row, amount });
         }
         let taker = ShareWaiter {
             wanted: (row, amount),
-            asked_at: turn.now.monotonic,
+            requested_at: turn.now.monotonic,
         };
         self.eventual.share_waiters.insert(id, taker);
         Ok(())
@@ -253,7 +253,7 @@ impl Replica {
             if shard.is_some_and(|shard| shard != row.shard()) {
                 continue;
             }
-            let late = turn.now.monotonic >= taker.asked_at + again;
+            let late = turn.now.monotonic >= taker.requested_at + again;
             let decided = |quota: Quota| {
                 let gone = quota.left().is_ok_and(|left| left.unsigned_abs() < *amount);
                 gone || self.own_share(row, &quota) >= *amount
@@ -296,11 +296,11 @@ impl Replica {
         };
         let share = self.own_share(&row, &quota);
         let theirs = quota.share(|node| self.holder(&row, node) == Some(from));
-        let mut asked = amount.min(share);
+        let mut granted = amount.min(share);
         if self.rules.broken(Mutant::GivesWhatItLacks) {
-            asked = amount;
+            granted = amount;
         }
-        let gift = asked + share.saturating_sub(asked).saturating_sub(theirs) / 2;
+        let gift = granted + share.saturating_sub(granted).saturating_sub(theirs) / 2;
         debug_assert!(
             gift <= share || self.rules.has_mutant(),
             "a node must transfer only its own share"

@@ -172,7 +172,7 @@ impl Replica {
         from: NodeId,
         lags: impl IntoIterator<Item = (ShardId, Seq)>,
     ) {
-        let now = self.asked_at(turn);
+        let now = self.pull_clock(turn);
         for (shard, lag) in lags {
             // Queue no pull for a shard whose rows are being copied, because that copy uses only the nearest replica.
             if !self.is_copying(shard)
@@ -182,9 +182,10 @@ impl Replica {
             }
         }
         let others = self.peers.iter().filter(|(node, _)| **node != from);
-        let asked: BTreeSet<ShardId> = others.flat_map(|(_, peer)| peer.repairing(now)).collect();
+        let being_pulled: BTreeSet<ShardId> =
+            others.flat_map(|(_, peer)| peer.repairing(now)).collect();
         while let Some(peer) = self.peers.get_mut(&from)
-            && let Some(shard) = peer.next_lag(now, &asked, &self.batches.caps)
+            && let Some(shard) = peer.next_lag(now, &being_pulled, &self.batches.caps)
         {
             self.pull(turn, from, shard, PullPurpose::Repair);
         }
@@ -203,7 +204,7 @@ impl Replica {
     }
 
     /// The current time, for timing out pulls.
-    fn asked_at(&self, turn: &Turn<'_>) -> Duration {
+    fn pull_clock(&self, turn: &Turn<'_>) -> Duration {
         if self.rules.broken(Mutant::PullNotRepeated) {
             return Duration::ZERO;
         }
@@ -233,7 +234,7 @@ impl Replica {
         if self.copies_too_fast(turn.now.monotonic, shard) {
             return;
         }
-        let now = self.asked_at(turn);
+        let now = self.pull_clock(turn);
         let peer = self.peers.get_mut(&from);
         if !peer.is_some_and(|peer| peer.begin_pull(shard, now, purpose, &self.batches.caps)) {
             return;

@@ -40,17 +40,19 @@ impl Replica {
     }
 
     /// A collection retires an internal row only if all of the row's request IDs were issued before this time.
-    pub(super) fn request_time_bound(&self, ask: &Collect) -> Hlc {
+    pub(super) fn request_time_bound(&self, request: &Collect) -> Hlc {
         let age_ms = u64::try_from(self.retention.deleted.as_millis()).unwrap_or(u64::MAX);
-        Hlc::from_ms(ask.moment.ms().saturating_sub(age_ms))
+        Hlc::from_ms(request.moment.ms().saturating_sub(age_ms))
     }
 
     /// Raises the shard's watermark above the values of this collection that this voter has missed.
-    pub(super) fn cover_missing_votes(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
-        let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
+    pub(super) fn cover_missing_votes(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+        let Some(mut watermarks) = self.shards.get(&request.shard).map(|held| held.watermarks)
+        else {
             return;
         };
-        for Tombstone { row, accepted, .. } in ask.rows.iter().filter(|it| it.row.is_internal()) {
+        for Tombstone { row, accepted, .. } in request.rows.iter().filter(|it| it.row.is_internal())
+        {
             if let Ok(Some(record)) = self.record(turn, row)
                 && self.missing_vote(turn, row, &record) == Some(*accepted)
                 && !self.rules.broken(Mutant::MissingVoteNotCovered)
@@ -58,10 +60,10 @@ impl Replica {
                 watermarks.slots.raise(&Watermark {
                     ballot: *accepted,
                     strong_version: record.state.strong_version(),
-                    issued: self.request_time_bound(ask),
+                    issued: self.request_time_bound(request),
                 });
             }
         }
-        self.keep_watermarks(turn, ask.shard, watermarks);
+        self.keep_watermarks(turn, request.shard, watermarks);
     }
 }

@@ -349,7 +349,7 @@ impl Replica {
                 number,
                 secret: secret(key),
             };
-            let ask = Repair::Compare {
+            let request = Repair::Compare {
                 number,
                 key,
                 shards: (*first, *last),
@@ -372,7 +372,7 @@ impl Replica {
             };
             self.maintenance.repairs.led.insert(number, led);
             self.read_rows(turn, pass);
-            self.send_repair_message(turn, with, ask);
+            self.send_repair_message(turn, with, request);
         }
     }
 

@@ -92,7 +92,7 @@ pub(super) enum RoundKind {
 #[derive(Clone, Debug)]
 struct CollectionRound {
     kind: RoundKind,
-    ask: Collect,
+    request: Collect,
     /// The replicas that have not responded in this phase.
     awaited: BTreeSet<NodeId>,
     /// For each row, whether all replicas that responded have exactly this tombstone.
@@ -139,8 +139,8 @@ impl CollectionRound {
     /// Keeps only the rows on which all replicas agree.
     fn narrow(&mut self) {
         let mut same = std::mem::take(&mut self.same).into_iter();
-        self.ask.rows.retain(|_| same.next() == Some(true));
-        self.same = vec![true; self.ask.rows.len()];
+        self.request.rows.retain(|_| same.next() == Some(true));
+        self.same = vec![true; self.request.rows.len()];
     }
 }
 
@@ -161,9 +161,9 @@ impl Replica {
     /// The rows of the collection with this round number, or with `None`, of those that the timer can complete.
     pub(crate) fn collected_rows(&self, number: Option<u64>) -> impl Iterator<Item = &Row> {
         let rounds = self.maintenance.collection.rounds.values();
-        let rounds =
-            rounds.filter(move |it| number.map_or(it.awaited.is_empty(), |n| n == it.ask.round));
-        rounds.flat_map(|it| &it.ask.rows).map(|it| &it.row)
+        let rounds = rounds
+            .filter(move |it| number.map_or(it.awaited.is_empty(), |n| n == it.request.round));
+        rounds.flat_map(|it| &it.request.rows).map(|it| &it.row)
     }
 
     /// Whether the search for tombstones has nothing to do now or at the timer's next tick, because a round is waiting for replies.
@@ -192,7 +192,7 @@ impl Replica {
         collection.rounds.retain(|_, it| now < it.until);
         let may_search = collection.may_search();
         let due = collection.rounds.values().filter(|it| now >= it.again_at);
-        for number in due.map(|it| it.ask.round).collect::<Vec<_>>() {
+        for number in due.map(|it| it.request.round).collect::<Vec<_>>() {
             self.send_collect_requests(turn, number);
         }
         if may_search {
@@ -281,7 +281,7 @@ impl Replica {
             starts: self.starts_in(shard),
             again_at: now,
             until: now + Duration::from_millis(COLLECT_ROUND_MS),
-            ask: Collect {
+            request: Collect {
                 shard,
                 round: number,
                 step: Step::Agree,
@@ -293,7 +293,7 @@ impl Replica {
             },
         };
         round.learn_logged(&self.logged_in(shard));
-        self.cover_missing_votes(turn, &round.ask);
+        self.cover_missing_votes(turn, &round.request);
         self.maintenance.collection.rounds.insert(number, round);
         self.send_collect_requests(turn, number);
     }
@@ -371,9 +371,9 @@ impl Replica {
         if round.awaited.is_empty() {
             return self.next_step(turn, number);
         }
-        let (awaited, ask) = (round.awaited.clone(), round.ask.clone());
+        let (awaited, request) = (round.awaited.clone(), round.request.clone());
         for node in awaited {
-            self.send(turn, node, Message::Collect(ask.clone()));
+            self.send(turn, node, Message::Collect(request.clone()));
         }
     }
 
@@ -382,19 +382,19 @@ impl Replica {
         let Some(round) = self.maintenance.collection.rounds.get_mut(&answer.round) else {
             return;
         };
-        let asked = (round.ask.shard, round.ask.round, round.ask.step);
-        let fits = asked == (answer.shard, answer.round, answer.step)
-            && answer.findings.len() == round.ask.rows.len();
+        let expected = (round.request.shard, round.request.round, round.request.step);
+        let fits = expected == (answer.shard, answer.round, answer.step)
+            && answer.findings.len() == round.request.rows.len();
         if !fits || !round.awaited.remove(&from) {
             return;
         }
         if answer.step == Step::Agree {
             round.learn_logged(&answer.logged);
-            round.ask.promised = round.ask.promised.max(answer.promised);
+            round.request.promised = round.request.promised.max(answer.promised);
         }
         let (mut behind, mut ahead) = (Vec::new(), Vec::new());
         for ((row, same), finding) in round
-            .ask
+            .request
             .rows
             .iter()
             .zip(&mut round.same)
@@ -421,13 +421,13 @@ impl Replica {
     /// Starts a new proposal for each row for which a voter has a higher ballot than the leader sent in its request. If the leader
     /// has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could answer each other's proposals
     /// with new proposals, and never agree.
-    fn propose_again(&mut self, turn: &mut Turn<'_>, kind: RoundKind, asked: Vec<Tombstone>) {
+    fn propose_again(&mut self, turn: &mut Turn<'_>, kind: RoundKind, proposed: Vec<Tombstone>) {
         let duels = self.rules.broken(Mutant::LeadersDuel);
-        let has_moved = |asked: &Tombstone| {
-            let slot = self.load_slot(turn, &asked.row);
-            slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
+        let has_moved = |proposed: &Tombstone| {
+            let slot = self.load_slot(turn, &proposed.row);
+            slot.is_ok_and(|slot| slot.accepted > proposed.accepted) && !duels
         };
-        let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
+        let (moved, same): (Vec<_>, Vec<_>) = proposed.into_iter().partition(has_moved);
         if !moved.is_empty() {
             self.note_votes_fixed(turn, kind);
         }
@@ -470,39 +470,40 @@ impl Replica {
         let Some(mut round) = self.maintenance.collection.rounds.remove(&number) else {
             return;
         };
-        let shard = round.ask.shard;
+        let shard = round.request.shard;
         round.narrow();
-        let same = self.excludes_same_replicas(&round.ask) && round.starts == self.starts_in(shard);
-        if (round.ask.rows.is_empty() && !round.began_empty) || !same {
+        let same =
+            self.excludes_same_replicas(&round.request) && round.starts == self.starts_in(shard);
+        if (round.request.rows.is_empty() && !round.began_empty) || !same {
             return;
         }
-        if round.ask.step == Step::Agree {
-            round.ask.step = Step::Retire;
+        if round.request.step == Step::Agree {
+            round.request.step = Step::Retire;
             if self.rules.broken(Mutant::ForgottenWhenAgreed) {
-                round.ask.step = Step::Forget;
+                round.request.step = Step::Forget;
             }
-            round.ask.logged = std::mem::take(&mut round.logged).into_iter().collect();
+            round.request.logged = std::mem::take(&mut round.logged).into_iter().collect();
             round.awaited = self.others_of(shard);
-            if round.ask.step == Step::Retire && !round.awaited.is_empty() {
+            if round.request.step == Step::Retire && !round.awaited.is_empty() {
                 self.maintenance.collection.rounds.insert(number, round);
                 return self.send_collect_requests(turn, number);
             }
         }
-        if !self.has_all(&round.ask) {
+        if !self.has_all(&round.request) {
             // All other replicas have responded, but this replica still lacks log entries. Keep the round, so that the timer retries it.
             self.maintenance.collection.rounds.insert(number, round);
             return;
         }
-        let Some(findings) = self.inspect_all(turn, &round.ask) else {
+        let Some(findings) = self.inspect_all(turn, &round.request) else {
             return;
         };
         round.same = findings.iter().map(|it| it.0 == Finding::Same).collect();
         round.narrow();
-        round.ask.step = Step::Forget;
-        self.retire(turn, &round.ask);
-        self.forget(turn, &round.ask);
+        round.request.step = Step::Forget;
+        self.retire(turn, &round.request);
+        self.forget(turn, &round.request);
         for node in self.others_of(shard) {
-            self.send(turn, node, Message::Collect(round.ask.clone()));
+            self.send(turn, node, Message::Collect(round.request.clone()));
         }
         // There may be more tombstones, so resume the search soon.
         if round.kind != RoundKind::InternalRows {
@@ -525,46 +526,47 @@ impl Replica {
     }
 
     /// Handles a request from the leader of a collection.
-    pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Collect) {
-        let held = self.shards.get(&ask.shard);
-        let takes_part = |held: &Shard| held.holders().contains(from) && self.is_at_rest(ask.shard);
+    pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, request: Collect) {
+        let held = self.shards.get(&request.shard);
+        let takes_part =
+            |held: &Shard| held.holders().contains(from) && self.is_at_rest(request.shard);
         if !self.votes() || !held.is_some_and(takes_part) {
             return;
         }
-        if !self.has_all(&ask) || !self.excludes_same_replicas(&ask) {
+        if !self.has_all(&request) || !self.excludes_same_replicas(&request) {
             // Do not respond yet. The leader repeats the request, and this replica may have caught up by then.
             return;
         }
-        if ask.step == Step::Forget {
-            return self.forget(turn, &ask);
+        if request.step == Step::Forget {
+            return self.forget(turn, &request);
         }
-        if ask.step == Step::Agree {
-            self.cover_missing_votes(turn, &ask);
+        if request.step == Step::Agree {
+            self.cover_missing_votes(turn, &request);
             let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
-            if ask.rows.last().is_some_and(is_internal) {
-                self.yield_collection(turn.now.monotonic, from, ask.shard);
+            if request.rows.last().is_some_and(is_internal) {
+                self.yield_collection(turn.now.monotonic, from, request.shard);
             }
         }
-        let Some(findings) = self.inspect_all(turn, &ask) else {
+        let Some(findings) = self.inspect_all(turn, &request) else {
             return;
         };
         let mut found = findings.iter();
-        let mut agreed = ask.clone();
+        let mut agreed = request.clone();
         agreed
             .rows
             .retain(|_| found.next().is_some_and(|it| it.0 == Finding::Same));
-        if ask.step == Step::Retire {
+        if request.step == Step::Retire {
             self.retire(turn, &agreed);
-        } else if !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
+        } else if !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
             self.drop_former_votes(turn, &agreed);
         }
         let answer = Collected {
-            shard: ask.shard,
-            round: ask.round,
-            step: ask.step,
+            shard: request.shard,
+            round: request.round,
+            step: request.step,
             promised: findings.iter().map(|it| it.1).max().unwrap_or(Ballot::ZERO),
             findings: findings.into_iter().map(|it| it.0).collect(),
-            logged: self.logged_in(ask.shard),
+            logged: self.logged_in(request.shard),
         };
         self.send(turn, from, Message::Collected(answer));
     }
@@ -576,24 +578,26 @@ impl Replica {
     ///   peer that lost its data may have copied the slots. The leader would still count the response that the peer gave before the loss.
     /// - If the `retired` watermark has reached the collection's start time, a peer may have copied the rows with that
     ///   watermark. The peer takes it as proof that no collection up to that time will change the rows.
-    fn is_overtaken(&self, ask: &Collect) -> bool {
-        let epoch = self.epoch_of(ask.shard).unwrap_or_default();
-        (ask.moment.0 < epoch.n && !self.rules.broken(Mutant::RetiredAfterHandover))
-            || (ask.moment <= self.retired_in(ask.shard)
+    fn is_overtaken(&self, request: &Collect) -> bool {
+        let epoch = self.epoch_of(request.shard).unwrap_or_default();
+        (request.moment.0 < epoch.n && !self.rules.broken(Mutant::RetiredAfterHandover))
+            || (request.moment <= self.retired_in(request.shard)
                 && !self.rules.broken(Mutant::RetiredOutOfOrder))
     }
 
     /// Whether the collection excludes exactly the replicas that this replica knows an operator has excluded, by evicting their region or
     /// by force-removing them.
-    fn excludes_same_replicas(&self, ask: &Collect) -> bool {
-        ask.without == self.outdated_in(ask.shard) || self.rules.broken(Mutant::EvictedAlone)
+    fn excludes_same_replicas(&self, request: &Collect) -> bool {
+        request.without == self.outdated_in(request.shard)
+            || self.rules.broken(Mutant::EvictedAlone)
     }
 
     /// Whether this replica has applied every entry that any replica had logged in the agree phase.
-    fn has_all(&self, ask: &Collect) -> bool {
-        let held = self.shards.get(&ask.shard);
+    fn has_all(&self, request: &Collect) -> bool {
+        let held = self.shards.get(&request.shard);
         let has = |held: &Shard| {
-            ask.logged
+            request
+                .logged
                 .iter()
                 .all(|(origin, seq)| held.has(*origin, *seq))
         };
@@ -605,15 +609,15 @@ impl Replica {
     fn inspect_all(
         &mut self,
         turn: &mut Turn<'_>,
-        ask: &Collect,
+        request: &Collect,
     ) -> Option<Vec<(Finding, Ballot)>> {
         let busy: BTreeSet<&Row> = self.strong.rows().collect();
-        let found = ask
+        let found = request
             .rows
             .iter()
             .map(|tombstone| match busy.contains(&tombstone.row) {
                 true => Ok((Finding::Other, Ballot::ZERO)),
-                false => self.inspect(turn, ask, tombstone),
+                false => self.inspect(turn, request, tombstone),
             });
         match found.collect::<Result<Vec<_>, Damaged>>() {
             Ok(found) => Some(found),
@@ -627,7 +631,7 @@ impl Replica {
     fn inspect(
         &self,
         turn: &Turn<'_>,
-        ask: &Collect,
+        request: &Collect,
         tombstone: &Tombstone,
     ) -> Result<(Finding, Ballot), Damaged> {
         let record = self.record(turn, &tombstone.row)?;
@@ -637,7 +641,7 @@ impl Replica {
         // A read-only replica may have missed the phase in which the voters retired a tombstone. The voters repeat that phase only after
         // they have collected the row's empty slot, so the tombstone must not block the slot's collection.
         let ignores_tombstone =
-            !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyBlocksEmptySlot);
+            !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyBlocksEmptySlot);
         let other = |it: &Record| match has_state {
             true => it.state.is_found(moment) || it.state.digest() != tombstone.state,
             false => !it.retired && (it.state.is_found(moment) || !ignores_tombstone),
@@ -650,7 +654,7 @@ impl Replica {
         // Dropping the slot would discard the recorded outcomes of requests, so keep a slot that has recent ones.
         let mut remembered = turn.now.oldest_kept(self.retention.deleted);
         if tombstone.row.is_internal() {
-            remembered = remembered.min(self.request_time_bound(ask));
+            remembered = remembered.min(self.request_time_bound(request));
         }
         let young = slot
             .value
@@ -658,7 +662,7 @@ impl Replica {
             .is_some_and(|value| value.watermark(slot.promised).issued >= remembered);
         // A proposer whose ballot was promised after the agree phase may still propose the deleted value, so such a row must
         // not be retired.
-        let late = ask.step > Step::Agree && slot.promised > ask.promised;
+        let late = request.step > Step::Agree && slot.promised > request.promised;
         // Before stored format 4, an empty slot is dropped together with a retired row. From then on, it needs a round of its own.
         let is_ignored =
             |it: &StrongValue| it.state.is_none() && !it.has_intents() && !self.writes_format_4();
@@ -672,8 +676,9 @@ impl Replica {
             .as_ref()
             .and_then(|it| self.missing_vote(turn, &tombstone.row, it));
         let is_read_only =
-            !self.serves(ask.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
-        let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(ask)) {
+            !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
+        let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(request))
+        {
             Finding::Other
         } else if gone || is_read_only || missing == Some(tombstone.accepted) {
             // The row is already retired, or this replica is read-only or has never voted on the row. In each case, this replica cannot
@@ -704,16 +709,17 @@ impl Replica {
 
     /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may hold values
     /// from before the deletion. If they remained, a node that recovers its slots after a data loss would find only those old values.
-    fn drop_former_votes(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
-        let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
+    fn drop_former_votes(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+        let Some(mut watermarks) = self.shards.get(&request.shard).map(|held| held.watermarks)
+        else {
             return;
         };
-        for Tombstone { row, .. } in &ask.rows {
+        for Tombstone { row, .. } in &request.rows {
             if let Ok(slot @ Slot { value: Some(_), .. }) = self.load_slot(turn, row) {
                 watermarks.slots.raise(&self.drop_slot(turn, row, slot));
             }
         }
-        self.keep_watermarks(turn, ask.shard, watermarks);
+        self.keep_watermarks(turn, request.shard, watermarks);
     }
 
     /// Deletes a row's slot, and returns the watermark that must replace it.
@@ -730,14 +736,15 @@ impl Replica {
     }
 
     /// Replaces the slots of these rows with a watermark, and marks the rows as retired, so that any incoming write wins over them.
-    fn retire(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
-        let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
+    fn retire(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+        let Some(mut watermarks) = self.shards.get(&request.shard).map(|held| held.watermarks)
+        else {
             return;
         };
-        watermarks.retired = watermarks.retired.max(ask.moment);
+        watermarks.retired = watermarks.retired.max(request.moment);
         let watermark = &mut watermarks.slots;
-        watermark.ballot = watermark.ballot.max(ask.promised);
-        for Tombstone { row, state, .. } in &ask.rows {
+        watermark.ballot = watermark.ballot.max(request.promised);
+        for Tombstone { row, state, .. } in &request.rows {
             let (Ok(slot), Ok(record)) = (self.load_slot(turn, row), self.record(turn, row)) else {
                 continue;
             };
@@ -756,14 +763,14 @@ impl Replica {
         if self.rules.broken(Mutant::NoFloor) {
             watermarks.slots = Watermark::default();
         }
-        self.keep_watermarks(turn, ask.shard, watermarks);
+        self.keep_watermarks(turn, request.shard, watermarks);
     }
 
     /// Removes retired rows. Also truncates the log entries that all replicas had applied, so that they cannot be replayed without the
     /// deletion.
-    fn forget(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
+    fn forget(&mut self, turn: &mut Turn<'_>, request: &Collect) {
         let any = self.rules.broken(Mutant::ForgottenWhenAgreed);
-        for Tombstone { row, state, .. } in &ask.rows {
+        for Tombstone { row, state, .. } in &request.rows {
             let Ok(Some(record)) = self.record(turn, row) else {
                 continue;
             };
@@ -773,20 +780,20 @@ impl Replica {
                 turn.note(Note::DeletionForgotten);
             }
         }
-        let Some(held) = self.shards.get(&ask.shard) else {
+        let Some(held) = self.shards.get(&request.shard) else {
             return;
         };
         let mut watermarks = held.watermarks;
-        watermarks.gone = watermarks.gone.max(ask.moment);
-        let dropped = ask.logged.iter().filter_map(|(origin, seq)| {
+        watermarks.gone = watermarks.gone.max(request.moment);
+        let dropped = request.logged.iter().filter_map(|(origin, seq)| {
             let log = held.logs.get(origin)?;
             let upto = (*seq).min(log.applied);
             (upto > log.dropped).then_some((*origin, upto))
         });
         for (origin, upto) in dropped.collect::<Vec<_>>() {
-            self.drop_entries(turn, ask.shard, origin, upto);
+            self.drop_entries(turn, request.shard, origin, upto);
         }
-        self.keep_watermarks(turn, ask.shard, watermarks);
+        self.keep_watermarks(turn, request.shard, watermarks);
     }
 
     /// The time up to which this replica has retired the deleted rows of a shard.

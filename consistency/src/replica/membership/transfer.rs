@@ -133,16 +133,16 @@ impl Fetches {
 
     /// Whether a shard still has to be fetched from this holder.
     pub(super) fn awaits(&self, shard: ShardId, holder: NodeId) -> bool {
-        let asked = self.in_flight.get(&shard).map(|it| &it.left);
-        let left = asked.or_else(|| self.waiting.get(&shard));
+        let pending = self.in_flight.get(&shard).map(|it| &it.left);
+        let left = pending.or_else(|| self.waiting.get(&shard));
         left.is_some_and(|it| it.contains_key(&holder))
     }
 
     /// The round and the start key of the request that a holder has not answered yet.
     pub(super) fn open_request(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
-        let asked = self.in_flight.get(&shard)?;
-        let after = asked.left.get(&of)?;
-        (asked.peer == of && asked.holds.is_none()).then_some((asked.round, after))
+        let pending = self.in_flight.get(&shard)?;
+        let after = pending.left.get(&of)?;
+        (pending.peer == of && pending.holds.is_none()).then_some((pending.round, after))
     }
 }
 
@@ -181,16 +181,16 @@ impl Replica {
     /// arrive. A late response to the same request still counts.
     fn repeat_fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
-        let Some(mut asked) = self.membership.fetches_mut().in_flight.remove(&shard) else {
+        let Some(mut pending) = self.membership.fetches_mut().in_flight.remove(&shard) else {
             return;
         };
-        let next = self.next_holder(turn.now.monotonic, shard, &asked.left);
-        if asked.holds.is_some() && is_first_copy {
-            (asked.held_before, asked.round) = (asked.holds.take(), self.fresh_round());
-        } else if asked.holds.is_some() || next != Some(asked.peer) {
-            return self.membership.fetches_mut().wait(shard, asked.left);
+        let next = self.next_holder(turn.now.monotonic, shard, &pending.left);
+        if pending.holds.is_some() && is_first_copy {
+            (pending.held_before, pending.round) = (pending.holds.take(), self.fresh_round());
+        } else if pending.holds.is_some() || next != Some(pending.peer) {
+            return self.membership.fetches_mut().wait(shard, pending.left);
         }
-        self.fetch(turn, shard, asked);
+        self.fetch(turn, shard, pending);
     }
 
     fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
@@ -224,10 +224,10 @@ impl Replica {
         };
         let first = self.first_to_copy(shard);
         let first = first.filter(|it| left.contains_key(it) && !self.is_lost());
-        let asked = left
+        let candidates = left
             .keys()
             .filter(|it| first.is_none_or(|first| first == **it));
-        asked.filter_map(rank).min().map(|(.., node)| node)
+        candidates.filter_map(rank).min().map(|(.., node)| node)
     }
 
     fn fetch_from_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
@@ -259,7 +259,7 @@ impl Replica {
         peer: NodeId,
         votes: Votes,
     ) {
-        let asked = PendingFetch {
+        let pending = PendingFetch {
             left,
             peer,
             round: self.fresh_round(),
@@ -272,28 +272,31 @@ impl Replica {
             held_before: None,
             statements: Vec::new(),
         };
-        self.fetch(turn, shard, asked);
+        self.fetch(turn, shard, pending);
     }
 
-    fn fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId, mut asked: PendingFetch) {
+    fn fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId, mut pending: PendingFetch) {
         let fetch = Fetch {
             shard,
-            round: asked.round,
+            round: pending.round,
             need: self.need_after_loss(turn, shard).unwrap_or(Need::Stage),
-            votes: asked.votes,
-            after: asked.left.get(&asked.peer).cloned().unwrap_or_default(),
+            votes: pending.votes,
+            after: pending.left.get(&pending.peer).cloned().unwrap_or_default(),
         };
         let patience = match fetch.need {
             Need::Votes(_) => LOST_VOTES_AGAIN_MS,
             Need::Stage | Need::Rows => TRANSFER_AGAIN_MS,
         };
-        asked.again_at = turn.now.monotonic + Duration::from_millis(patience);
-        let to = asked.peer;
+        pending.again_at = turn.now.monotonic + Duration::from_millis(patience);
+        let to = pending.peer;
         debug_assert!(
             !self.membership.fetches().lacks(shard),
             "a shard has one open request, and does not also wait"
         );
-        self.membership.fetches_mut().in_flight.insert(shard, asked);
+        self.membership
+            .fetches_mut()
+            .in_flight
+            .insert(shard, pending);
         match self.may_configure() {
             true => self.send(turn, to, Message::Transfer(Transfer::Fetch(fetch))),
             false => self.fetch_in_format_1(turn, to, fetch),
@@ -333,18 +336,18 @@ impl Replica {
         if taken.is_some() && page.next.is_none() {
             return self.on_last_page(turn, from, page);
         }
-        let Some(mut asked) = self.membership.fetches_mut().in_flight.remove(&shard) else {
+        let Some(mut pending) = self.membership.fetches_mut().in_flight.remove(&shard) else {
             return;
         };
-        let votes = match (taken, asked.votes) {
+        let votes = match (taken, pending.votes) {
             (None, Votes::BareValues | Votes::Values) => Votes::Values,
             (Some(0), _) => Votes::Ballots,
             _ => Votes::BareValues,
         };
         if let Some(next) = page.next.filter(|_| taken.is_some()) {
-            asked.left.insert(from, next);
+            pending.left.insert(from, next);
         }
-        self.fetch_page(turn, shard, asked.left, from, votes);
+        self.fetch_page(turn, shard, pending.left, from, votes);
     }
 
     fn on_last_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
@@ -361,15 +364,15 @@ impl Replica {
         let is_whole = page
             .remains
             .is_none_or(|it| self.adopt_remains(turn, shard, *it));
-        let Some(asked) = self.membership.fetches_mut().in_flight.get_mut(&shard) else {
+        let Some(pending) = self.membership.fetches_mut().in_flight.get_mut(&shard) else {
             return;
         };
         if !is_whole {
-            asked.again_at = turn.now.monotonic + Duration::from_millis(OWN_LOGS_AGAIN_MS);
+            pending.again_at = turn.now.monotonic + Duration::from_millis(OWN_LOGS_AGAIN_MS);
             return self.pull(turn, from, shard, PullPurpose::Repair);
         }
-        let holds = least_of((page.logs, page.retired), asked.held_before.as_ref());
-        (asked.holds, asked.statements) = (Some(holds), page.statements);
+        let holds = least_of((page.logs, page.retired), pending.held_before.as_ref());
+        (pending.holds, pending.statements) = (Some(holds), page.statements);
         if self.catch_up_with_holder(turn, shard) {
             self.begin_transfers(turn);
         }
@@ -377,8 +380,8 @@ impl Replica {
 
     /// Whether this node has applied everything that the holder's last page listed.
     fn has_reached_holder(&self, shard: ShardId) -> bool {
-        let asked = self.membership.fetches().in_flight.get(&shard);
-        let holds = asked.and_then(|it| it.holds.as_ref());
+        let pending = self.membership.fetches().in_flight.get(&shard);
+        let holds = pending.and_then(|it| it.holds.as_ref());
         let (Some((logs, retired)), Some(held)) = (holds, self.shards.get(&shard)) else {
             return false;
         };
@@ -390,8 +393,8 @@ impl Replica {
 
     /// Pulls the entries that the holder listed. If they are all applied already, continues with the next holder and returns `true`.
     fn catch_up_with_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> bool {
-        let asked = self.membership.fetches().in_flight.get(&shard);
-        let Some(from) = asked.filter(|it| it.holds.is_some()).map(|it| it.peer) else {
+        let pending = self.membership.fetches().in_flight.get(&shard);
+        let Some(from) = pending.filter(|it| it.holds.is_some()).map(|it| it.peer) else {
             return false;
         };
         if !self.has_reached_holder(shard) {
@@ -399,12 +402,12 @@ impl Replica {
             return false;
         }
         let fetches = self.membership.fetches_mut();
-        if let Some(mut asked) = fetches.in_flight.remove(&shard) {
-            asked.left.remove(&from);
-            fetches.wait(shard, asked.left);
+        if let Some(mut pending) = fetches.in_flight.remove(&shard) {
+            pending.left.remove(&from);
+            fetches.wait(shard, pending.left);
             match self.is_lost() {
                 true => self.unhide_if_fetched(turn, shard),
-                false => self.finish_stage_copy(turn, shard, from, &asked.statements),
+                false => self.finish_stage_copy(turn, shard, from, &pending.statements),
             }
         }
         self.fetch_from_next_holder(turn, shard);

@@ -107,7 +107,7 @@ impl Replica {
         };
         // The owner's ballot shows that it is alive, so allow this batch to be forwarded to it again, even if an earlier request to it
         // timed out.
-        group.combiners.retain(|asked| *asked != owner);
+        group.combiners.retain(|tried| *tried != owner);
         self.strong
             .owners
             .keep(row, owner, now, self.batches.caps.owners);
@@ -282,9 +282,9 @@ impl Replica {
         let GroupPhase::Combine(owner) = group.phase else {
             return false;
         };
-        let asked = group.combiners.iter().filter(|it| **it == owner).count();
+        let tried = group.combiners.iter().filter(|it| **it == owner).count();
         let waits = group.jobs.iter().any(|id| self.jobs.contains_key(id));
-        if !waits || asked >= OWNER_ASKED_MAX || !self.is_suitable_owner(now, row, owner) {
+        if !waits || tried >= OWNER_ASKED_MAX || !self.is_suitable_owner(now, row, owner) {
             return false;
         }
         let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
@@ -445,12 +445,12 @@ impl Replica {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
-        let asked = |group: &Group| {
+        let is_answered = |group: &Group| {
             let to = matches!(group.phase, GroupPhase::Combine(owner) if owner == from);
             let all = executed.outcomes.len() == group.operations.len();
             to && all && group.round == vote.round
         };
-        let Some(mut group) = coordinator.remove_forwarded(asked) else {
+        let Some(mut group) = coordinator.remove_forwarded(is_answered) else {
             return;
         };
         self.accept_chosen_intents(turn, row, ballot, &executed.value);

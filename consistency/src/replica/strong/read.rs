@@ -281,9 +281,9 @@ impl Replica {
     /// Whether a value expired between the start of the round and the latest timestamp in the responses. The read must then restart.
     /// It cannot return the value, because another client may have seen it as expired. It cannot report the value as absent either:
     /// until a quorum has seen the later timestamp, another read could use an earlier time and still return the value.
-    fn expired_during_read(&self, now: Now, asked: Hlc, value: &StrongValue) -> bool {
+    fn expired_during_read(&self, now: Now, round_start: Hlc, value: &StrongValue) -> bool {
         // The local clock already includes the timestamps of all responses.
-        let ended = value.ends_by(self.clock.moment(now)) && !value.ends_by(asked);
+        let ended = value.ends_by(self.clock.moment(now)) && !value.ends_by(round_start);
         ended && !self.rules.broken(Mutant::ExpiryByOwnClock)
     }
 

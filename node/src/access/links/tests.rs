@@ -10,7 +10,7 @@ use hansa_proto::v1;
 
 use crate::access::grant::{Need, Verb};
 use crate::access::rules::Rules;
-use crate::access::{Access, Asker, Credentials, Denial, ROOT, Token, Who};
+use crate::access::{Access, Credentials, Denial, Principal, ROOT, Token, Who};
 use crate::settings::{LiveNames, Names, TopologySpec};
 
 const TOPOLOGY: &str = r#"cluster_id = "c"
@@ -73,7 +73,7 @@ fn applying(rules: &Rules) -> Access {
     access
 }
 
-fn caller(rules: &Rules, name: &str) -> Asker {
+fn caller(rules: &Rules, name: &str) -> Principal {
     let now = Now {
         monotonic: Duration::ZERO,
         wall_ms: 0,

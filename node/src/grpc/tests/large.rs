@@ -1,7 +1,7 @@
 //! Requests that are slightly or far too large are rejected at once, and do not affect other requests.
 
 use hansa_proto::v1::pipe_reply::Body;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -49,7 +49,7 @@ async fn send_oversized_among_valid(bytes: usize) -> (Vec<(u64, Body)>, Option<S
     let mut replies = replies.unwrap().into_inner();
     let ask = |id, put| v1::PipeRequest {
         id,
-        body: Some(Ask::Put(put)),
+        body: Some(RequestBody::Put(put)),
         ..v1::PipeRequest::default()
     };
     for id in 1..=20 {

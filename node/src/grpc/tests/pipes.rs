@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hansa_proto::v1::pipe_reply::Body;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use hansa_proto::v1::{PipeReply, PipeRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,7 +26,7 @@ async fn next(replies: &mut Streaming<PipeReply>) -> (u64, Body) {
     (reply.id, reply.body.unwrap())
 }
 
-fn ask(id: u64, body: Ask) -> PipeRequest {
+fn ask(id: u64, body: RequestBody) -> PipeRequest {
     PipeRequest {
         id,
         body: Some(body),
@@ -61,8 +61,8 @@ async fn pipe_sends_hello_and_then_answers_each_request_once() {
         for id in 1..=count {
             let key = format!("k{id}");
             let body = match id % 2 {
-                0 => Ask::Put(put(key.as_bytes(), b"v")),
-                _ => Ask::Get(get("profiles", key.as_bytes())),
+                0 => RequestBody::Put(put(key.as_bytes(), b"v")),
+                _ => RequestBody::Get(get("profiles", key.as_bytes())),
             };
             sender.send(ask(id, body)).await.unwrap();
         }
@@ -87,7 +87,7 @@ async fn rejected_request_does_not_end_the_pipe() {
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;
     sender
-        .send(ask(1, Ask::Get(get("mars", b"k"))))
+        .send(ask(1, RequestBody::Get(get("mars", b"k"))))
         .await
         .unwrap();
     let (id, Body::Error(error)) = next(&mut replies).await else {
@@ -105,7 +105,7 @@ async fn rejected_request_does_not_end_the_pipe() {
     assert_eq!((id, error.field.as_str()), (2, "body"));
     // An ID may be reused once its request is answered.
     sender
-        .send(ask(2, Ask::Put(put(b"k", b"v"))))
+        .send(ask(2, RequestBody::Put(put(b"k", b"v"))))
         .await
         .unwrap();
     assert!(matches!(next(&mut replies).await, (2, Body::Put(_))));
@@ -119,14 +119,14 @@ async fn protocol_violation_ends_the_pipe() {
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;
     sender
-        .send(ask(0, Ask::Get(get("profiles", b"k"))))
+        .send(ask(0, RequestBody::Get(get("profiles", b"k"))))
         .await
         .unwrap();
     let status = replies.message().await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
 
     // Send two requests with the same ID. Use an in-memory stream, so that the Pipe reads both before it answers either.
-    let requests = [7, 7].map(|id| Ok(ask(id, Ask::Get(get("profiles", b"k")))));
+    let requests = [7, 7].map(|id| Ok(ask(id, RequestBody::Get(get("profiles", b"k")))));
     let requests = tokio_stream::iter(requests);
     let mut replies = pipe::Replies::new(Arc::clone(&node.edge), anybody(), requests);
     use futures_util::StreamExt as _;
@@ -144,7 +144,7 @@ fn new_access_rules_apply_to_an_open_pipe() {
         next(&mut replies).await;
         let mut read = async |id| {
             sender
-                .send(ask(id, Ask::Get(get("profiles", b"ada"))))
+                .send(ask(id, RequestBody::Get(get("profiles", b"ada"))))
                 .await
                 .unwrap();
             next(&mut replies).await.1
@@ -170,7 +170,7 @@ fn new_access_rules_apply_to_an_open_pipe() {
 async fn request_future_is_small_and_a_busy_pipe_yields_to_other_tasks() {
     use futures_util::{FutureExt as _, StreamExt as _, stream};
     let (node, shown) = (run(ALONE).await, anybody());
-    let read = || Ask::Get(get("profiles", b"ada"));
+    let read = || RequestBody::Get(get("profiles", b"ada"));
     let bytes = size_of_val(
         &node
             .edge
@@ -223,7 +223,7 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
     };
     assert!(hello.supports_cancel);
     let reader = || {
-        Ask::Changes(v1::ChangesRequest {
+        RequestBody::Changes(v1::ChangesRequest {
             keyspace: "profiles".to_owned(),
             wait_ms: 30_000,
             ..v1::ChangesRequest::default()
@@ -237,7 +237,7 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
         panic!("a reader did not wait");
     };
     assert_eq!((id, error.reason.as_str()), (most + 1, "OVERLOADED"));
-    let read = ask(most + 2, Ask::Get(get("profiles", b"ada")));
+    let read = ask(most + 2, RequestBody::Get(get("profiles", b"ada")));
     sender.send(read).await.unwrap();
     assert!(matches!(next(&mut replies).await, (_, Body::Get(_))));
 

@@ -475,8 +475,8 @@ async fn transactions_store_ciphertext_and_treat_erased_values_as_absent() {
         step: v1::EraseStep::Destroy.into(),
         ..Default::default()
     };
-    let asker = node.edge.identify(&anybody()).await;
-    node.edge.erase(&asker, erase, None).await.unwrap();
+    let principal = node.edge.identify(&anybody()).await;
+    node.edge.erase(&principal, erase, None).await.unwrap();
     let erased = async {
         while read(&node, "patients", "ada").await != "absent" {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -37,7 +37,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -147,13 +147,13 @@ impl Edge {
     /// Authorizes, audits and serves `Admin.ReadShard`.
     pub(crate) async fn serve_read_shard(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
-        let id = self.may_back_up(asker, "read_shard", &request.keyspace)?;
+        let id = self.may_back_up(principal, "read_shard", &request.keyspace)?;
         let about = format!("shard {}", request.shard);
         self.recorded(
-            asker,
+            principal,
             "read_shard",
             Some(id),
             about,
@@ -165,14 +165,14 @@ impl Edge {
     /// Authorizes, audits and serves `Admin.MergePage`.
     pub(crate) async fn serve_merge_page(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::MergePageRequest,
         within: Option<Duration>,
     ) -> Result<v1::MergePageReply, Failure> {
-        let id = self.may_back_up(asker, "merge_page", &request.keyspace)?;
+        let id = self.may_back_up(principal, "merge_page", &request.keyspace)?;
         let about = format!("{} bytes", request.page.len());
         self.recorded(
-            asker,
+            principal,
             "merge_page",
             Some(id),
             about,
@@ -194,14 +194,14 @@ impl Edge {
     /// keys lets the caller undo or cause erasures.
     pub(in crate::service) fn may_back_up(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         did: &'static str,
         keyspace: &str,
     ) -> Result<KeyspaceId, Failure> {
         let id = self.target(keyspace)?.id;
-        self.require(asker, did, Need::to(Verb::Backup).of(id, b""))?;
+        self.require(principal, did, Need::to(Verb::Backup).of(id, b""))?;
         if self.names().holds_keys(id) {
-            self.require(asker, did, Need::to(Verb::Erase).of(id, b""))?;
+            self.require(principal, did, Need::to(Verb::Erase).of(id, b""))?;
         }
         Ok(id)
     }
@@ -279,7 +279,7 @@ impl Edge {
     /// How far this replica of the shard may lag behind the others. Fails while the node refetches the shard after a data loss.
     async fn staleness_of(&self, shard: ShardId) -> Result<Option<Duration>, Failure> {
         let deadline = self.after(Duration::from_millis(DEADLINE_DEFAULT_MS));
-        let reply = self.ask(scan_first_row(shard, deadline));
+        let reply = self.execute(scan_first_row(shard, deadline));
         Ok(reply.await?.receipt.staleness)
     }
 
@@ -367,7 +367,7 @@ impl Edge {
             .count()
             .max(1);
         let further = (regions - majority(regions)) as u8;
-        self.ask(plain(merge, Level::Eventual, further, deadline))
+        self.execute(plain(merge, Level::Eventual, further, deadline))
             .await?;
         // If the keyspace accepts eventual writes and has one replica per region, the strong read below is not needed. With several
         // replicas, the merge may be acknowledged before every replica in a quorum has applied it.
@@ -377,7 +377,7 @@ impl Edge {
         // A later conditional write must see the merged row. But a proposer may skip the prepare phase with a ballot that it reserved
         // during its previous write, and would then miss the row. A strong read prevents this, because it makes a quorum accept, under a
         // new ballot, a value that includes the row.
-        let read = |row| self.ask(plain(Command::Get(row), Level::Strong, 0, deadline));
+        let read = |row| self.execute(plain(Command::Get(row), Level::Strong, 0, deadline));
         for absorbed in join_all(rows.into_iter().map(read)).await {
             match absorbed {
                 // The read has merged the row into the chosen value. It failed only because the counter's total overflows.

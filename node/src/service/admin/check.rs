@@ -43,21 +43,21 @@ impl Edge {
     /// Returns the health of the cluster and a report for each node.
     pub(crate) async fn check_reply(
         self: &Arc<Edge>,
-        asker: &Who,
+        caller: &Who,
     ) -> Result<v1::CheckReply, Failure> {
         let mut reports = self.peer_reports().await;
-        reports.push(self.report(asker.clone()).await?);
+        reports.push(self.report(caller.clone()).await?);
         Ok(evaluate(reports))
     }
 
     /// Returns this node's report.
-    pub(crate) async fn report(self: &Arc<Edge>, asker: Who) -> Result<v1::NodeReport, Failure> {
-        self.blocking(move |edge| edge.measure(&asker)).await
+    pub(crate) async fn report(self: &Arc<Edge>, caller: Who) -> Result<v1::NodeReport, Failure> {
+        self.blocking(move |edge| edge.measure(&caller)).await
     }
 
     /// Builds the report. Blocks if the disk hangs.
-    fn measure(&self, asker: &Who) -> v1::NodeReport {
-        let status = self.status_reply(asker);
+    fn measure(&self, caller: &Who) -> v1::NodeReport {
+        let status = self.status_reply(caller);
         let disk = DiskSpace::of(self.default_levels().dir()).ok();
         let disk = disk.filter(|it| it.total_bytes.is_some());
         v1::NodeReport {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hansa_proto::v1;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::maintenance::Compactions;
@@ -18,19 +18,19 @@ impl Edge {
 
     pub(crate) async fn compact(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::CompactRequest,
     ) -> Result<v1::CompactReply, Failure> {
         let compactions = self.admin.compactions.get();
         let compactions = compactions
             .ok_or_else(|| Failure::not_served("this node does not compact its store"))?;
         if request.start {
-            self.require(asker, "compact", Need::to(Verb::Operate))?;
+            self.require(principal, "compact", Need::to(Verb::Operate))?;
             let begin = async {
                 compactions.request();
                 Ok(())
             };
-            self.recorded(asker, "compact", None, String::new(), begin)
+            self.recorded(principal, "compact", None, String::new(), begin)
                 .await?;
         }
         let (running, last) = compactions.progress();

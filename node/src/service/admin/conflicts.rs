@@ -19,7 +19,7 @@ use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_consistency::version::{Stamp, Tag};
 use hansa_proto::v1;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::failure::Failure;
 use crate::limits::{PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
 use crate::service::Edge;
@@ -29,7 +29,7 @@ use crate::wire;
 
 /// A request for conflicts, with its names resolved to the IDs that the store uses.
 struct ConflictQuery {
-    asker: Asker,
+    principal: Principal,
     keyspace: Option<KeyspaceId>,
     since: Hlc,
     id: u64,
@@ -43,7 +43,7 @@ impl Edge {
     /// Returns a page of the conflicts that this node detected, limited to rows that the caller may read on this node.
     pub(crate) async fn conflicts(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::ConflictsRequest,
     ) -> Result<v1::ConflictsReply, Failure> {
         let names = self.names();
@@ -55,7 +55,7 @@ impl Edge {
             }
         };
         let wanted = ConflictQuery {
-            asker: asker.clone(),
+            principal: principal.clone(),
             keyspace,
             since: Hlc::from_ms(request.since_ms.min(u64::MAX >> 16)),
             id: request.id,
@@ -88,16 +88,16 @@ impl Edge {
             );
         }
         for conflict in left.iter_mut().filter(|it| it.projected) {
-            self.project_conflict(asker, conflict);
+            self.project_conflict(principal, conflict);
         }
         page.conflicts = left;
         Ok(page)
     }
 
     /// Limits the decrypted value of a conflict to the caller's fields. The original length would reveal the length of the hidden fields.
-    fn project_conflict(&self, asker: &Asker, conflict: &mut v1::Conflict) {
+    fn project_conflict(&self, principal: &Principal, conflict: &mut v1::Conflict) {
         if let Some(value) = conflict.value.take() {
-            let fields = self.shown_fields(asker, &conflict.keyspace, &conflict.key);
+            let fields = self.shown_fields(principal, &conflict.keyspace, &conflict.key);
             conflict.value = object::project(&value, &fields);
             conflict.withheld = conflict.value.is_none();
         }
@@ -163,7 +163,7 @@ impl Edge {
         let (row, id) = (&conflict.row, conflict.id());
         let keyspace = row.shard().keyspace;
         let whole = names.keyspace_names(keyspace)?.part_of;
-        let asked_for = wanted
+        let is_wanted = wanted
             .keyspace
             .is_none_or(|it| it == keyspace || Some(it) == whole)
             && conflict.found >= wanted.since
@@ -171,13 +171,13 @@ impl Edge {
         let shows = self.holds(row.shard()) && !conflict.loser.is_expired(wanted.now);
         let name = names.keyspace_name(keyspace);
         let is_dropped = names.keyspace(name).is_none();
-        if !(asked_for && shows) || is_dropped {
+        if !(is_wanted && shows) || is_dropped {
             return None;
         }
         let parts = row
             .parts()
-            .filter(|it| self.shows(&wanted.asker, name, &it.partition))?;
-        let fields = self.shown_fields(&wanted.asker, name, &parts.partition);
+            .filter(|it| self.shows(&wanted.principal, name, &it.partition))?;
+        let fields = self.shown_fields(&wanted.principal, name, &parts.partition);
         let field = row.field();
         if field.as_ref().is_some_and(|it| !fields.includes(&it.name)) {
             return None;

@@ -6,7 +6,7 @@ use hansa_consistency::key::{Field, NodeId, Row};
 use hansa_consistency::replica::PairProgress;
 use hansa_proto::v1;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::REPAIR_BEGINS_WITHIN;
@@ -16,33 +16,39 @@ impl Edge {
     /// Starts a repair if one is requested, and reports the progress.
     pub(crate) async fn repair(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::RepairRequest,
     ) -> Result<v1::RepairReply, Failure> {
         let start = v1::RepairStart::try_from(request.start)
             .map_err(|_| Failure::invalid("start", "the value is not a known repair mode"))?;
         if start != v1::RepairStart::Unspecified {
-            self.require(asker, "repair", Need::to(Verb::Operate))?;
+            self.require(principal, "repair", Need::to(Verb::Operate))?;
             let begin = async {
                 self.begin_repair(start == v1::RepairStart::Mend).await;
                 Ok(())
             };
-            self.recorded(asker, "repair", None, start.as_str_name().to_owned(), begin)
-                .await?;
+            self.recorded(
+                principal,
+                "repair",
+                None,
+                start.as_str_name().to_owned(),
+                begin,
+            )
+            .await?;
         }
         let mut reply = self.repair_reply();
         for pair in &mut reply.pairs {
-            pair.rows.retain(|it| self.shows_row(asker, it));
+            pair.rows.retain(|it| self.shows_row(principal, it));
         }
         Ok(reply)
     }
 
     /// Whether the caller may see a row's name. In a map, the element contains the field's name.
-    fn shows_row(&self, asker: &Asker, row: &v1::RepairRow) -> bool {
-        let fields = self.shown_fields(asker, &row.keyspace, &row.key);
+    fn shows_row(&self, principal: &Principal, row: &v1::RepairRow) -> bool {
+        let fields = self.shown_fields(principal, &row.keyspace, &row.key);
         let is_visible =
             |element: &[u8]| Field::decode(element).is_some_and(|it| fields.includes(&it.name));
-        self.shows(asker, &row.keyspace, &row.key)
+        self.shows(principal, &row.keyspace, &row.key)
             && (!fields.is_limited() || row.element.as_deref().is_none_or(is_visible))
     }
 

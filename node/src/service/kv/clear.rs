@@ -64,12 +64,12 @@ impl Edge {
         let Some(listing) = clear.listing() else {
             return Ok(());
         };
-        let listed = self.ask(listing).await?;
+        let listed = self.execute(listing).await?;
         let deletions = clear.plan(&listed);
         drop(listed);
         let mut sent = Vec::with_capacity(deletions.len());
         for deletion in &deletions {
-            sent.push(self.ask(deletion.request.clone()));
+            sent.push(self.execute(deletion.request.clone()));
         }
         let results = join_all(sent).await;
         for (deletion, result) in deletions.iter().zip(&results) {

@@ -17,7 +17,7 @@ use crate::settings::Names;
 /// One node's counters.
 #[derive(Debug)]
 pub(crate) struct HotKeys {
-    asked: AtomicU64,
+    requests: AtomicU64,
     windows: Mutex<Windows>,
 }
 
@@ -41,7 +41,7 @@ struct Counter {
 impl HotKeys {
     pub(crate) fn new(now: Instant) -> HotKeys {
         HotKeys {
-            asked: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
             windows: Mutex::new(Windows {
                 began: now,
                 now: Vec::new(),
@@ -53,7 +53,7 @@ impl HotKeys {
     /// Records a client's request. One request in [`HOT_KEYS_SAMPLE`] is sampled.
     pub(in crate::service) fn note(&self, command: &Command) {
         let sampled = self
-            .asked
+            .requests
             .fetch_add(1, Ordering::Relaxed)
             .is_multiple_of(HOT_KEYS_SAMPLE);
         if let Some(row) = command.row().filter(|_| sampled)

@@ -9,7 +9,7 @@ use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_proto::v1;
 
 use super::TransportTimeout;
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::OVERLAP_STEP;
@@ -29,7 +29,7 @@ struct Elements {
 impl Edge {
     pub(in crate::service) async fn overlap(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::OverlapRequest,
         within: TransportTimeout,
     ) -> Result<v1::OverlapReply, Failure> {
@@ -39,7 +39,7 @@ impl Edge {
         let mut least = request.at_least;
         let mut set = |key: &Bytes| {
             let part = parts::part_for(&names, whole, key)?;
-            least = least.max(asker.min_overlap(&names, Need::to(Verb::Overlap).of(part, key)));
+            least = least.max(principal.min_overlap(&names, Need::to(Verb::Overlap).of(part, key)));
             let first = v1::MembersRequest {
                 keyspace: names.keyspace_name(part).to_owned(),
                 key: key.clone(),

@@ -288,7 +288,7 @@ impl Edge {
             .as_ref()
             .unwrap_or(options)
             .request(Command::Scan(scan));
-        let mut reply = self.ask(request).await?;
+        let mut reply = self.execute(request).await?;
         let Answer::Page { rows, next } = &mut reply.answer else {
             return Err(Failure::internal(
                 "internal error: a scan returned an unexpected kind of reply",

@@ -58,7 +58,7 @@ impl ServedRead {
 enum WishState {
     /// The read has not started yet.
     Later,
-    Asked,
+    InFlight,
     /// The reply, and the time of its arrival.
     Answered(Box<Reply>, Duration),
     Missed(Failure),
@@ -88,7 +88,7 @@ impl Edge {
             // Box this large future, so that it does not enlarge the future of every request.
             return Box::pin(self.read_best(options, &voting, command)).await;
         }
-        let reply = self.ask(options.request(command)).await?;
+        let reply = self.execute(options.request(command)).await?;
         Ok(ServedRead {
             level: wire::reached(reply.level, options.max_staleness),
             reply,
@@ -102,19 +102,20 @@ impl Edge {
         regions: &[RegionId],
         command: Command,
     ) -> Result<ServedRead, Failure> {
-        let ask = |rank: usize| {
+        let start_read = |rank: usize| {
             let request = options.wished(rank).request(command.clone());
-            async move { (rank, self.ask(request).await) }
+            async move { (rank, self.execute(request).await) }
         };
         let nearest = quorum_time(&self.driver.status(), regions);
         let lane = |wish: &Wish| match too_far(wish, nearest) {
             Some(failure) => WishState::Missed(failure),
-            None if wish.races() => WishState::Asked,
+            None if wish.races() => WishState::InFlight,
             None => WishState::Later,
         };
         let mut lanes: Vec<WishState> = options.wishes.iter().map(lane).collect();
-        let races = |rank: &usize| matches!(lanes[*rank], WishState::Asked);
-        let mut asked: FuturesUnordered<_> = (0..lanes.len()).filter(races).map(&ask).collect();
+        let races = |rank: &usize| matches!(lanes[*rank], WishState::InFlight);
+        let mut in_flight: FuturesUnordered<_> =
+            (0..lanes.len()).filter(races).map(&start_read).collect();
         loop {
             let best = lanes
                 .iter()
@@ -126,10 +127,10 @@ impl Edge {
                 return self.granted(options, lanes, best);
             }
             if matches!(lanes[best], WishState::Later) {
-                lanes[best] = WishState::Asked;
-                asked.push(ask(best));
+                lanes[best] = WishState::InFlight;
+                in_flight.push(start_read(best));
             }
-            let Some((rank, outcome)) = asked.next().await else {
+            let Some((rank, outcome)) = in_flight.next().await else {
                 return Err(Failure::internal(
                     "internal error: no read was started for a consistency preference",
                 ));
@@ -164,7 +165,7 @@ impl Edge {
                         granted: Some(Granted { rank, missed }),
                     });
                 }
-                WishState::Later | WishState::Asked => break,
+                WishState::Later | WishState::InFlight => break,
             }
         }
         Err(Failure::internal(
@@ -179,7 +180,7 @@ fn no_preference_met(lanes: Vec<WishState>) -> Failure {
         .into_iter()
         .filter_map(|lane| match lane {
             WishState::Missed(failure) => Some(failure),
-            WishState::Later | WishState::Asked | WishState::Answered(..) => None,
+            WishState::Later | WishState::InFlight | WishState::Answered(..) => None,
         })
         .collect();
     let reasons: Vec<&str> = failures.iter().map(|failure| failure.reason).collect();

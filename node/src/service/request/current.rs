@@ -17,7 +17,7 @@ use hansa_consistency::register::fence::{fence_of, is_current};
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
@@ -42,7 +42,7 @@ impl Edge {
             field: request.field.clone(),
             ..v1::GetRequest::default()
         };
-        let body = Ask::CompareAndSet(request);
+        let body = RequestBody::CompareAndSet(request);
         let mut failure = match self.call_in(id, body, within, self.batch_capacity()).await {
             Err(failure) if failure.has_reason(Reason::ConditionFailed) => failure,
             other => return other,
@@ -76,7 +76,7 @@ impl Edge {
                 session_token: Bytes::copy_from_slice(&failure.session_token),
                 ..v1::RequestOptions::default()
             };
-            let body = Ask::Get(v1::GetRequest {
+            let body = RequestBody::Get(v1::GetRequest {
                 options: Some(options),
                 ..get.clone()
             });

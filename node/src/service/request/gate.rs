@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
-use crate::access::{Asker, Credentials, Denial};
+use crate::access::{Credentials, Denial, Principal};
 use crate::failure::Failure;
 use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
 use crate::service::Edge;
@@ -62,11 +62,11 @@ pub(crate) const JOIN: &str = "/hansa.v1.Cluster/Join";
 impl Edge {
     /// Identifies the caller from its credentials. If this node does not know the access rules yet but is likely to get them soon,
     /// because it has just started or can reach a quorum, the call waits briefly for them.
-    pub(crate) async fn identify(&self, shown: &Credentials) -> Asker {
-        let asker = self.access().identify(shown, self.driver.now());
+    pub(crate) async fn identify(&self, shown: &Credentials) -> Principal {
+        let principal = self.access().identify(shown, self.driver.now());
         let comes_soon =
             || self.started.elapsed() < MEET_WITHIN || self.driver.status().strong_available;
-        if asker.is_unknown()
+        if principal.is_unknown()
             && comes_soon()
             && Box::pin(timeout(ACCESS_AWAITED, self.access().learned()))
                 .await
@@ -74,7 +74,7 @@ impl Edge {
         {
             return self.access().identify(shown, self.driver.now());
         }
-        asker
+        principal
     }
 
     /// Whether there are access rules, as far as this node knows.
@@ -83,24 +83,32 @@ impl Edge {
     }
 
     /// Authorizes the call of [`CALLS`] with this name.
-    pub(crate) async fn admit(&self, shown: &Credentials, name: &str) -> Result<Asker, Failure> {
-        let asker = self.identify(shown).await;
+    pub(crate) async fn admit(
+        &self,
+        shown: &Credentials,
+        name: &str,
+    ) -> Result<Principal, Failure> {
+        let principal = self.identify(shown).await;
         let Some((_, name, verb)) = CALLS.iter().find(|(_, known, _)| *known == name) else {
-            self.require(&asker, "unknown", Need::to(Verb::Status))?;
+            self.require(&principal, "unknown", Need::to(Verb::Status))?;
             return Err(Failure::not_served(
                 "no such call; list the available calls with /openapi.json or gRPC server \
                  reflection",
             ));
         };
-        self.require(&asker, name, Need::to(*verb))?;
-        self.count(&asker, name, None, "admitted");
-        Ok(asker)
+        self.require(&principal, name, Need::to(*verb))?;
+        self.count(&principal, name, None, "admitted");
+        Ok(principal)
     }
 
     /// Checks that the caller has the permission, and that residency allows the access in this region and the caller's.
-    pub(in crate::service) fn permit(&self, asker: &Asker, need: Need<'_>) -> Result<(), Failure> {
+    pub(in crate::service) fn permit(
+        &self,
+        principal: &Principal,
+        need: Need<'_>,
+    ) -> Result<(), Failure> {
         let names = &self.names();
-        asker.check(names, need)?;
+        principal.check(names, need)?;
         let name = need.rows.map_or("", |(id, _)| names.keyspace_name(id));
         if need.touches_keys(names) {
             let why = format!(
@@ -109,7 +117,7 @@ impl Edge {
             );
             return Err(Denial::NotGranted(why).into());
         }
-        match need.barred_by(names, [self.region(), asker.region]) {
+        match need.barred_by(names, [self.region(), principal.region]) {
             Some(elsewhere) => Err(Failure::residency(
                 &format!("keyspace `{name}`"),
                 names.holder_names(elsewhere),
@@ -122,32 +130,40 @@ impl Edge {
     /// `Edge::serve`, which counts the outcomes of requests for data.
     pub(in crate::service) fn require(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         did: &'static str,
         need: Need<'_>,
     ) -> Result<(), Failure> {
         let keyspace = need.rows.map(|(id, _)| id);
-        self.permit(asker, need)
-            .inspect_err(|it| self.count(asker, did, keyspace, it.reason))
+        self.permit(principal, need)
+            .inspect_err(|it| self.count(principal, did, keyspace, it.reason))
     }
 
     /// Whether a report may show this key to the caller, which requires the permission to get the row.
-    pub(in crate::service) fn shows(&self, asker: &Asker, keyspace: &str, key: &[u8]) -> bool {
+    pub(in crate::service) fn shows(
+        &self,
+        principal: &Principal,
+        keyspace: &str,
+        key: &[u8],
+    ) -> bool {
         let names = self.names();
         let known = names.keyspace(keyspace);
-        known.is_some_and(|(id, ..)| self.permit(asker, Need::to(Verb::Get).of(id, key)).is_ok())
+        known.is_some_and(|(id, ..)| {
+            self.permit(principal, Need::to(Verb::Get).of(id, key))
+                .is_ok()
+        })
     }
 
     /// The fields of a row that a report may show to the caller, if [`Edge::shows`] allows the row's key.
     pub(in crate::service) fn shown_fields<'a>(
         &self,
-        asker: &'a Asker,
+        principal: &'a Principal,
         keyspace: &str,
         key: &[u8],
     ) -> Fields<'a> {
         let names = self.names();
         match names.keyspace(keyspace) {
-            Some((id, ..)) => asker.fields(&names, Need::to(Verb::Get).of(id, key)),
+            Some((id, ..)) => principal.fields(&names, Need::to(Verb::Get).of(id, key)),
             None => Fields::Only(BTreeSet::new()),
         }
     }

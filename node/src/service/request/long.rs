@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::needs::each_need;
 use super::projection::Projection;
@@ -20,11 +20,11 @@ impl Edge {
     async fn authorize_again(
         &self,
         call: &Call<'_>,
-        body: &Ask,
+        body: &RequestBody,
         consumer_prefix: &[u8],
         project: impl FnOnce(&Projection<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let asker = self.identify(call.context.shown).await;
+        let principal = self.identify(call.context.shown).await;
         let (names, prefix) = (self.names(), || consumer_prefix.to_vec());
         each_need(
             &names,
@@ -33,13 +33,13 @@ impl Edge {
             call.level,
             &[],
             prefix,
-            |need| self.permit(&asker, need),
+            |need| self.permit(&principal, need),
         )?;
-        if !Projection::is_needed(&asker, call.options) {
+        if !Projection::is_needed(&principal, call.options) {
             return Ok(());
         }
         project(&Projection::new(
-            &asker,
+            &principal,
             &names,
             call.keyspace,
             call.level,
@@ -52,11 +52,13 @@ impl Edge {
     pub(super) async fn call_long(
         self: &Arc<Edge>,
         call: &Call<'_>,
-        body: Ask,
+        body: RequestBody,
     ) -> Result<Reply, Failure> {
         let within = call.context.within;
         let mut reply = match body.clone() {
-            Ask::Overlap(it) => Reply::Overlap(self.overlap(call.asker, it, within).await?),
+            RequestBody::Overlap(it) => {
+                Reply::Overlap(self.overlap(call.principal, it, within).await?)
+            }
             request => {
                 self.call_in(call.keyspace, request, within, self.batch_capacity())
                     .await?
@@ -77,7 +79,7 @@ impl Edge {
         let deadline_ms = call.options.map_or(0, |it| it.deadline_ms);
         let budget = wire::budget(deadline_ms, call.context.within)?;
         let (began, deadline) = (Instant::now(), self.after(budget));
-        let body = Ask::Pull(request.clone());
+        let body = RequestBody::Pull(request.clone());
         loop {
             let (mut next, mut within, elapsed) =
                 (request.clone(), call.context.within, began.elapsed());

@@ -6,7 +6,7 @@ use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::consumers_request::Action;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::access::GrantLevel;
 use crate::access::grant::{Need, Verb};
@@ -22,13 +22,13 @@ use crate::settings::Names;
 pub(super) fn each_need(
     names: &Names,
     id: Option<KeyspaceId>,
-    body: &Ask,
+    body: &RequestBody,
     level: &str,
     wishes: &[v1::Wish],
     consumer_prefix: impl FnOnce() -> Vec<u8>,
     mut each: impl FnMut(Need<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    if let Ask::Transact(request) = body
+    if let RequestBody::Transact(request) = body
         && !request.items.is_empty()
     {
         return each_item_need(names, &request.items, each);
@@ -37,7 +37,7 @@ pub(super) fn each_need(
         // A batch get or an overlap can have keys in different parts (keyspaces for a key prefix), so route each key here. All other
         // requests have already been routed to their part.
         let part = |id| {
-            if matches!(body, Ask::BatchGet(_) | Ask::Overlap(_)) {
+            if matches!(body, RequestBody::BatchGet(_) | RequestBody::Overlap(_)) {
                 names.part_for(id, key)
             } else {
                 id
@@ -109,38 +109,38 @@ pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = O
 
 /// Calls `needs` with each permission that a request requires, and the partition key or key prefix that it applies to.
 fn each_verb<E>(
-    body: &Ask,
+    body: &RequestBody,
     consumer_prefix: impl FnOnce() -> Vec<u8>,
     mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     match body {
-        Ask::Get(it) => needs(Verb::Get, &it.key),
-        Ask::Put(it) => needs(Verb::Put, &it.key),
-        Ask::Delete(it) => needs(Verb::Delete, &it.key),
+        RequestBody::Get(it) => needs(Verb::Get, &it.key),
+        RequestBody::Put(it) => needs(Verb::Put, &it.key),
+        RequestBody::Delete(it) => needs(Verb::Delete, &it.key),
         // A clear also needs `scan`, because its reply reveals the number of rows, and its page token contains a row's key.
-        Ask::Clear(it) => {
+        RequestBody::Clear(it) => {
             needs(Verb::Delete, &it.key)?;
             needs(Verb::Scan, &it.key)
         }
-        Ask::Update(it) => needs(Verb::Update, &it.key),
-        Ask::Members(it) => needs(Verb::Scan, &it.key),
-        Ask::Scan(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
-        Ask::Scan(it) => needs(Verb::Scan, &it.key),
-        Ask::Changes(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
-        Ask::Changes(it) => needs(Verb::Scan, &it.key),
-        Ask::Pull(_) | Ask::Ack(_) => needs(Verb::Scan, &consumer_prefix()),
-        Ask::Consumers(it) => match &it.action {
+        RequestBody::Update(it) => needs(Verb::Update, &it.key),
+        RequestBody::Members(it) => needs(Verb::Scan, &it.key),
+        RequestBody::Scan(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
+        RequestBody::Scan(it) => needs(Verb::Scan, &it.key),
+        RequestBody::Changes(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
+        RequestBody::Changes(it) => needs(Verb::Scan, &it.key),
+        RequestBody::Pull(_) | RequestBody::Ack(_) => needs(Verb::Scan, &consumer_prefix()),
+        RequestBody::Consumers(it) => match &it.action {
             None => needs(Verb::Status, b""),
             // The handler also requires `operate` if the consumer does not exist yet.
             Some(Action::Create(spec)) => needs(Verb::Scan, &spec.key_prefix),
             Some(_) => needs(Verb::Operate, b""),
         },
-        Ask::Overlap(it) => {
+        RequestBody::Overlap(it) => {
             needs(Verb::Overlap, &it.key)?;
             needs(Verb::Overlap, &it.other_key)
         }
         // A compare-and-set also needs `get`, because a failed condition reveals the current value.
-        Ask::CompareAndSet(it) => {
+        RequestBody::CompareAndSet(it) => {
             needs(Verb::Get, &it.key)?;
             needs(
                 if it.value.is_some() {
@@ -151,7 +151,7 @@ fn each_verb<E>(
                 &it.key,
             )
         }
-        Ask::Atomic(it) => {
+        RequestBody::Atomic(it) => {
             if !it.conditions.is_empty() || it.expect_etag.is_some() || it.changes.is_empty() {
                 needs(Verb::Get, &it.key)?;
             }
@@ -160,12 +160,14 @@ fn each_verb<E>(
             done.try_for_each(|verb| needs(verb, &it.key))
         }
         // Only a transaction without items gets here.
-        Ask::Transact(_) => needs(Verb::Get, b""),
-        Ask::BatchGet(it) if it.keys.is_empty() => needs(Verb::Get, b""),
-        Ask::BatchGet(it) if DiskRules::of_process().broken(DiskMutant::FirstKeyChecked) => {
+        RequestBody::Transact(_) => needs(Verb::Get, b""),
+        RequestBody::BatchGet(it) if it.keys.is_empty() => needs(Verb::Get, b""),
+        RequestBody::BatchGet(it)
+            if DiskRules::of_process().broken(DiskMutant::FirstKeyChecked) =>
+        {
             needs(Verb::Get, &it.keys[0].key)
         }
-        Ask::BatchGet(it) => it
+        RequestBody::BatchGet(it) => it
             .keys
             .iter()
             .take(BATCH_KEYS_MAX)
@@ -199,7 +201,7 @@ mod tests {
 
     #[test]
     fn clear_needs_the_permissions_delete_and_scan() {
-        let clear = Ask::Clear(v1::ClearRequest {
+        let clear = RequestBody::Clear(v1::ClearRequest {
             key: "ada".into(),
             ..v1::ClearRequest::default()
         });
@@ -220,7 +222,7 @@ mod tests {
                 key: key.into(),
                 ..v1::BatchKey::default()
             });
-            let batch = Ask::BatchGet(v1::BatchGetRequest {
+            let batch = RequestBody::BatchGet(v1::BatchGetRequest {
                 keys: keys.into(),
                 ..v1::BatchGetRequest::default()
             });

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::failure::Failure;
 use crate::settings::Names;
@@ -66,29 +66,31 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
 }
 
 /// Replaces the keyspace in a request with the part that stores its key. Batch reads and overlaps route each key themselves.
-pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>, Failure> {
+pub(super) fn route(names: &Names, body: &mut RequestBody) -> Result<Option<PartCursor>, Failure> {
     let (keyspace, key) = match body {
-        Ask::Scan(it) if it.key.is_empty() => return route_scan(names, it),
-        Ask::Changes(it) if it.key.is_empty() => return route_changes(names, it).map(|()| None),
-        Ask::BatchGet(_) | Ask::Overlap(_) => return Ok(None),
+        RequestBody::Scan(it) if it.key.is_empty() => return route_scan(names, it),
+        RequestBody::Changes(it) if it.key.is_empty() => {
+            return route_changes(names, it).map(|()| None);
+        }
+        RequestBody::BatchGet(_) | RequestBody::Overlap(_) => return Ok(None),
         // These requests need no routing, because a consumer follows only the keyspace or part for which it was created.
-        Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) => return Ok(None),
-        Ask::Transact(request) => {
+        RequestBody::Pull(_) | RequestBody::Ack(_) | RequestBody::Consumers(_) => return Ok(None),
+        RequestBody::Transact(request) => {
             for (index, item) in request.items.iter_mut().enumerate() {
                 route_key(names, &mut item.keyspace, &item.key).map_err(|it| it.in_item(index))?;
             }
             return Ok(None);
         }
-        Ask::Changes(it) => (&mut it.keyspace, &it.key),
-        Ask::Get(it) => (&mut it.keyspace, &it.key),
-        Ask::Put(it) => (&mut it.keyspace, &it.key),
-        Ask::Delete(it) => (&mut it.keyspace, &it.key),
-        Ask::Clear(it) => (&mut it.keyspace, &it.key),
-        Ask::CompareAndSet(it) => (&mut it.keyspace, &it.key),
-        Ask::Update(it) => (&mut it.keyspace, &it.key),
-        Ask::Atomic(it) => (&mut it.keyspace, &it.key),
-        Ask::Scan(it) => (&mut it.keyspace, &it.key),
-        Ask::Members(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Changes(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Get(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Put(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Delete(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Clear(it) => (&mut it.keyspace, &it.key),
+        RequestBody::CompareAndSet(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Update(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Atomic(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Scan(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Members(it) => (&mut it.keyspace, &it.key),
     };
     route_key(names, keyspace, key).map(|()| None)
 }

@@ -31,12 +31,12 @@ use hansa_proto::v1::changes_request::From as Start;
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::field::Of;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::needs::levels;
 use crate::access::fields::{Fields, limit_problem};
 use crate::access::grant::{KeyPrefixes, Need, Verb, has_fields};
-use crate::access::{Asker, Denial, GrantLevel};
+use crate::access::{Denial, GrantLevel, Principal};
 use crate::failure::Failure;
 use crate::limits::BATCH_KEYS_MAX;
 use crate::service::Edge;
@@ -68,7 +68,7 @@ use project_content;
 
 /// The fields that one request may read and write.
 pub(in crate::service) struct Projection<'a> {
-    asker: &'a Asker,
+    principal: &'a Principal,
     names: &'a Names,
     /// `None` only for a request that manages consumers, or for a transaction with an unknown keyspace.
     keyspace: Option<KeyspaceId>,
@@ -124,20 +124,22 @@ pub(in crate::service) fn common_prefix<'k>(key: &'k [u8], key_prefix: &'k [u8])
 
 impl<'a> Projection<'a> {
     /// Whether a request is projected.
-    pub(super) fn is_needed(asker: &Asker, options: Option<&v1::RequestOptions>) -> bool {
-        asker.has_field_grants() || options.is_some_and(|it| !it.fields.is_empty())
+    pub(super) fn is_needed(principal: &Principal, options: Option<&v1::RequestOptions>) -> bool {
+        principal.has_field_grants() || options.is_some_and(|it| !it.fields.is_empty())
     }
 
     /// Validates `RequestOptions.fields`. `level` is the name of the requested level.
     pub(super) fn new(
-        asker: &'a Asker,
+        principal: &'a Principal,
         names: &'a Names,
         keyspace: Option<KeyspaceId>,
         level: &str,
         options: Option<&'a v1::RequestOptions>,
-        body: &Ask,
+        body: &RequestBody,
     ) -> Result<Projection<'a>, Failure> {
-        if keyspace.is_none() && !matches!(body, Ask::Consumers(_) | Ask::Transact(_)) {
+        if keyspace.is_none()
+            && !matches!(body, RequestBody::Consumers(_) | RequestBody::Transact(_))
+        {
             return Err(Failure::unknown_keyspace());
         }
         let listed = options.map_or(&[][..], |it| &it.fields);
@@ -150,11 +152,11 @@ impl<'a> Projection<'a> {
         let policy = keyspace.and_then(|id| names.topology().keyspace(id));
         let wishes = options.map_or(&[][..], |it| &it.wishes);
         Ok(Projection {
-            asker,
+            principal,
             names,
             keyspace,
             is_map: policy.is_some_and(|it| it.value_type == ValueType::Map),
-            spans_parts: matches!(body, Ask::BatchGet(_)),
+            spans_parts: matches!(body, RequestBody::BatchGet(_)),
             levels: levels(level, wishes).collect(),
             requested,
         })
@@ -168,13 +170,13 @@ impl<'a> Projection<'a> {
         if self.spans_parts {
             id = self.names.part_for(id, key);
         }
-        let (asker, mut granted) = (self.asker, Fields::All);
+        let (principal, mut granted) = (self.principal, Fields::All);
         for level in &self.levels {
             let need = Need {
                 level: *level,
                 ..Need::to(verb).of(id, key)
             };
-            granted = asker.fields(self.names, need).intersection(&granted);
+            granted = principal.fields(self.names, need).intersection(&granted);
         }
         granted
     }
@@ -185,7 +187,7 @@ impl<'a> Projection<'a> {
     }
 
     fn denied(&self, verb: Verb, consequence: &str) -> Failure {
-        let user = &self.asker.name;
+        let user = &self.principal.name;
         Failure::from(Denial::NotGranted(format!(
             "user `{user}` has the permission `{verb}` only for some fields, \
              {consequence}"
@@ -306,7 +308,7 @@ impl<'a> Projection<'a> {
     fn may_get(&self, key: &[u8], field: Option<&v1::Field>) -> bool {
         self.keyspace.is_some_and(|id| {
             let need = Need::to(Verb::Get).of(id, key);
-            includes(&self.asker.fields(self.names, need), field)
+            includes(&self.principal.fields(self.names, need), field)
         })
     }
 
@@ -319,11 +321,12 @@ impl<'a> Projection<'a> {
     }
 
     /// Projects the current value in the error of a failed condition, or removes a value that cannot be projected.
-    pub(super) fn project_failure(&self, body: &Ask, mut failure: Failure) -> Failure {
-        if let Ask::Transact(request) = body {
+    pub(super) fn project_failure(&self, body: &RequestBody, mut failure: Failure) -> Failure {
+        if let RequestBody::Transact(request) = body {
             self.project_failed_items(&request.items, &mut failure);
         }
-        let (Some(mut row), Ask::CompareAndSet(request)) = (failure.take_current(), body) else {
+        let (Some(mut row), RequestBody::CompareAndSet(request)) = (failure.take_current(), body)
+        else {
             return failure;
         };
         let fields = self.granted(Verb::Get, &request.key);
@@ -341,20 +344,21 @@ fn check_option(
     names: &Names,
     keyspace: Option<KeyspaceId>,
     listed: &[String],
-    body: &Ask,
+    body: &RequestBody,
 ) -> Result<(), Failure> {
     // An acknowledgment ignores the option, so that a worker can use the same options as for its pulls.
     let is_read = matches!(
         body,
-        Ask::Get(_)
-            | Ask::BatchGet(_)
-            | Ask::Scan(_)
-            | Ask::Members(_)
-            | Ask::Changes(_)
-            | Ask::Pull(_)
-            | Ask::Ack(_)
+        RequestBody::Get(_)
+            | RequestBody::BatchGet(_)
+            | RequestBody::Scan(_)
+            | RequestBody::Members(_)
+            | RequestBody::Changes(_)
+            | RequestBody::Pull(_)
+            | RequestBody::Ack(_)
     );
-    let reads_items = matches!(body, Ask::Transact(it) if it.items.iter().any(|item| item.read));
+    let reads_items =
+        matches!(body, RequestBody::Transact(it) if it.items.iter().any(|item| item.read));
     if !is_read && !reads_items {
         let message = "this option applies only to calls that return rows or changes; omit it";
         return Err(Failure::invalid(OPTION, message));
@@ -371,22 +375,26 @@ impl Edge {
     pub(super) fn check_fields(
         &self,
         projection: &Projection<'_>,
-        body: &mut Ask,
+        body: &mut RequestBody,
     ) -> Result<(), Failure> {
         match body {
-            Ask::Get(it) => projection.check_field(Verb::Get, &it.key, it.field.as_ref()),
-            Ask::BatchGet(batch) => {
+            RequestBody::Get(it) => projection.check_field(Verb::Get, &it.key, it.field.as_ref()),
+            RequestBody::BatchGet(batch) => {
                 let mut keys = batch.keys.iter().take(BATCH_KEYS_MAX);
                 keys.try_for_each(|it| {
                     projection.check_field(Verb::Get, &it.key, it.field.as_ref())
                 })
             }
-            Ask::Members(it) => projection.check_field(Verb::Scan, &it.key, it.field.as_ref()),
-            Ask::Put(it) => projection.check_put(&it.key, it.field.as_ref(), &it.value),
-            Ask::Delete(it) => projection.check_delete(&it.key, it.field.as_ref()),
-            Ask::Update(it) => projection.check_field(Verb::Update, &it.key, it.field.as_ref()),
-            Ask::Clear(it) if !projection.is_map => projection.check_delete(&it.key, None),
-            Ask::Clear(it) => {
+            RequestBody::Members(it) => {
+                projection.check_field(Verb::Scan, &it.key, it.field.as_ref())
+            }
+            RequestBody::Put(it) => projection.check_put(&it.key, it.field.as_ref(), &it.value),
+            RequestBody::Delete(it) => projection.check_delete(&it.key, it.field.as_ref()),
+            RequestBody::Update(it) => {
+                projection.check_field(Verb::Update, &it.key, it.field.as_ref())
+            }
+            RequestBody::Clear(it) if !projection.is_map => projection.check_delete(&it.key, None),
+            RequestBody::Clear(it) => {
                 for verb in [Verb::Delete, Verb::Scan] {
                     if projection.granted(verb, &it.key).is_limited() {
                         let consequence =
@@ -396,7 +404,7 @@ impl Edge {
                 }
                 Ok(())
             }
-            Ask::CompareAndSet(it) => {
+            RequestBody::CompareAndSet(it) => {
                 let field = it.field.as_ref();
                 projection.check_field(Verb::Get, &it.key, field)?;
                 if matches!(it.expect, Some(Expect::ExpectValue(_))) {
@@ -408,7 +416,7 @@ impl Edge {
                 }
             }
             // An atomic write cannot name a field, so the handler rejects it in a map.
-            Ask::Atomic(it) => {
+            RequestBody::Atomic(it) => {
                 if !it.conditions.is_empty() {
                     projection.check_value_condition(&it.key)?;
                 }
@@ -421,17 +429,19 @@ impl Edge {
                 }
                 Ok(())
             }
-            Ask::Transact(it) => projection.check_items(&it.items),
-            Ask::Changes(it) => match &mut it.from {
+            RequestBody::Transact(it) => projection.check_items(&it.items),
+            RequestBody::Changes(it) => match &mut it.from {
                 Some(Start::Cursor(cursor)) => {
                     self.project_cursor(projection, &it.keyspace, cursor)
                 }
                 _ => Ok(()),
             },
             // These calls name no field. An overlap works only in keyspaces of type set, which have no fields.
-            Ask::Scan(_) | Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
-                Ok(())
-            }
+            RequestBody::Scan(_)
+            | RequestBody::Pull(_)
+            | RequestBody::Ack(_)
+            | RequestBody::Consumers(_)
+            | RequestBody::Overlap(_) => Ok(()),
         }
     }
 
@@ -439,11 +449,11 @@ impl Edge {
     pub(super) fn project(
         &self,
         projection: &Projection<'_>,
-        body: &Ask,
+        body: &RequestBody,
         reply: &mut Reply,
     ) -> Result<(), Failure> {
         match (body, reply) {
-            (Ask::Get(get), Reply::Get(row)) => {
+            (RequestBody::Get(get), Reply::Get(row)) => {
                 let fields = projection.returned(Verb::Get, &get.key);
                 let is_projected = project_content!(projection, get_reply, row, fields);
                 if !is_projected {
@@ -451,7 +461,7 @@ impl Edge {
                 }
                 Reported::of(&fields).write_to(&mut row.header);
             }
-            (Ask::BatchGet(get), Reply::BatchGet(batch)) => {
+            (RequestBody::BatchGet(get), Reply::BatchGet(batch)) => {
                 let mut reported = Reported::default();
                 for (index, (key, row)) in get.keys.iter().zip(&mut batch.rows).enumerate() {
                     let fields = projection.returned(Verb::Get, &key.key);
@@ -466,11 +476,11 @@ impl Edge {
                 }
                 reported.write_to(&mut batch.header);
             }
-            (Ask::Transact(request), Reply::Transact(reply)) => {
+            (RequestBody::Transact(request), Reply::Transact(reply)) => {
                 projection.project_items(&request.items, reply)
             }
             // The scan has already omitted the hidden fields of maps, because they must not affect its count, limit and page token.
-            (Ask::Scan(scan), Reply::Scan(page)) => {
+            (RequestBody::Scan(scan), Reply::Scan(page)) => {
                 let prefix = common_prefix(&scan.key, &scan.key_prefix);
                 let mut reported = Reported::of(&projection.returned(Verb::Scan, prefix));
                 page.rows.retain_mut(|row| {
@@ -481,11 +491,11 @@ impl Edge {
                 });
                 reported.write_to(&mut page.header);
             }
-            (Ask::Members(members), Reply::Members(page)) => {
+            (RequestBody::Members(members), Reply::Members(page)) => {
                 let fields = projection.returned(Verb::Scan, &members.key);
                 Reported::of(&fields).write_to(&mut page.header);
             }
-            (Ask::Changes(stream), Reply::Changes(page)) => {
+            (RequestBody::Changes(stream), Reply::Changes(page)) => {
                 let prefix = common_prefix(&stream.key, &stream.key_prefix);
                 let mut reported = Reported::of(&projection.returned(Verb::Scan, prefix));
                 page.changes
@@ -494,23 +504,23 @@ impl Edge {
                 reported.write_to(&mut page.header);
             }
             // The etag of a counter or a set element is a digest of its state, from which the caller could guess the total.
-            (Ask::Update(update), Reply::Update(written)) => {
+            (RequestBody::Update(update), Reply::Update(written)) => {
                 if !projection.may_get(&update.key, update.field.as_ref()) {
                     (written.total, written.etag) = (None, Bytes::new());
                 }
             }
-            (Ask::Delete(delete), Reply::Delete(written)) => {
+            (RequestBody::Delete(delete), Reply::Delete(written)) => {
                 if !projection.may_get(&delete.key, delete.field.as_ref()) {
                     written.etag = Bytes::new();
                 }
             }
-            (Ask::Put(_), Reply::Put(_))
-            | (Ask::Clear(_), Reply::Clear(_))
-            | (Ask::CompareAndSet(_), Reply::CompareAndSet(_))
-            | (Ask::Atomic(_), Reply::Atomic(_))
-            | (Ask::Ack(_), Reply::Ack(_))
-            | (Ask::Consumers(_), Reply::Consumers(_))
-            | (Ask::Overlap(_), Reply::Overlap(_)) => {}
+            (RequestBody::Put(_), Reply::Put(_))
+            | (RequestBody::Clear(_), Reply::Clear(_))
+            | (RequestBody::CompareAndSet(_), Reply::CompareAndSet(_))
+            | (RequestBody::Atomic(_), Reply::Atomic(_))
+            | (RequestBody::Ack(_), Reply::Ack(_))
+            | (RequestBody::Consumers(_), Reply::Consumers(_))
+            | (RequestBody::Overlap(_), Reply::Overlap(_)) => {}
             _ => {
                 return Err(Failure::internal(
                     "internal error: this kind of reply cannot be limited to some fields",
@@ -589,7 +599,7 @@ impl Edge {
         };
         let can_read = [Verb::Get, Verb::Scan].into_iter().any(|verb| {
             let need = Need::to(verb).of(id, pull.consumer.as_bytes());
-            let fields = projection.asker.fields(projection.names, need);
+            let fields = projection.principal.fields(projection.names, need);
             fields.includes(DEAD_LETTER_CHANGE)
         });
         if !can_read {

@@ -15,7 +15,7 @@ use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::request::Level;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::timeout;
 
 use super::needs::{each_need, levels};
@@ -23,7 +23,7 @@ use super::projection::Projection;
 use super::slow::FinishedRequest;
 use super::{parts, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
-use crate::access::{Asker, Credentials};
+use crate::access::{Credentials, Principal};
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
 use crate::metrics::WAITS;
@@ -65,7 +65,7 @@ impl<'a> RequestContext<'a> {
 
 /// The caller and the resolved options of a request.
 pub(super) struct Call<'a> {
-    pub(super) asker: &'a Asker,
+    pub(super) principal: &'a Principal,
     /// The topology with which the request was routed and authorized.
     names: &'a Names,
     /// `None` if the request does not name an existing keyspace.
@@ -84,7 +84,7 @@ impl Call<'_> {
             rows: self.keyspace.map(|id| (id, &b""[..])),
             level: levels(self.level, &[]).next().flatten(),
         };
-        self.asker.key_prefixes(names, need)
+        self.principal.key_prefixes(names, need)
     }
 }
 
@@ -92,19 +92,22 @@ impl Edge {
     /// Serves a request.
     pub(crate) async fn serve(
         self: &Arc<Edge>,
-        mut body: Ask,
-        asked: RequestContext<'_>,
+        mut body: RequestBody,
+        request_context: RequestContext<'_>,
     ) -> Result<Reply, Failure> {
         changes::allow_for_waiting(&mut body);
         let options = repeated::options(&mut body).clone();
-        let asker = self.identify(asked.shown).await;
+        let principal = self.identify(request_context.shown).await;
         let names = self.names();
         let stretch = parts::route(&names, &mut body);
         let (command, keyspace) = about(&body);
         let id = names.keyspace(keyspace).map(|(id, ..)| id);
         let default = id.map(|id| match &body {
-            Ask::BatchGet(batch) => self.default_of_batch(id, batch),
-            Ask::Put(_) | Ask::Delete(_) | Ask::Clear(_) | Ask::Atomic(_)
+            RequestBody::BatchGet(batch) => self.default_of_batch(id, batch),
+            RequestBody::Put(_)
+            | RequestBody::Delete(_)
+            | RequestBody::Clear(_)
+            | RequestBody::Atomic(_)
                 if let Ok(target) = self.target(keyspace) =>
             {
                 target.write_level()
@@ -112,14 +115,14 @@ impl Edge {
             _ => self.default_levels().of(id),
         });
         let level = level_name(command, default, options.as_ref());
-        let mut within = asked.within;
+        let mut within = request_context.within;
         let call = Call {
-            asker: &asker,
+            principal: &principal,
             names: &names,
             keyspace: id,
             level,
             options: options.as_ref(),
-            context: &asked,
+            context: &request_context,
         };
         let further = further_keyspaces(&names, id, &body);
         let served = async {
@@ -127,19 +130,19 @@ impl Edge {
             // The consumer is not known yet, so any keys that the caller may scan are enough. The handler checks the consumer's prefix.
             let consumer_prefix = || call.scannable(&names).first().unwrap_or_default().to_vec();
             each_need(&names, id, &body, level, wishes, consumer_prefix, |need| {
-                self.permit(&asker, need)
+                self.permit(&principal, need)
             })?;
-            asker.spend(self.driver.monotonic())?;
-            if asked.batch_capacity.is_none() {
+            principal.spend(self.driver.monotonic())?;
+            if request_context.batch_capacity.is_none() {
                 self.assign_first_node(repeated::options(&mut body), level == "strong")?;
             }
             let known = known_etag(&body, options.as_ref())?;
-            let (stretch, hides_total) = (stretch?, self.hides_total(&asker, id, &body));
+            let (stretch, hides_total) = (stretch?, self.hides_total(&principal, id, &body));
             if level == "strong" {
                 self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
                     .await;
             }
-            let mut reply = match Projection::is_needed(&asker, call.options) {
+            let mut reply = match Projection::is_needed(&principal, call.options) {
                 true => Box::pin(self.call_projected(&call, body, within)).await?,
                 false => self.dispatch(&call, body, within, None).await?,
             };
@@ -158,16 +161,16 @@ impl Edge {
             id,
             level,
             options.as_ref(),
-            asked.traceparent,
+            request_context.traceparent,
             served,
         );
         let ending = OutcomeGuard::of(|outcome| {
-            self.count(&asker, command, id, outcome);
+            self.count(&principal, command, id, outcome);
             for keyspace in &further {
-                self.count(&asker, command, Some(*keyspace), outcome);
+                self.count(&principal, command, Some(*keyspace), outcome);
             }
         });
-        let mut result = asker.caller.asks(counted).await;
+        let mut result = principal.caller.scope(counted).await;
         if let Err(failure) = &mut result {
             self.explain_stuck_locks(failure, id.iter().chain(&further));
         }
@@ -176,11 +179,16 @@ impl Edge {
     }
 
     /// Whether the reply to an update must omit the total, because the caller may not read the row.
-    fn hides_total(&self, asker: &Asker, id: Option<KeyspaceId>, body: &Ask) -> bool {
-        let (Ask::Update(update), Some(id)) = (body, id) else {
+    fn hides_total(
+        &self,
+        principal: &Principal,
+        id: Option<KeyspaceId>,
+        body: &RequestBody,
+    ) -> bool {
+        let (RequestBody::Update(update), Some(id)) = (body, id) else {
             return false;
         };
-        self.permit(asker, Need::to(Verb::Get).of(id, &update.key))
+        self.permit(principal, Need::to(Verb::Get).of(id, &update.key))
             .is_err()
     }
 
@@ -188,11 +196,11 @@ impl Edge {
     async fn call_projected(
         self: &Arc<Edge>,
         call: &Call<'_>,
-        mut body: Ask,
+        mut body: RequestBody,
         within: TransportTimeout,
     ) -> Result<Reply, Failure> {
         let projection = Projection::new(
-            call.asker,
+            call.principal,
             call.names,
             call.keyspace,
             call.level,
@@ -205,7 +213,10 @@ impl Edge {
             .await;
         let mut reply = served.map_err(|failure| projection.project_failure(&body, failure))?;
         // The replies of long calls are already projected, with the caller's latest grants (`long.rs`).
-        if !matches!(body, Ask::Changes(_) | Ask::Overlap(_) | Ask::Pull(_)) {
+        if !matches!(
+            body,
+            RequestBody::Changes(_) | RequestBody::Overlap(_) | RequestBody::Pull(_)
+        ) {
             self.project(&projection, &body, &mut reply)?;
         }
         Ok(reply)
@@ -217,29 +228,29 @@ impl Edge {
     fn dispatch<'a>(
         self: &'a Arc<Edge>,
         call: &'a Call<'_>,
-        body: Ask,
+        body: RequestBody,
         within: TransportTimeout,
         projection: Option<&'a Projection<'_>>,
     ) -> impl Future<Output = Result<Reply, Failure>> {
         Either::Left(match body {
-            Ask::Changes(_) | Ask::Overlap(_) => self.call_long(call, body).boxed(),
-            Ask::Pull(request) => self.pull_visible(call, request).boxed(),
-            Ask::Ack(request) => {
+            RequestBody::Changes(_) | RequestBody::Overlap(_) => self.call_long(call, body).boxed(),
+            RequestBody::Pull(request) => self.pull_visible(call, request).boxed(),
+            RequestBody::Ack(request) => {
                 let reply = self.ack(request, &call.scannable(&self.names()));
                 ready(reply.map(Reply::Ack)).boxed()
             }
-            Ask::Consumers(request) => {
-                let reply = self.consumers(call.asker, request, within);
+            RequestBody::Consumers(request) => {
+                let reply = self.consumers(call.principal, request, within);
                 reply.map_ok(Reply::Consumers).boxed()
             }
-            Ask::CompareAndSet(request) => self
+            RequestBody::CompareAndSet(request) => self
                 .compare_and_set_or_read(call.keyspace, request, within)
                 .boxed(),
-            Ask::Transact(request) => {
+            RequestBody::Transact(request) => {
                 let reply = self.transact(call.names, request, projection, within);
                 reply.map_ok(Reply::Transact).boxed()
             }
-            Ask::Scan(request) if let Some(projection) = projection => {
+            RequestBody::Scan(request) if let Some(projection) = projection => {
                 let page = self.scan_projected(request, projection, within);
                 page.map_ok(Reply::Scan).boxed()
             }
@@ -254,7 +265,7 @@ impl Edge {
     pub(super) async fn call_in(
         &self,
         id: Option<KeyspaceId>,
-        body: Ask,
+        body: RequestBody,
         within: TransportTimeout,
         room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
@@ -270,7 +281,7 @@ impl Edge {
     async fn call_encrypted(
         &self,
         id: KeyspaceId,
-        mut body: Ask,
+        mut body: RequestBody,
         mut within: TransportTimeout,
         room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
@@ -285,27 +296,37 @@ impl Edge {
 
     async fn call(
         &self,
-        body: Ask,
+        body: RequestBody,
         within: TransportTimeout,
         room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
         Ok(match body {
-            Ask::Get(request) => Reply::Get(self.get(request, within).await?),
-            Ask::Put(request) => Reply::Put(self.put(request, within).await?),
-            Ask::Delete(request) => Reply::Delete(self.delete(request, within).await?),
-            Ask::Clear(request) => Reply::Clear(Box::pin(self.clear(request, within)).await?),
-            Ask::CompareAndSet(request) => {
+            RequestBody::Get(request) => Reply::Get(self.get(request, within).await?),
+            RequestBody::Put(request) => Reply::Put(self.put(request, within).await?),
+            RequestBody::Delete(request) => Reply::Delete(self.delete(request, within).await?),
+            RequestBody::Clear(request) => {
+                Reply::Clear(Box::pin(self.clear(request, within)).await?)
+            }
+            RequestBody::CompareAndSet(request) => {
                 Reply::CompareAndSet(self.compare_and_set(request, within).await?)
             }
-            Ask::Update(request) => Reply::Update(self.update(request, within).await?),
-            Ask::Atomic(request) => Reply::Atomic(self.atomic(request, within).await?),
-            Ask::Scan(request) => Reply::Scan(Box::pin(self.scan(request, within)).await?),
-            Ask::BatchGet(request) => {
+            RequestBody::Update(request) => Reply::Update(self.update(request, within).await?),
+            RequestBody::Atomic(request) => Reply::Atomic(self.atomic(request, within).await?),
+            RequestBody::Scan(request) => Reply::Scan(Box::pin(self.scan(request, within)).await?),
+            RequestBody::BatchGet(request) => {
                 Reply::BatchGet(Box::pin(self.batch_get(request, within, room)).await?)
             }
-            Ask::Members(request) => Reply::Members(Box::pin(self.members(request, within)).await?),
-            Ask::Changes(request) => Reply::Changes(Box::pin(self.changes(request, within)).await?),
-            Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) | Ask::Overlap(_) | Ask::Transact(_) => {
+            RequestBody::Members(request) => {
+                Reply::Members(Box::pin(self.members(request, within)).await?)
+            }
+            RequestBody::Changes(request) => {
+                Reply::Changes(Box::pin(self.changes(request, within)).await?)
+            }
+            RequestBody::Pull(_)
+            | RequestBody::Ack(_)
+            | RequestBody::Consumers(_)
+            | RequestBody::Overlap(_)
+            | RequestBody::Transact(_) => {
                 return Err(Failure::internal(
                     "internal error: the request was dispatched without the caller's identity",
                 ));
@@ -414,13 +435,13 @@ impl Edge {
 
 /// The etag of the version that the caller of a get already has.
 fn known_etag<'a>(
-    body: &Ask,
+    body: &RequestBody,
     options: Option<&'a v1::RequestOptions>,
 ) -> Result<Option<&'a Bytes>, Failure> {
     let etag = options
         .map(|it| &it.unless_etag)
         .filter(|it| !it.is_empty());
-    if etag.is_some() && !matches!(body, Ask::Get(_)) {
+    if etag.is_some() && !matches!(body, RequestBody::Get(_)) {
         let message =
             "this option applies only to a get; use compare-and-set for a conditional write";
         return Err(Failure::invalid("options.unless_etag", message));
@@ -471,8 +492,8 @@ fn level_name(
     default: Option<Level>,
     options: Option<&v1::RequestOptions>,
 ) -> &'static str {
-    let asked = options.map_or(Ok(v1::Level::Unspecified), |o| v1::Level::try_from(o.level));
-    match asked {
+    let requested = options.map_or(Ok(v1::Level::Unspecified), |o| v1::Level::try_from(o.level));
+    match requested {
         Ok(v1::Level::Unspecified) if matches!(command, "compare_and_set" | "transact") => "strong",
         Ok(v1::Level::Unspecified) if STREAMS.contains(&command) => "eventual",
         Ok(v1::Level::Unspecified)
@@ -499,33 +520,37 @@ fn word(level: v1::Level) -> &'static str {
 }
 
 /// The command and keyspace that label a request in the metrics.
-fn about(body: &Ask) -> (&'static str, &str) {
+fn about(body: &RequestBody) -> (&'static str, &str) {
     match body {
-        Ask::Get(r) => ("get", &r.keyspace),
-        Ask::Put(r) => ("put", &r.keyspace),
-        Ask::Delete(r) => ("delete", &r.keyspace),
-        Ask::Clear(r) => ("clear", &r.keyspace),
-        Ask::CompareAndSet(r) => ("compare_and_set", &r.keyspace),
-        Ask::Update(r) => ("update", &r.keyspace),
-        Ask::Atomic(r) => ("atomic", &r.keyspace),
-        Ask::Transact(r) => ("transact", r.items.first().map_or("", |it| &it.keyspace)),
-        Ask::Scan(r) => ("scan", &r.keyspace),
-        Ask::BatchGet(r) => ("batch_get", &r.keyspace),
-        Ask::Members(r) => ("members", &r.keyspace),
-        Ask::Changes(r) => ("changes", &r.keyspace),
-        Ask::Pull(r) => ("pull", &r.keyspace),
-        Ask::Ack(r) => ("ack", &r.keyspace),
-        Ask::Consumers(r) => match &r.action {
+        RequestBody::Get(r) => ("get", &r.keyspace),
+        RequestBody::Put(r) => ("put", &r.keyspace),
+        RequestBody::Delete(r) => ("delete", &r.keyspace),
+        RequestBody::Clear(r) => ("clear", &r.keyspace),
+        RequestBody::CompareAndSet(r) => ("compare_and_set", &r.keyspace),
+        RequestBody::Update(r) => ("update", &r.keyspace),
+        RequestBody::Atomic(r) => ("atomic", &r.keyspace),
+        RequestBody::Transact(r) => ("transact", r.items.first().map_or("", |it| &it.keyspace)),
+        RequestBody::Scan(r) => ("scan", &r.keyspace),
+        RequestBody::BatchGet(r) => ("batch_get", &r.keyspace),
+        RequestBody::Members(r) => ("members", &r.keyspace),
+        RequestBody::Changes(r) => ("changes", &r.keyspace),
+        RequestBody::Pull(r) => ("pull", &r.keyspace),
+        RequestBody::Ack(r) => ("ack", &r.keyspace),
+        RequestBody::Consumers(r) => match &r.action {
             Some(v1::consumers_request::Action::Create(it)) => ("consumers", &it.keyspace),
             _ => ("consumers", ""),
         },
-        Ask::Overlap(r) => ("overlap", &r.keyspace),
+        RequestBody::Overlap(r) => ("overlap", &r.keyspace),
     }
 }
 
 /// The keyspaces of a transaction other than `first`. The audit log counts the request in each of them.
-fn further_keyspaces(names: &Names, first: Option<KeyspaceId>, body: &Ask) -> BTreeSet<KeyspaceId> {
-    let Ask::Transact(request) = body else {
+fn further_keyspaces(
+    names: &Names,
+    first: Option<KeyspaceId>,
+    body: &RequestBody,
+) -> BTreeSet<KeyspaceId> {
+    let RequestBody::Transact(request) = body else {
         return BTreeSet::new();
     };
     let known = request

@@ -10,7 +10,7 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::time::sleep;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::audit::{Call, Event, Head, timestamp};
 use crate::cipher::{fingerprint, sha256};
 use crate::failure::Failure;
@@ -52,15 +52,15 @@ impl<F: Fn(&'static str)> Drop for OutcomeGuard<F> {
 }
 
 fn call(
-    asker: &Asker,
+    principal: &Principal,
     did: &'static str,
     keyspace: Option<KeyspaceId>,
     outcome: &'static str,
 ) -> Call {
     Call {
-        who: Arc::clone(&asker.name),
-        purpose: asker.purpose.clone(),
-        from: asker.region,
+        who: Arc::clone(&principal.name),
+        purpose: principal.purpose.clone(),
+        from: principal.region,
         did,
         keyspace,
         outcome,
@@ -71,13 +71,13 @@ impl Edge {
     /// Counts a call for the audit log.
     pub(crate) fn count(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         did: &'static str,
         keyspace: Option<KeyspaceId>,
         outcome: &'static str,
     ) {
         if let Some(audit) = &self.security.audit {
-            audit.count(call(asker, did, keyspace, outcome));
+            audit.count(call(principal, did, keyspace, outcome));
         }
     }
 
@@ -85,7 +85,7 @@ impl Edge {
     /// midway or the caller disconnects. `about` must not contain text that a client chose.
     pub(in crate::service) async fn recorded<T>(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         did: &'static str,
         keyspace: Option<KeyspaceId>,
         about: String,
@@ -97,7 +97,7 @@ impl Edge {
         let line = |outcome| {
             vec![Event {
                 about: Some(about.clone()),
-                ..audit.event(&call(asker, did, keyspace, outcome))
+                ..audit.event(&call(principal, did, keyspace, outcome))
             }]
         };
         let begun = self.write_audit(line("begun")).await;
@@ -231,15 +231,15 @@ impl Edge {
 
     pub(crate) async fn audit_page(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::AuditRequest,
     ) -> Result<v1::AuditReply, Failure> {
-        if asker.region != self.region() {
+        if principal.region != self.region() {
             let refused = Failure::residency(
                 "this node's audit log",
                 vec![self.names().region_name(self.region()).to_owned()],
             );
-            self.count(asker, "audit", None, refused.reason);
+            self.count(principal, "audit", None, refused.reason);
             return Err(refused);
         }
         if request.file == 0 {
@@ -320,7 +320,7 @@ mod tests {
                 *node,
                 Arc::clone(metrics),
             ));
-            let (asker, mut is_done) = (
+            let (principal, mut is_done) = (
                 edge.security.access.identify(&anybody(), driver.now()),
                 false,
             );
@@ -329,7 +329,7 @@ mod tests {
                 Ok(())
             };
             let refused = edge
-                .recorded(&asker, "drain", None, String::new(), work)
+                .recorded(&principal, "drain", None, String::new(), work)
                 .await
                 .unwrap_err();
             refused.applied == Applied::No && !is_done

@@ -111,7 +111,7 @@ impl Edge {
             if next.version() != stored {
                 let write = Command::CompareAndSet(row::<D>()?, expect, Some(next.encode()));
                 match self
-                    .ask(plain(write, Level::Strong, 0, self.after(within)))
+                    .execute(plain(write, Level::Strong, 0, self.after(within)))
                     .await
                 {
                     // Another request changed the document concurrently.
@@ -136,7 +136,7 @@ impl Edge {
         within: Duration,
     ) -> Result<(D, Expect), Failure> {
         let read = plain(Command::Get(row::<D>()?), level, 0, self.after(within));
-        match self.ask(read).await?.answer {
+        match self.execute(read).await?.answer {
             Answer::Read {
                 found: Found::Value(value),
                 etag,

@@ -19,7 +19,7 @@ use hansa_consistency::request::{Found, Level};
 use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -33,12 +33,12 @@ use crate::wire;
 pub(crate) type SubjectRow<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
 
 /// The subject of a write, and all values in it with their sort keys. A transaction uses [`RowCipher`] instead.
-fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
+fn values(body: &mut RequestBody) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
     use v1::atomic_change::Change;
     use v1::{atomic_condition, compare_and_set_request};
     match body {
-        Ask::Put(it) => Some((&it.key, vec![(&it.sort, &mut it.value)])),
-        Ask::CompareAndSet(it) => {
+        RequestBody::Put(it) => Some((&it.key, vec![(&it.sort, &mut it.value)])),
+        RequestBody::CompareAndSet(it) => {
             let expected = match &mut it.expect {
                 Some(compare_and_set_request::Expect::ExpectValue(value)) => Some(value),
                 _ => None,
@@ -46,7 +46,7 @@ fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
             let both = it.value.iter_mut().chain(expected);
             Some((&it.key, both.map(|value| (&it.sort, value)).collect()))
         }
-        Ask::Atomic(it) => {
+        RequestBody::Atomic(it) => {
             let written = it.changes.iter_mut().filter_map(|it| match &mut it.change {
                 Some(Change::Put(value)) => Some((&it.sort, value)),
                 _ => None,
@@ -60,19 +60,19 @@ fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
                 });
             Some((&it.key, written.chain(expected).collect()))
         }
-        Ask::Get(_)
-        | Ask::Delete(_)
-        | Ask::Clear(_)
-        | Ask::Transact(_)
-        | Ask::Update(_)
-        | Ask::Scan(_)
-        | Ask::BatchGet(_)
-        | Ask::Changes(_)
-        | Ask::Pull(_)
-        | Ask::Ack(_)
-        | Ask::Consumers(_)
-        | Ask::Overlap(_)
-        | Ask::Members(_) => None,
+        RequestBody::Get(_)
+        | RequestBody::Delete(_)
+        | RequestBody::Clear(_)
+        | RequestBody::Transact(_)
+        | RequestBody::Update(_)
+        | RequestBody::Scan(_)
+        | RequestBody::BatchGet(_)
+        | RequestBody::Changes(_)
+        | RequestBody::Pull(_)
+        | RequestBody::Ack(_)
+        | RequestBody::Consumers(_)
+        | RequestBody::Overlap(_)
+        | RequestBody::Members(_) => None,
     }
 }
 
@@ -218,7 +218,7 @@ impl Edge {
     pub(in crate::service) async fn encrypt_request(
         &self,
         id: KeyspaceId,
-        body: &mut Ask,
+        body: &mut RequestBody,
         deadline: Duration,
     ) -> Result<(), Failure> {
         let written = values(body).filter(|(_, values)| !values.is_empty());
@@ -242,31 +242,22 @@ impl Edge {
     pub(in crate::service) async fn decrypt_reply(
         &self,
         id: KeyspaceId,
-        asked: &Ask,
+        request: &RequestBody,
         reply: &mut Reply,
         deadline: Duration,
     ) -> Result<(), Failure> {
-        match (asked, reply) {
-            (Ask::Get(it), Reply::Get(row)) => {
+        match (request, reply) {
+            (RequestBody::Get(it), Reply::Get(row)) => {
                 row.found = decrypt_row!(self, get_reply, row, (id, &it.key, &it.sort), deadline);
             }
-            (Ask::BatchGet(asked), Reply::BatchGet(batch)) => {
-                try_join_all(
-                    asked
-                        .keys
-                        .iter()
-                        .zip(&mut batch.rows)
-                        .map(|(it, row)| async move {
-                            row.found = decrypt_row!(
-                                self,
-                                batch_row,
-                                row,
-                                (id, &it.key, &it.sort),
-                                deadline
-                            );
-                            Ok::<_, Failure>(())
-                        }),
-                )
+            (RequestBody::BatchGet(request), Reply::BatchGet(batch)) => {
+                try_join_all(request.keys.iter().zip(&mut batch.rows).map(
+                    |(it, row)| async move {
+                        row.found =
+                            decrypt_row!(self, batch_row, row, (id, &it.key, &it.sort), deadline);
+                        Ok::<_, Failure>(())
+                    },
+                ))
                 .await?;
             }
             (_, Reply::Changes(page)) => {
@@ -465,7 +456,10 @@ impl Edge {
         }
         let fresh = SubjectKey::fresh();
         let create = Command::CompareAndSet(row.clone(), Expect::Absent, Some(fresh.clone()));
-        match self.ask(plain(create, Level::Strong, 0, deadline)).await {
+        match self
+            .execute(plain(create, Level::Strong, 0, deadline))
+            .await
+        {
             Ok(_) => key_of(&fresh),
             Err(lost) if lost.has_reason(Reason::ConditionFailed) => self
                 .read_key(row, Level::Strong, deadline)
@@ -513,7 +507,7 @@ impl Edge {
     ) -> Result<Option<Arc<SubjectKey>>, Failure> {
         let began = self.driver.monotonic();
         let key = match self
-            .ask(plain(Command::Get(row.clone()), level, 0, deadline))
+            .execute(plain(Command::Get(row.clone()), level, 0, deadline))
             .await?
             .answer
         {

@@ -13,7 +13,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::unstable::{Answer, Command, Request};
 use hansa_proto::v1;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ use crate::wire;
 impl Edge {
     pub(crate) async fn erase(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::EraseRequest,
         within: Option<Duration>,
     ) -> Result<v1::EraseReply, Failure> {
@@ -37,7 +37,7 @@ impl Edge {
             ));
         }
         self.require(
-            asker,
+            principal,
             "erase",
             Need::to(Verb::Erase).of(keys, &request.subject),
         )?;
@@ -53,7 +53,7 @@ impl Edge {
         let step = async {
             match request.step() {
                 v1::EraseStep::Destroy => self
-                    .ask(plain(Command::Delete(row), Level::Strong, 0, deadline))
+                    .execute(plain(Command::Delete(row), Level::Strong, 0, deadline))
                     .await
                     .map(drop),
                 v1::EraseStep::Confirm => self.catch_up(row, deadline).await,
@@ -68,7 +68,7 @@ impl Edge {
             request.receipt,
             request.step().as_str_name()
         );
-        self.recorded(asker, "erase", Some(keys), about, step)
+        self.recorded(principal, "erase", Some(keys), about, step)
             .await?;
         Ok(reply)
     }
@@ -87,13 +87,13 @@ impl Edge {
     /// stores its result in the local replica before it replies. An eventual read then verifies the result.
     async fn catch_up(&self, row: Row, deadline: Duration) -> Result<(), Failure> {
         let read = |level| -> Request { plain(Command::Get(row.clone()), level, 0, deadline) };
-        let decided = self.ask(read(Level::Strong)).await?.answer;
+        let decided = self.execute(read(Level::Strong)).await?.answer;
         // A node without a replica has no local copy to verify. It reads from the replicas, and each of them confirms the erasure
         // separately.
         if !self.holds(row.shard()) {
             return Ok(());
         }
-        match (decided, self.ask(read(Level::Eventual)).await?.answer) {
+        match (decided, self.execute(read(Level::Eventual)).await?.answer) {
             (Answer::Read { found: there, .. }, Answer::Read { found: here, .. })
                 if here == there =>
             {

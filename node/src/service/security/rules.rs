@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::documents::Document;
 use crate::access::rules::Rules;
-use crate::access::{Asker, Denial};
+use crate::access::{Denial, Principal};
 use crate::cipher::sha256;
 use crate::failure::Failure;
 use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
@@ -118,7 +118,7 @@ impl Edge {
 
     pub(crate) async fn set_access(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::SetAccessRequest,
     ) -> Result<v1::AccessReply, Failure> {
         let wrong = |why: String| Failure::invalid("rules", why);
@@ -143,7 +143,7 @@ impl Edge {
             sha256(next.to_json().as_bytes())
         );
         let changed = self.recorded(
-            asker,
+            principal,
             "set_access",
             None,
             about,

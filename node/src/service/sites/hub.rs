@@ -19,7 +19,7 @@ use hansa_proto::v1;
 
 use super::ROWS_AT_ONCE;
 use crate::access::grant::{Need, Verb};
-use crate::access::{Asker, Credentials, Denial};
+use crate::access::{Credentials, Denial, Principal};
 use crate::failure::Failure;
 use crate::service::Edge;
 use crate::service::request::parts::part_for;
@@ -52,7 +52,7 @@ impl Edge {
     }
 
     /// The version of the access rules and the caller's links. Fails unless the caller is a user of those rules and this node serves clients.
-    fn links_of(&self, user: &Asker) -> Result<(u64, Vec<v1::KeyspaceLink>), Failure> {
+    fn links_of(&self, user: &Principal) -> Result<(u64, Vec<v1::KeyspaceLink>), Failure> {
         let names = self.names();
         self.check_accepts_clients()?;
         self.check_not_witness(&names)?;
@@ -68,7 +68,7 @@ impl Edge {
     }
 
     /// Rejects a call from the data of another site, or for a keyspace whose link has become invalid since it was granted.
-    fn check_link(&self, user: &Asker, site: &str, keyspace: &str) -> Result<(), Failure> {
+    fn check_link(&self, user: &Principal, site: &str, keyspace: &str) -> Result<(), Failure> {
         let (_, links) = self.links_of(user)?;
         if site != &*user.name {
             return Err(Denial::NotGranted(format!(
@@ -88,7 +88,7 @@ impl Edge {
     /// Returns the keyspace or part that stores a key or prefix, if the caller has the permission for it.
     fn linked_target(
         &self,
-        user: &Asker,
+        user: &Principal,
         verb: Verb,
         keyspace: &str,
         key: &[u8],
@@ -116,7 +116,7 @@ impl Edge {
     /// Serves `Sites.Reset`.
     pub(crate) async fn reset_site(
         self: &Arc<Edge>,
-        user: &Asker,
+        user: &Principal,
         request: &v1::ResetSiteRequest,
     ) -> Result<v1::ResetSiteReply, Failure> {
         let name = &request.name;

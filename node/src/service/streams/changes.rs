@@ -113,9 +113,10 @@ impl Edge {
         request: v1::ChangesRequest,
         within: TransportTimeout,
     ) -> Result<v1::ChangesReply, Failure> {
-        let (asked, mut served) = self.changed_rows(&request, within).await?;
-        served.staleness = self.with_download_lag(asked.source.0, &request, served.staleness);
-        self.changes_reply(&asked, served)
+        let (reply_options, mut served) = self.changed_rows(&request, within).await?;
+        served.staleness =
+            self.with_download_lag(reply_options.source.0, &request, served.staleness);
+        self.changes_reply(&reply_options, served)
     }
 
     /// Like `changes`, but returns the core's page and the text of its cursor. If the page has moved the request's cursor back, the third
@@ -124,7 +125,7 @@ impl Edge {
         &self,
         request: &v1::ChangesRequest,
     ) -> Result<(ServedPage, String, String), Failure> {
-        let (asked, served) = self.changed_rows(request, None).await?;
+        let (reply_options, served) = self.changed_rows(request, None).await?;
         let (end, mut rewound) = (&served.page.cursor, String::new());
         if served.page.again
             && let Start::Cursor(start) = self.parse_changes_request(request, None)?.1.start
@@ -134,9 +135,9 @@ impl Edge {
                 times.raise(region, time.min(start.times.get(region)));
             }
             times.set_stage(end.times.stage().min(start.times.stage()));
-            rewound = self.cursor_text(&asked, &Cursor { times, ..start });
+            rewound = self.cursor_text(&reply_options, &Cursor { times, ..start });
         }
-        let cursor = self.cursor_text(&asked, end);
+        let cursor = self.cursor_text(&reply_options, end);
         Ok((served, cursor, rewound))
     }
 
@@ -153,37 +154,40 @@ impl Edge {
         request: &v1::ChangesRequest,
         within: TransportTimeout,
     ) -> Result<(ReplyOptions, ServedPage), Failure> {
-        let (asked, wanted) = self.parse_changes_request(request, within)?;
+        let (reply_options, wanted) = self.parse_changes_request(request, within)?;
         // Box the large futures of `gather`, so that they do not enlarge the future of every waiting call.
-        let elsewhere = match self.cut_off_from_stable(&asked) {
-            Some(why) => Box::pin(self.gather(request, &asked, &wanted, why))
+        let elsewhere = match self.cut_off_from_stable(&reply_options) {
+            Some(why) => Box::pin(self.gather(request, &reply_options, &wanted, why))
                 .await
                 .ok(),
             None => None,
         };
         let served = match elsewhere {
             Some(served) => Ok(served),
-            None => match self.read_here(&asked, wanted.clone()).await {
+            None => match self.read_here(&reply_options, wanted.clone()).await {
                 Err(failure) if is_specific_to_node(&failure) => {
-                    Box::pin(self.gather(request, &asked, &wanted, failure)).await
+                    Box::pin(self.gather(request, &reply_options, &wanted, failure)).await
                 }
                 served => served,
             },
         };
-        self.count_if_stalled(&asked, &wanted.start, &served);
+        self.count_if_stalled(&reply_options, &wanted.start, &served);
         let served = served?;
         let told = served.page.changes.len();
         self.metrics.streams.told.inc_by(told as u64);
-        Ok((asked, served))
+        Ok((reply_options, served))
     }
 
     /// Returns the reason if the stable time has stopped at this node because it cannot reach some replicas. Other nodes of its region may
     /// still reach them.
-    fn cut_off_from_stable(&self, asked: &ReplyOptions) -> Option<Failure> {
-        if asked.source.1 != ChangeLevel::Stable {
+    fn cut_off_from_stable(&self, reply_options: &ReplyOptions) -> Option<Failure> {
+        if reply_options.source.1 != ChangeLevel::Stable {
             return None;
         }
-        let (tip, status) = (self.feed(asked).look(None).0?.ok()?, self.driver.status());
+        let (tip, status) = (
+            self.feed(reply_options).look(None).0?.ok()?,
+            self.driver.status(),
+        );
         let (stable_ms, waits_for) = (tip.resolved.times.newest().ms(), &tip.resolved.waits_for);
         let age = Duration::from_millis(self.driver.now().wall_ms.saturating_sub(stable_ms));
         let mut awaited = status
@@ -196,7 +200,7 @@ impl Edge {
 
     async fn read_here(
         &self,
-        asked: &ReplyOptions,
+        reply_options: &ReplyOptions,
         mut wanted: ChangesQuery,
     ) -> Result<ServedPage, Failure> {
         let _call = self.streams.changes.calls.try_acquire().map_err(|_| {
@@ -208,12 +212,12 @@ impl Edge {
         })?;
         // Without a reachable peer there are no heartbeats, so an idle replica does not read its clock. Make it read the clock, because
         // otherwise the stable time would not advance.
-        if asked.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
+        if reply_options.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
             self.driver.resolve_now();
         }
-        let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
+        let (feed, _waiting) = (self.feed(reply_options), self.metrics.streams.follower());
         // A strong read waits for a timestamp, which a write to any row can advance.
-        let interest = feed.demand.follow(match asked.strong_read {
+        let interest = feed.demand.follow(match reply_options.strong_read {
             Some(_) => Bytes::new(),
             None => wanted.filter.prefix.clone(),
         });
@@ -221,18 +225,18 @@ impl Edge {
         let is_renewal = wanted.start.cursor().is_some_and(|it| it.place.is_none())
             && wanted.waits_until > Instant::now();
         if interest.has_changes || !is_renewal {
-            self.await_deferred_writes(&feed, asked.source, wanted.covered_by)
+            self.await_deferred_writes(&feed, reply_options.source, wanted.covered_by)
                 .await;
         }
-        if matches!(wanted.start, Start::Rows) && asked.source.1 == ChangeLevel::Eventual {
-            self.await_recent_writes(&feed, asked.source, wanted.covered_by)
+        if matches!(wanted.start, Start::Rows) && reply_options.source.1 == ChangeLevel::Eventual {
+            self.await_recent_writes(&feed, reply_options.source, wanted.covered_by)
                 .await;
         }
-        let (page, tip) = match &asked.strong_read {
+        let (page, tip) = match &reply_options.strong_read {
             Some(row) => Box::pin(self.strong_row(&feed, &mut wanted, row)).await?,
             None => self.next_page(&feed, &mut wanted).await?,
         };
-        Ok(self.served(asked, page, &tip))
+        Ok(self.served(reply_options, page, &tip))
     }
 
     /// Waits until the feed has the writes that this region has acknowledged so far, or until `until`. Otherwise a listing of the existing
@@ -262,14 +266,14 @@ impl Edge {
         self.driver.status().peers.iter().any(|it| it.reachable)
     }
 
-    fn feed(&self, asked: &ReplyOptions) -> Arc<Feed> {
+    fn feed(&self, reply_options: &ReplyOptions) -> Arc<Feed> {
         let feeds = &self.streams.changes.feeds;
-        feeds.of((asked.source, asked.ends), &self.driver)
+        feeds.of((reply_options.source, reply_options.ends), &self.driver)
     }
 
-    fn served(&self, asked: &ReplyOptions, mut page: Page, tip: &Tip) -> ServedPage {
+    fn served(&self, reply_options: &ReplyOptions, mut page: Page, tip: &Tip) -> ServedPage {
         page.expire(crate::service::now(&self.driver));
-        for change in page.changes.iter_mut().filter(|_| asked.keys_only) {
+        for change in page.changes.iter_mut().filter(|_| reply_options.keys_only) {
             change.found = Found::Nothing;
         }
         ServedPage {
@@ -346,7 +350,7 @@ impl Edge {
         (wanted.start, wanted.waits_until) = (Start::Now, Instant::now());
         let (mut page, mut tip) = self.next_page(feed, wanted).await?;
         let deadline = self.after(wanted.deadline.saturating_duration_since(Instant::now()));
-        let read = self.ask(plain(Command::Get(row.clone()), Level::Strong, 0, deadline));
+        let read = self.execute(plain(Command::Get(row.clone()), Level::Strong, 0, deadline));
         let read = read.await?;
         let mut shown = RowChange::from_read(row, read.answer, &tip.resolved);
         loop {

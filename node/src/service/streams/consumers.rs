@@ -36,7 +36,7 @@ use hansa_proto::v1::consumers_request::Action;
 pub(crate) use self::member::Members;
 pub(crate) use self::state::Spec;
 use self::state::{ResumePoint, Slice, Stored};
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -55,7 +55,7 @@ const KEY: &[u8] = b"consumer";
 impl Edge {
     pub(in crate::service) async fn consumers(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::ConsumersRequest,
         within: TransportTimeout,
     ) -> Result<v1::ConsumersReply, Failure> {
@@ -69,11 +69,11 @@ impl Edge {
                     None => self.known_consumer(name, deadline).await.map(Some),
                     Some(Action::Create(spec)) => {
                         let from = request.from.as_ref();
-                        self.create(asker, name, spec, from, deadline)
+                        self.create(principal, name, spec, from, deadline)
                             .await
                             .map(Some)
                     }
-                    Some(action) => self.alter(asker, &request, action, deadline).await,
+                    Some(action) => self.alter(principal, &request, action, deadline).await,
                 };
                 let found = stored?.map(|it| (name.clone(), it));
                 (v1::Level::Strong, found.into_iter().collect())
@@ -93,7 +93,7 @@ impl Edge {
     /// pull.
     async fn create(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         name: &str,
         spec: &v1::ConsumerSpec,
         from: Option<&v1::consumers_request::From>,
@@ -106,11 +106,11 @@ impl Edge {
         };
         // A consumer that the caller may not see gives the same error as a missing consumer.
         if let Some((found, _)) = self.consumer(name, deadline).await?
-            && self.shows_consumer(asker, &found.spec)
+            && self.shows_consumer(principal, &found.spec)
         {
             return same(found);
         }
-        self.permit(asker, Need::to(Verb::Operate))?;
+        self.permit(principal, Need::to(Verb::Operate))?;
         if self.all_consumers(deadline).await?.len() >= CONSUMERS_MAX {
             let message = format!(
                 "the cluster already has the maximum of {CONSUMERS_MAX} consumers; delete a \
@@ -127,7 +127,7 @@ impl Edge {
         );
         let write = self.store_consumer(name, Expect::Absent, Some(&new), deadline);
         match self
-            .recorded(asker, "create_consumer", None, name.to_owned(), write)
+            .recorded(principal, "create_consumer", None, name.to_owned(), write)
             .await?
         {
             true => Ok(new),
@@ -136,9 +136,9 @@ impl Edge {
     }
 
     /// Whether the caller may learn that a consumer exists, which requires the permission to list consumers or to scan its keys.
-    fn shows_consumer(&self, asker: &Asker, spec: &Spec) -> bool {
+    fn shows_consumer(&self, principal: &Principal, spec: &Spec) -> bool {
         let names = self.names();
-        let may = |need: Need<'_>| asker.check(&names, need).is_ok();
+        let may = |need: Need<'_>| principal.check(&names, need).is_ok();
         let id = names.keyspace(&spec.keyspace).map(|(id, ..)| id);
         may(Need::to(Verb::Status))
             || id.is_some_and(|id| may(Need::to(Verb::Scan).of(id, &spec.key_prefix)))
@@ -189,10 +189,10 @@ impl Edge {
         from: Option<&v1::consumers_request::From>,
         deadline: Duration,
     ) -> Result<ResumePoint, Failure> {
-        use v1::consumers_request::From as Asked;
+        use v1::consumers_request::From as RequestedStart;
         let (names, source) = (self.names(), self.target(&spec.keyspace)?.id);
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
-        let with_rows = from == Some(&Asked::Rows(true));
+        let with_rows = from == Some(&RequestedStart::Rows(true));
         let refused = match with_rows {
             // The keys of a restricted keyspace must stay in its regions. But a cursor that lists existing rows contains a row's key, and
             // is saved in the consumer's register, which other regions also store.
@@ -213,8 +213,8 @@ impl Edge {
             ));
         }
         let time = match from {
-            Some(Asked::TimeMs(ms)) => Some(ResumePoint::Time(*ms)),
-            None | Some(Asked::Rows(_)) => None,
+            Some(RequestedStart::TimeMs(ms)) => Some(ResumePoint::Time(*ms)),
+            None | Some(RequestedStart::Rows(_)) => None,
         };
         let mut request = spec.changes(0, time.as_ref());
         (request.slices, request.keys_only) = (1, true);
@@ -229,7 +229,7 @@ impl Edge {
     /// Rewinds a consumer, redelivers its dead letters, or deletes it. Returns its new state, or `None` after a deletion.
     async fn alter(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::ConsumersRequest,
         action: &Action,
         deadline: Duration,
@@ -272,7 +272,8 @@ impl Edge {
                 }
             }
         };
-        self.recorded(asker, did, None, name.clone(), work).await
+        self.recorded(principal, did, None, name.clone(), work)
+            .await
     }
 
     /// Reads a consumer at level strong. Also returns the condition for a compare-and-set that replaces it.
@@ -282,7 +283,7 @@ impl Edge {
         deadline: Duration,
     ) -> Result<Option<(Stored, Expect)>, Failure> {
         let read = plain(Command::Get(row(name)?), Level::Strong, 0, deadline);
-        match self.ask(read).await?.answer {
+        match self.execute(read).await?.answer {
             Answer::Read {
                 found: Found::Value(value),
                 etag,
@@ -306,7 +307,7 @@ impl Edge {
         deadline: Duration,
     ) -> Result<bool, Failure> {
         let write = Command::CompareAndSet(row(name)?, expect, stored.map(Stored::encode));
-        match self.ask(plain(write, Level::Strong, 0, deadline)).await {
+        match self.execute(plain(write, Level::Strong, 0, deadline)).await {
             Err(failure) if failure.has_reason(Reason::ConditionFailed) => Ok(false),
             written => written.map(|_| true),
         }
@@ -342,7 +343,9 @@ impl Edge {
                 to.clone(),
                 SCAN_ROWS_MAX,
             ));
-            let page = self.ask(plain(scan, Level::Eventual, 0, deadline)).await?;
+            let page = self
+                .execute(plain(scan, Level::Eventual, 0, deadline))
+                .await?;
             let Answer::Page { rows, next } = page.answer else {
                 return Err(Failure::internal(
                     "internal error: a scan returned an unexpected kind of reply",

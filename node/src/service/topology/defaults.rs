@@ -11,7 +11,7 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 
 use super::deciding::undecided;
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
@@ -23,7 +23,7 @@ impl Edge {
     /// Sets the default level of a keyspace. Other nodes apply it shortly afterwards.
     pub(crate) async fn set_default_level(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::SetDefaultLevelRequest,
     ) -> Result<v1::SetDefaultLevelReply, Failure> {
         let target = self.target(&request.keyspace)?;
@@ -53,7 +53,13 @@ impl Edge {
             }
         };
         let version = self
-            .recorded(asker, "set_default_level", Some(target.id), about, chosen)
+            .recorded(
+                principal,
+                "set_default_level",
+                Some(target.id),
+                about,
+                chosen,
+            )
             .await?
             .version;
         Ok(v1::SetDefaultLevelReply { version })

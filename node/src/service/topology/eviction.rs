@@ -9,7 +9,7 @@ use hansa_consistency::request::Applied;
 use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::failure::Failure;
 use crate::limits::{EVICTED_WITHIN, STATUS_INTERVAL};
 use crate::service::Edge;
@@ -18,14 +18,14 @@ impl Edge {
     /// Evicts a region and records the request in the audit log.
     pub(crate) async fn serve_evict_region(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: &v1::EvictRegionRequest,
     ) -> Result<(), Failure> {
         let names = self.names();
         let known = names.regions().iter().find(|it| **it == request.region);
         let about = known.cloned().unwrap_or_default();
         self.recorded(
-            asker,
+            principal,
             "evict_region",
             None,
             about,

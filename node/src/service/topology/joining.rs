@@ -91,7 +91,7 @@ fn takes_part(names: &Names, node: &str) -> bool {
 }
 
 /// Validates a request and returns the node that it describes.
-fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Failure> {
+fn parse_join_request(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Failure> {
     let v1::NodeInfo {
         name,
         peer_address,
@@ -164,7 +164,7 @@ impl Edge {
         }
         self.topology
             .joining
-            .hear(&names, asking(request, Instant::now())?)
+            .hear(&names, parse_join_request(request, Instant::now())?)
     }
 
     /// The running and waiting nodes. If a topology gives only a node count for a region, the region's nodes are chosen from these.
@@ -200,7 +200,9 @@ mod tests {
     #[test]
     fn joining_node_keeps_its_name_reserved_while_it_announces_itself() {
         let (names, joining, now) = (names(), JoiningNodes::default(), Instant::now());
-        let hear = |name: &str, host, at| joining.hear(&names, asking(&request(name, host), at)?);
+        let hear = |name: &str, host, at| {
+            joining.hear(&names, parse_join_request(&request(name, host), at)?)
+        };
         let waiting = |at| {
             joining
                 .by_region(&names, at)
@@ -232,10 +234,10 @@ mod tests {
             ("n", &long),
         ] {
             assert!(
-                asking(&request(name, host), Instant::now()).is_err(),
+                parse_join_request(&request(name, host), Instant::now()).is_err(),
                 "{name} {host}"
             );
         }
-        assert!(asking(&v1::JoinRequest::default(), Instant::now()).is_err());
+        assert!(parse_join_request(&v1::JoinRequest::default(), Instant::now()).is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use hansa_node::store::Engine;
 use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use hansa_proto::v1::update_request::Change;
 use hansa_proto::v1::{self, RequestOptions, field};
 use tokio::sync::mpsc;
@@ -44,7 +44,7 @@ impl Connection {
     }
 
     /// Sends a request, and returns the reply or the error reason.
-    async fn ask(&mut self, body: Ask) -> Result<Reply, String> {
+    async fn ask(&mut self, body: RequestBody) -> Result<Reply, String> {
         match self {
             Connection::Unary(client) => unary(client, body).await.map_err(|status| {
                 let unknown = status.code() == Code::Unknown;
@@ -74,19 +74,19 @@ impl Connection {
     }
 }
 
-async fn unary(client: &mut Client, body: Ask) -> Result<Reply, Status> {
+async fn unary(client: &mut Client, body: RequestBody) -> Result<Reply, Status> {
     let kv = &mut client.kv;
     Ok(match body {
-        Ask::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
-        Ask::Put(it) => Reply::Put(kv.put(it).await?.into_inner()),
-        Ask::Update(it) => Reply::Update(kv.update(it).await?.into_inner()),
-        Ask::Atomic(it) => Reply::Atomic(kv.atomic(it).await?.into_inner()),
+        RequestBody::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
+        RequestBody::Put(it) => Reply::Put(kv.put(it).await?.into_inner()),
+        RequestBody::Update(it) => Reply::Update(kv.update(it).await?.into_inner()),
+        RequestBody::Atomic(it) => Reply::Atomic(kv.atomic(it).await?.into_inner()),
         other => panic!("not needed here: {other:?}"),
     })
 }
 
-fn put(keyspace: &str, value: &str, options: Option<RequestOptions>) -> Ask {
-    Ask::Put(v1::PutRequest {
+fn put(keyspace: &str, value: &str, options: Option<RequestOptions>) -> RequestBody {
+    RequestBody::Put(v1::PutRequest {
         keyspace: keyspace.to_owned(),
         key: "k".into(),
         value: value.to_owned().into(),
@@ -95,9 +95,9 @@ fn put(keyspace: &str, value: &str, options: Option<RequestOptions>) -> Ask {
     })
 }
 
-fn update(keyspace: &str, change: Change, options: Option<RequestOptions>) -> Ask {
+fn update(keyspace: &str, change: Change, options: Option<RequestOptions>) -> RequestBody {
     let field = field::Of::Counter("visits".into());
-    Ask::Update(v1::UpdateRequest {
+    RequestBody::Update(v1::UpdateRequest {
         keyspace: keyspace.to_owned(),
         key: "k".into(),
         change: Some(change),
@@ -107,9 +107,9 @@ fn update(keyspace: &str, change: Change, options: Option<RequestOptions>) -> As
     })
 }
 
-fn atomic(options: Option<RequestOptions>) -> Ask {
+fn atomic(options: Option<RequestOptions>) -> RequestBody {
     let change = v1::atomic_change::Change::Increment(5);
-    Ask::Atomic(v1::AtomicRequest {
+    RequestBody::Atomic(v1::AtomicRequest {
         keyspace: "counter".to_owned(),
         key: "k".into(),
         changes: vec![v1::AtomicChange {
@@ -123,7 +123,9 @@ fn atomic(options: Option<RequestOptions>) -> Ask {
 
 /// The writes to repeat. Each idempotent write is paired with a write that undoes it before the repetition, so that applying it
 /// twice is visible.
-fn writes(options: impl Fn(u32) -> Option<RequestOptions>) -> Vec<(Ask, Option<Ask>)> {
+fn writes(
+    options: impl Fn(u32) -> Option<RequestOptions>,
+) -> Vec<(RequestBody, Option<RequestBody>)> {
     let add = || Change::Add("tea".into());
     vec![
         (update("counter", Change::Increment(5), options(1)), None),
@@ -169,7 +171,7 @@ async fn shown(cluster: &Cluster, node: usize) -> Vec<String> {
     ];
     let mut all = Vec::new();
     for asked in asked {
-        let Ok(Reply::Get(reply)) = connection.ask(Ask::Get(asked)).await else {
+        let Ok(Reply::Get(reply)) = connection.ask(RequestBody::Get(asked)).await else {
             panic!("no reply to a get");
         };
         use v1::get_reply::Content;

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::compact::{self, CompactArgs};
 use super::recover::{self, RecoverArgs};
 use crate::connect::options::{ConnectionOptions, TimeoutOption};
-use crate::connect::{ask_all, ask_statuses, ask_until, endpoint};
+use crate::connect::{endpoint, poll_until, query_all, query_statuses};
 use crate::terminal::exit::{Code, Failure, LINKS, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::ttl;
@@ -148,8 +148,8 @@ pub(crate) async fn run(
 
 /// Polls a node until it counts toward quorums again (the `voting` state) or the `--wait` time runs out, and prints its state.
 async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
-    let ask = || async {
-        let answers = ask_statuses(&args.reach).await.into_iter();
+    let query = || async {
+        let answers = query_statuses(&args.reach).await.into_iter();
         let mut answers = answers.filter_map(|(_, answer)| answer.ok());
         answers.find(|status| status.node == args.node)
     };
@@ -157,7 +157,7 @@ async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
         let status = status.as_ref();
         status.is_some_and(|it| it.standing() == Standing::Voting)
     };
-    let status = ask_until(args.wait, votes, ask).await;
+    let status = poll_until(args.wait, votes, query).await;
     let (votes, code) = match votes(&status) {
         true => (true, Code::Ok),
         false => (false, Code::No),
@@ -199,8 +199,8 @@ async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
 /// Runs `evict-region`, by sending the request to the first responding endpoint outside the region to evict.
 async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
     let EvictArgs { name, reach } = args;
-    let ask = |admin: Admin| async move { admin.status().await.map(|status| (admin, status)) };
-    let answers = ask_all(&reach, ask).await;
+    let query = |admin: Admin| async move { admin.status().await.map(|status| (admin, status)) };
+    let answers = query_all(&reach, query).await;
     let mut failed = None;
     for (_, answer) in answers {
         match answer {

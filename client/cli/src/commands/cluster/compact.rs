@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::commands::data::backup::size;
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{answered, ask_all, ask_until, unanswered};
+use crate::connect::{answered, poll_until, query_all, unanswered};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 use crate::terminal::parse::ttl;
@@ -27,7 +27,7 @@ async fn compact(admin: Admin, wait: Duration) -> Result<CompactReply, Error> {
     admin.compact(true).await?;
     let has_ended =
         |reply: &Result<CompactReply, Error>| !reply.as_ref().is_ok_and(|it| it.running);
-    ask_until(wait, has_ended, || admin.compact(false)).await
+    poll_until(wait, has_ended, || admin.compact(false)).await
 }
 
 /// Describes a node's result, and says whether the compaction is complete.
@@ -48,7 +48,7 @@ fn outcome(reply: &CompactReply) -> (String, bool) {
 
 pub(crate) async fn run(output: Output, args: &CompactArgs) -> Result<Code, Failure> {
     let wait = args.wait;
-    let answers = ask_all(&args.reach, move |admin| compact(admin, wait)).await;
+    let answers = query_all(&args.reach, move |admin| compact(admin, wait)).await;
     if answers.iter().all(|(_, answer)| answer.is_err()) {
         return answered(answers).map(|_| Code::Unreachable);
     }

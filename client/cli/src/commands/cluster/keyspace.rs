@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::topology::keyspaces::{CreateKeyspaceArgs, DropKeyspaceArgs};
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{answered, ask_all};
+use crate::connect::{answered, query_all};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, put_bytes};
 use crate::terminal::text::{Encoding, span};
@@ -74,7 +74,7 @@ pub(crate) async fn run(
 }
 
 async fn list(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
-    let answers = ask_all(reach, |admin| async move { admin.topology().await }).await;
+    let answers = query_all(reach, |admin| async move { admin.topology().await }).await;
     // `hansa tune apply` can change a keyspace's default consistency level, and nodes learn of the change at different times. Use the
     // reply that has the newest version of these defaults.
     let newest = answered(answers)?;
@@ -86,9 +86,9 @@ async fn list(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure
 }
 
 async fn hot_keys(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
-    let ask =
+    let query =
         |admin: Admin| async move { Ok((admin.status().await?.node, admin.hot_keys().await?)) };
-    let nodes = answered(ask_all(reach, ask).await)?;
+    let nodes = answered(query_all(reach, query).await)?;
     let each = || {
         nodes
             .iter()

@@ -7,7 +7,7 @@ use hansa_client::{Admin, Error};
 use serde_json::json;
 
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{answered, ask_all, ask_until};
+use crate::connect::{answered, poll_until, query_all};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::ttl;
@@ -81,17 +81,17 @@ pub(crate) async fn run(
 /// Drains a node for at most `wait`. Returns the number of requests that are still in flight.
 async fn drain(admin: &Admin, wait: Duration) -> Result<u64, Failure> {
     let done = |open: &Result<u64, Error>| open.as_ref().map_or(true, |open| *open == 0);
-    Ok(ask_until(wait, done, || admin.drain(false)).await?)
+    Ok(poll_until(wait, done, || admin.drain(false)).await?)
 }
 
 /// Connects to the node with this name. If it is not one of the user's endpoints, uses the address that the cluster's topology lists
 /// for it.
 async fn find(reach: &ConnectionOptions, name: &str) -> Result<Admin, Failure> {
-    let ask = |admin: Admin| async move {
+    let query = |admin: Admin| async move {
         let node = admin.status().await?.node;
         Ok((node, admin.topology().await?, admin))
     };
-    let answers = answered(ask_all(reach, ask).await)?;
+    let answers = answered(query_all(reach, query).await)?;
     if let Some((.., admin)) = answers.iter().find(|(node, ..)| node == name) {
         return Ok(admin.clone());
     }

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use crate::commands::observe::top::behind;
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{answered, ask_statuses, cluster_health};
+use crate::connect::{answered, cluster_health, query_statuses};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(
     command: RegionCommand,
 ) -> Result<Code, Failure> {
     let RegionCommand::List = command;
-    let answers = ask_statuses(reach).await;
+    let answers = query_statuses(reach).await;
     let health = cluster_health(&answers, Duration::MAX);
     let said = answered(answers)?;
     let printed = print(Output::new(printing.format), &regions(&said), &health);

@@ -10,7 +10,7 @@ use hansa_client::{Admin, Error};
 use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{self, ask_all};
+use crate::connect::{self, query_all};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::progress::ProgressBar;
@@ -64,8 +64,8 @@ pub(crate) async fn run(
     let output = Output::new(printing.format);
     let answers = match command {
         RepairCommand::Status => {
-            let ask = |admin: Admin| async move { admin.repair(RepairStart::Unspecified).await };
-            ask_all(reach, ask).await
+            let query = |admin: Admin| async move { admin.repair(RepairStart::Unspecified).await };
+            query_all(reach, query).await
         }
         RepairCommand::Run => compare(reach, RepairStart::Mend).await,
         RepairCommand::Verify => compare(reach, RepairStart::Compare).await,
@@ -122,7 +122,7 @@ async fn compare(reach: &ConnectionOptions, start: RepairStart) -> Vec<RepairAns
         bar: ProgressBar::new(),
         nodes: Mutex::default(),
     });
-    ask_all(reach, move |admin| {
+    query_all(reach, move |admin| {
         run_to_completion(admin, start, Arc::clone(&seen))
     })
     .await

@@ -69,7 +69,7 @@ struct NodeTopology {
 }
 
 pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
-    let running = RunningTopology::ask(&args.reach);
+    let running = RunningTopology::query(&args.reach);
     let output = Output::new(args.printing.format);
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
@@ -123,12 +123,12 @@ struct TargetTopology<'a> {
 }
 
 impl TargetTopology<'_> {
-    fn read(asked: &TargetTopologyArgs) -> Result<TargetTopology<'_>, Failure> {
-        let file = asked.file.as_deref().map(File::read).transpose()?;
+    fn read(args: &TargetTopologyArgs) -> Result<TargetTopology<'_>, Failure> {
+        let file = args.file.as_deref().map(File::read).transpose()?;
         Ok(TargetTopology {
             file,
-            set: &asked.set,
-            leave: &asked.leave,
+            set: &args.set,
+            leave: &args.leave,
         })
     }
 
@@ -155,10 +155,10 @@ impl TargetTopology<'_> {
 }
 
 impl RunningTopology {
-    async fn ask(reach: &ConnectionOptions) -> Result<RunningTopology, Failure> {
+    async fn query(reach: &ConnectionOptions) -> Result<RunningTopology, Failure> {
         let (nodes, cluster) = ReachableNodes::find(reach).await?;
         let answers = nodes
-            .ask(|_| true, |node: Admin| async move { node.topology().await })
+            .query(|_| true, |node: Admin| async move { node.topology().await })
             .await;
         let (mut by_node, mut unchecked) = (BTreeMap::new(), cluster.missing(|_| true, &answers));
         for (node, reply) in answers {
@@ -243,16 +243,16 @@ type Plan = (Vec<Change>, Procedure, String);
 
 async fn plan(
     reach: &ConnectionOptions,
-    asked: &TargetTopology<'_>,
+    target: &TargetTopology<'_>,
     running: &RunningTopology,
 ) -> Result<CommandOutput, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
-    let wanted = asked.at(newest).map_err(wrong)?;
+    let wanted = target.at(newest).map_err(wrong)?;
     let may_apply = newest.may_apply && running.incompatible_node()?.is_none();
     let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
         Ok((_, changes)) if may_apply && !changes.is_empty() => {
-            let rejection = apply::rejection(reach, asked).await?;
+            let rejection = apply::rejection(reach, target).await?;
             match verdict(epoch, rejection.as_ref()) {
                 Ok(advice) => {
                     let effects = effects_of(&wanted, &changes, newest, running);

@@ -9,7 +9,7 @@ use hansa_node::health::{Health, Severity};
 use serde_json::json;
 
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{EndpointReply, ask_statuses, cluster_health};
+use crate::connect::{EndpointReply, cluster_health, query_statuses};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Format, Output};
 use crate::terminal::parse::ttl;
@@ -52,7 +52,7 @@ pub(crate) struct CheckArgs {
 
 /// Queries all endpoints concurrently, and prints the verdict.
 pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
-    let answers = ask_statuses(&args.reach).await;
+    let answers = query_statuses(&args.reach).await;
     let refuses = |(_, answer): &EndpointReply<StatusReply>| match answer {
         Err(error) if error.reason() == "UNAUTHENTICATED" => Some(error.clone()),
         _ => None,

@@ -9,7 +9,7 @@ use hansa_node::json::Messages;
 use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{ask_all, unanswered};
+use crate::connect::{query_all, unanswered};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output;
 
@@ -48,7 +48,7 @@ type NodeDiagnostics = (StatusReply, TopologyReply, RepairReply, String);
 
 /// Queries all endpoints concurrently, and writes a file for each.
 pub(crate) async fn run(args: &DebugArgs) -> Result<Code, Failure> {
-    let answers = ask_all(&args.reach, |admin| async move {
+    let answers = query_all(&args.reach, |admin| async move {
         let (status, topology) = (admin.status().await?, admin.topology().await?);
         let repair = admin.repair(RepairStart::Unspecified).await?;
         // Keep the other diagnostics if reading the metrics fails, because the metrics may be too large for one reply.

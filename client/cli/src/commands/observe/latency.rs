@@ -9,7 +9,7 @@ use hansa_client::admin::StatusReply;
 use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{answered, ask_statuses};
+use crate::connect::{answered, query_statuses};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::micros;
@@ -43,7 +43,7 @@ pub(crate) struct RoundTripMatrix {
 pub(crate) async fn run(args: &LatencyArgs) -> Result<Code, Failure> {
     let mut matrix = RoundTripMatrix::default();
     // One reply is enough, because each node knows the round-trip times to all other regions.
-    for reply in answered(ask_statuses(&args.reach).await)? {
+    for reply in answered(query_statuses(&args.reach).await)? {
         matrix.add(&reply);
     }
     code_after_printing(matrix.print(Output::new(args.printing.format)), Code::Ok)

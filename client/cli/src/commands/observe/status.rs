@@ -8,7 +8,7 @@ use hansa_node::health::{Membership, Role};
 use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
-use crate::connect::{self, ask_statuses, cluster_health};
+use crate::connect::{self, cluster_health, query_statuses};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::about;
@@ -35,7 +35,7 @@ type StatusAnswer = connect::EndpointReply<StatusReply>;
 /// Queries all endpoints concurrently, and prints their status.
 pub(crate) async fn run(args: &StatusArgs) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
-    let answers = ask_statuses(&args.reach).await;
+    let answers = query_statuses(&args.reach).await;
     let code = match answers.iter().all(|(_, answer)| answer.is_ok()) {
         true => Code::Ok,
         false => Code::Unreachable,

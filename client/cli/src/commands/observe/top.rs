@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::samples::Samples;
-use crate::connect::{answered, ask_all};
+use crate::connect::{answered, query_all};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Output, OutputOptions};
 use crate::terminal::parse::duration;
@@ -77,11 +77,11 @@ pub(crate) async fn run(args: &TopArgs) -> Result<Code, Failure> {
 
 /// Fetches a snapshot from each node.
 async fn look(args: &TopArgs) -> Result<BTreeMap<String, NodeSnapshot>, Failure> {
-    let asked = ask_all(&args.reach, |admin| async move {
+    let queries = query_all(&args.reach, |admin| async move {
         let (status, text) = (admin.status().await?, admin.metrics().await?);
         Ok((status, text, Instant::now()))
     });
-    let seen = answered(asked.await)?
+    let seen = answered(queries.await)?
         .into_iter()
         .map(|(status, text, at)| {
             let node = status.node.clone();

@@ -29,7 +29,7 @@ use super::latency::RoundTripMatrix;
 use super::top::ms;
 use crate::connect::options::ConnectionOptions;
 use crate::connect::samples::Samples;
-use crate::connect::{answered, ask_all};
+use crate::connect::{answered, query_all};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
@@ -87,7 +87,7 @@ impl LevelLatencies {
 
 /// Queries all endpoints concurrently.
 async fn look(reach: &ConnectionOptions) -> Result<ClusterMeasurements, Failure> {
-    let answers = ask_all(reach, |admin| async move {
+    let answers = query_all(reach, |admin| async move {
         Ok((
             admin.status().await?,
             admin.topology().await?,

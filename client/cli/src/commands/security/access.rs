@@ -78,13 +78,13 @@ pub(crate) async fn run(args: &ClusterCommandArgs<AccessCommand>) -> Result<Code
         AccessCommand::Report => {
             report::run(output, &found.rules, &found.cluster, &found.nodes).await
         }
-        AccessCommand::Test(asked) => {
+        AccessCommand::Test(test_args) => {
             let mut rules = found.rules.clone();
-            if let Some(file) = &asked.file {
+            if let Some(file) = &test_args.file {
                 rules = found.replaced_by(file)?;
                 rules.version += 1;
             }
-            test::run(output, &rules, &found.cluster, asked)
+            test::run(output, &rules, &found.cluster, test_args)
         }
     }
 }
@@ -160,17 +160,17 @@ impl ClusterRules {
     /// Reads the rules from every node before a change, so that `spread` knows which nodes allowed this user to read them. If the
     /// cluster has no rules yet (version 0), each node reads from a majority of regions instead of answering from its own copy.
     async fn before(&self) -> RepliesByNode<()> {
-        self.ask_all(self.rules.version == 0).await
+        self.query_all(self.rules.version == 0).await
     }
 
-    async fn ask_all(&self, newest: bool) -> RepliesByNode<()> {
-        let ask = |node: Admin| async move { node.access(newest).await.map(drop) };
-        self.nodes.ask(|_| true, ask).await
+    async fn query_all(&self, newest: bool) -> RepliesByNode<()> {
+        let query = |node: Admin| async move { node.access(newest).await.map(drop) };
+        self.nodes.query(|_| true, query).await
     }
 
     /// Makes every node fetch the newest rules now, and returns the nodes that did not confirm them.
     async fn spread(&self, before: &RepliesByNode<()>) -> PendingNodes {
-        let mut answers = self.ask_all(true).await;
+        let mut answers = self.query_all(true).await;
         for (node, answer) in &mut answers {
             // The change may have removed this user's own permission to read the rules. If a node allowed the read before the change
             // and denies it now, it must have the new rules, so count the denial as a confirmation.

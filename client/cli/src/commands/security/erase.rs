@@ -76,7 +76,7 @@ pub(crate) async fn run(args: &EraseArgs) -> Result<Code, Failure> {
         async move { node.erase(step).await }
     };
     let is_home = |region: &String| homes.contains(region);
-    let mut pending = cluster.missing(is_home, &nodes.ask(is_home, confirm).await);
+    let mut pending = cluster.missing(is_home, &nodes.query(is_home, confirm).await);
     let home = cluster.regions.iter().filter(|it| is_home(&it.name));
     let confirmed = home.clone().filter(|it| {
         it.nodes

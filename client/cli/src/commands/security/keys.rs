@@ -60,7 +60,7 @@ pub(crate) async fn run(args: &ClusterCommandArgs<KeysCommand>) -> Result<Code, 
              shows the regions",
         ));
     }
-    let ask = |node: Admin| {
+    let query = |node: Admin| {
         let rotate = rotate.clone();
         async move {
             match rotate {
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: &ClusterCommandArgs<KeysCommand>) -> Result<Code, 
             }
         }
     };
-    let answers = nodes.ask(is_meant, ask).await;
+    let answers = nodes.query(is_meant, query).await;
     let missing = cluster.missing(is_meant, &answers);
     let named = answers
         .into_iter()

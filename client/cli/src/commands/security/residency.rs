@@ -114,7 +114,7 @@ fn wrong(path: &Path, why: impl std::fmt::Display) -> Failure {
 async fn gather(reach: &ConnectionOptions, path: Option<&Path>) -> Result<Vec<Signed>, Failure> {
     let ((nodes, _), challenge) = (ReachableNodes::find(reach).await?, rand::random());
     let answers = nodes
-        .ask(
+        .query(
             |_| true,
             |node: Admin| async move { node.residency(challenge).await },
         )

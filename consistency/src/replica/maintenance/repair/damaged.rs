@@ -66,28 +66,28 @@ impl Replica {
         let stays = self.rules.broken(Mutant::DamageOutlivesShard);
         let damaged = &mut self.maintenance.repairs.damaged.rows;
         damaged.retain(|row, _| self.shards.contains_key(&row.shard()) || stays);
-        let mut asks: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
+        let mut requests: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
         let mut rows: Vec<(usize, Row)> = Vec::new();
         let damaged = self.maintenance.repairs.damaged.rows.iter();
-        rows.extend(damaged.map(|(row, asked)| (*asked, row.clone())));
+        rows.extend(damaged.map(|(row, attempts)| (*attempts, row.clone())));
         rows.sort_unstable();
-        for (asked, row) in rows.into_iter().take(self.batches.caps.requested_rows) {
+        for (attempts, row) in rows.into_iter().take(self.batches.caps.requested_rows) {
             let shard = row.shard();
             let holds = |(node, peer): (&NodeId, &crate::replica::peer::Peer)| {
                 let whole = peer.reachable(now) && !peer.lost;
                 (whole && peer.shared.binary_search(&shard).is_ok()).then_some(*node)
             };
             let peers: Vec<NodeId> = self.peers.iter().filter_map(holds).collect();
-            if let Some(node) = asked.checked_rem(peers.len()).map(|at| peers[at]) {
+            if let Some(node) = attempts.checked_rem(peers.len()).map(|at| peers[at]) {
                 self.maintenance
                     .repairs
                     .damaged
                     .rows
-                    .insert(row.clone(), asked + 1);
-                asks.entry((node, shard)).or_default().push(row);
+                    .insert(row.clone(), attempts + 1);
+                requests.entry((node, shard)).or_default().push(row);
             }
         }
-        for ((node, _), rows) in asks {
+        for ((node, _), rows) in requests {
             self.send_repair_message(turn, node, Repair::Fetch { rows });
         }
     }

@@ -56,7 +56,7 @@ pub(crate) struct RosterProposal {
     /// The roster to be accepted, once it is known.
     roster: Option<Arc<Roster>>,
     /// Whether the accept requests have been sent.
-    asked: bool,
+    has_sent_accept: bool,
     accepted: BTreeSet<NodeId>,
 }
 
@@ -154,7 +154,7 @@ impl Replica {
             promised: BTreeMap::new(),
             held: Ends::new(),
             roster: None,
-            asked: false,
+            has_sent_accept: false,
             accepted: BTreeSet::new(),
         });
         // The proposer promises last, because a promise makes a replica reject the suspected node's entries. No replica then rejects those
@@ -258,10 +258,10 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         ballot: Ballot,
-        asked: &Roster,
+        proposed: &Roster,
         closing: &[NodeId],
     ) {
-        let set = asked.set();
+        let set = proposed.set();
         if !self.votes() {
             return;
         }
@@ -269,7 +269,7 @@ impl Replica {
             return;
         };
         let known = kept.known.clone();
-        let version = asked.version() + 1;
+        let version = proposed.version() + 1;
         let is_fence = closing.len() == 1 || !self.rules.broken(Mutant::LastWithoutFence);
         let fenced = closing.iter().copied().filter(|_| is_fence);
         let accepted = match kept.acceptor.prepare(ballot, version, fenced, &known) {
@@ -487,7 +487,7 @@ impl Replica {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
-        let Some(proposal) = kept.proposal.as_ref().filter(|p| !p.asked) else {
+        let Some(proposal) = kept.proposal.as_ref().filter(|p| !p.has_sent_accept) else {
             return;
         };
         let (Some(roster), ballot) = (proposal.roster.clone(), proposal.ballot) else {
@@ -508,7 +508,7 @@ impl Replica {
         if let Some(kept) = self.membership.rosters.kept.get_mut(set)
             && let Some(proposal) = &mut kept.proposal
         {
-            proposal.asked = true;
+            proposal.has_sent_accept = true;
         }
         for node in &set.nodes {
             let roster = roster.clone();
@@ -517,8 +517,8 @@ impl Replica {
         }
     }
 
-    fn on_roster_accept(&mut self, turn: &mut Turn<'_>, asked: DeferredAccept) {
-        let set = asked.roster.set();
+    fn on_roster_accept(&mut self, turn: &mut Turn<'_>, request: DeferredAccept) {
+        let set = request.roster.set();
         if !self.votes() {
             return;
         }
@@ -526,25 +526,29 @@ impl Replica {
             return;
         };
         let known = kept.known.clone();
-        let (ballot, version) = (asked.ballot, asked.roster.version());
+        let (ballot, version) = (request.ballot, request.roster.version());
         if let Err(nack) = kept.acceptor.check(ballot, version, &known) {
-            self.refuse_roster(turn, asked.from, ballot, nack.promised, known);
+            self.refuse_roster(turn, request.from, ballot, nack.promised, known);
             return;
         }
-        let held = self.lacking(&known, &asked.roster);
+        let held = self.lacking(&known, &request.roster);
         let whole = held.is_empty();
         if !whole {
-            self.send(turn, asked.from, Message::Roster(Decree::Lacks { held }));
+            self.send(turn, request.from, Message::Roster(Decree::Lacks { held }));
         }
         let accepted_at = (turn.now.monotonic, self.clock.last());
         let Some(kept) = self.membership.rosters.kept.get_mut(&set) else {
             return;
         };
         if !whole {
-            kept.waits = Some(asked);
+            kept.waits = Some(request);
             return;
         }
-        if kept.acceptor.accept(ballot, &asked.roster, &known).is_err() {
+        if kept
+            .acceptor
+            .accept(ballot, &request.roster, &known)
+            .is_err()
+        {
             return;
         }
         kept.accepted_at = accepted_at;
@@ -556,7 +560,7 @@ impl Replica {
         }
         self.send(
             turn,
-            asked.from,
+            request.from,
             Message::Roster(Decree::Accepted { ballot }),
         );
     }

@@ -25,14 +25,14 @@ impl Replica {
         let Need::Votes(rejoin) = fetch.need else {
             return self.pull_in_turn(turn, to, fetch.shard);
         };
-        let ask = Readmit {
+        let request = Readmit {
             shard: fetch.shard,
             epoch: rejoin.epoch,
             ballot: rejoin.ballot,
             after: fetch.after,
             logs: rejoin.logs,
         };
-        self.send(turn, to, Message::Readmit(ask));
+        self.send(turn, to, Message::Readmit(request));
     }
 
     fn open_recovery_fetch(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
@@ -51,9 +51,9 @@ impl Replica {
     }
 
     pub(crate) fn on_handover(&mut self, turn: &mut Turn<'_>, from: NodeId, told: Handover) {
-        let asked = self.open_recovery_fetch(told.shard, from);
-        let asked = asked.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
-        match asked.map(|(round, _)| page_of(told, round)) {
+        let fetch = self.open_recovery_fetch(told.shard, from);
+        let fetch = fetch.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
+        match fetch.map(|(round, _)| page_of(told, round)) {
             Some(Ok(page)) => self.on_page(turn, from, page),
             // The page cannot be decoded. Drop it, because the request will be repeated.
             Some(Err(_)) => turn.note(Note::DamageMet),
@@ -93,17 +93,17 @@ fn page_of(told: Handover, round: u64) -> Decoded<Page> {
 
 /// The side of the node that has the data.
 impl Replica {
-    pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Readmit) {
+    pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, request: Readmit) {
         let fetch = Fetch {
-            shard: ask.shard,
+            shard: request.shard,
             round: 0,
             need: Need::Votes(Rejoin {
-                epoch: ask.epoch,
-                ballot: ask.ballot,
-                logs: ask.logs,
+                epoch: request.epoch,
+                ballot: request.ballot,
+                logs: request.logs,
             }),
             votes: Votes::Values,
-            after: ask.after,
+            after: request.after,
         };
         if let Some(page) = self.answer_fetch(turn, from, &fetch) {
             let told = handover_of(page, fetch.after);

@@ -73,7 +73,7 @@ struct ConfigurationAttempt {
     /// Of the values that the deciders in `promised` have accepted, the value with the highest ballot.
     newest: Option<(Ballot, Arc<Configuration>)>,
     /// The version in the accept requests, and the deciders that have accepted it.
-    asked: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
+    accepting: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
 }
 
 impl ConfigurationConsensus {
@@ -109,7 +109,7 @@ impl ConfigurationConsensus {
     /// Stops counting the acceptance of a decider that has restarted. Its disk may be empty, so it could help to choose another version
     /// without knowing what it had accepted.
     pub(in crate::replica::membership) fn forget_acceptance(&mut self, of: NodeId) {
-        if let Some((_, accepted)) = self.attempt.as_mut().and_then(|it| it.asked.as_mut()) {
+        if let Some((_, accepted)) = self.attempt.as_mut().and_then(|it| it.accepting.as_mut()) {
             accepted.remove(&of);
         }
     }
@@ -335,7 +335,7 @@ impl Replica {
             names_store,
             promised: BTreeMap::new(),
             newest: None,
-            asked: None,
+            accepting: None,
         });
         self.schedule_chain_timer(now, CHAIN_ATTEMPT_MS);
         self.send_to_deciders(turn, &Chain::Prepare { version, ballot });
@@ -357,7 +357,7 @@ impl Replica {
     }
 
     /// The nodes whose votes this proposer counts: the deciders, unless a test breaks this rule on purpose.
-    fn asked(&self) -> Voters {
+    fn counted_voters(&self) -> Voters {
         if self.rules.broken(Mutant::ChainOfNext)
             && let Some(proposal) = &self.membership.deciding.proposal
             && let Change::Topology { topology, .. } = &proposal.change
@@ -368,7 +368,7 @@ impl Replica {
     }
 
     fn are_enough(&self, has: impl Fn(NodeId) -> bool) -> bool {
-        let all = self.asked();
+        let all = self.counted_voters();
         if self.configuration().is_none() && !self.rules.broken(Mutant::FirstByMajority) {
             return all.nodes().all(has);
         }
@@ -435,7 +435,7 @@ impl Replica {
         ballot: Ballot,
         accepted: Option<(Ballot, Arc<Configuration>)>,
     ) {
-        let waits = |it: &mut ConfigurationAttempt| it.ballot == ballot && it.asked.is_none();
+        let waits = |it: &mut ConfigurationAttempt| it.ballot == ballot && it.accepting.is_none();
         let Some(mut attempt) = self.membership.deciding.attempt.take_if(waits) else {
             return;
         };
@@ -452,7 +452,7 @@ impl Replica {
             let Some(next) = newest.or_else(|| self.wanted_version(&attempt)) else {
                 return;
             };
-            attempt.asked = Some((next.clone(), BTreeSet::new()));
+            attempt.accepting = Some((next.clone(), BTreeSet::new()));
             // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
             self.store_all_seen(turn);
             self.send_to_deciders(turn, &Chain::Accept { ballot, next });
@@ -503,7 +503,7 @@ impl Replica {
     fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
         let attempt = self.membership.deciding.attempt.as_mut();
         let Some(ConfigurationAttempt {
-            asked: Some((next, accepted)),
+            accepting: Some((next, accepted)),
             ..
         }) = attempt.filter(|it| it.ballot == ballot)
         else {

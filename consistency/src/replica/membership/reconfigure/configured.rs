@@ -146,12 +146,12 @@ impl Replica {
         from: NodeId,
         chosen: &Arc<Configuration>,
     ) {
-        let is_unasked = self.votes()
+        let needs_start_check = self.votes()
             && chosen.is_applied()
             && chosen.topology.keyspaces.len() > self.topology.keyspaces.len()
             && self.peers.get(&from).is_some_and(|it| !it.has_answered)
             && !self.rules.broken(Mutant::ShardsTakenUnasked);
-        match is_unasked {
+        match needs_start_check {
             true => self.send(turn, from, Message::StartAsk),
             false => self.learn_configuration(turn, chosen),
         }

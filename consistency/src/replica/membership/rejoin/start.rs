@@ -385,7 +385,7 @@ impl Replica {
     /// Sends the startup check to a peer.
     pub(crate) fn send_startup_check(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.asked_at = turn.now.monotonic;
+            peer.start_check_sent_at = turn.now.monotonic;
             self.send(turn, node, Message::StartAsk);
         }
     }
@@ -395,7 +395,7 @@ impl Replica {
     pub(crate) fn repeat_startup_checks(&mut self, turn: &mut Turn<'_>) {
         let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
         let peers = self.peers.iter();
-        let overdue = peers.filter(|(_, it)| it.up && now >= it.asked_at + patience);
+        let overdue = peers.filter(|(_, it)| it.up && now >= it.start_check_sent_at + patience);
         for node in overdue.map(|it| *it.0).collect::<Vec<_>>() {
             if self.awaits_start_answer(node) {
                 self.send_startup_check(turn, node);

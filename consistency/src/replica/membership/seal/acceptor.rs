@@ -74,14 +74,14 @@ impl Replica {
         word: &Sealing,
     ) {
         let Sealing { writer, ballot, .. } = *word;
-        let asked = word
+        let tail_pairs = word
             .tails
             .iter()
             .filter(|it| self.seal_of(it.shard, writer).promised == ballot);
-        let asked = asked
+        let tail_pairs = tail_pairs
             .map(|it| (self.tail_of(it.shard, writer), it))
             .collect();
-        let tails = self.with_entries(turn, asked);
+        let tails = self.with_entries(turn, tail_pairs);
         self.send_seal(
             turn,
             from,
@@ -96,10 +96,10 @@ impl Replica {
     pub(super) fn with_entries(
         &mut self,
         turn: &mut Turn<'_>,
-        asked: Vec<(Tail, &Tail)>,
+        tail_pairs: Vec<(Tail, &Tail)>,
     ) -> Vec<Tail> {
         let (mut room, mut tails) = (self.batches.pull_bytes, Vec::new());
-        for (mut tail, theirs) in asked {
+        for (mut tail, theirs) in tail_pairs {
             for (origin, end) in tail.ends.iter().copied() {
                 let first = theirs.end(origin).saturating_add(1);
                 if first <= end && room > 0 {

@@ -248,7 +248,8 @@ impl Replica {
         attempt: SealAttemptId,
         shards: &[ShardId],
     ) {
-        let (mut asks, mut lacks, mut asked) = (TailsByNode::new(), TailsByNode::new(), Vec::new());
+        let (mut accepts, mut lacks, mut proposed) =
+            (TailsByNode::new(), TailsByNode::new(), Vec::new());
         for shard in shards.iter().copied() {
             let Some(round) = self.round(attempt, shard) else {
                 continue;
@@ -257,8 +258,8 @@ impl Replica {
             let others: Vec<NodeId> = round.promised.keys().copied().collect();
             let phase = match self.holds_tail(turn, attempt, &mut tail) {
                 Some(true) => {
-                    self.address(&mut asks, attempt.writer, &tail);
-                    asked.push(shard);
+                    self.address(&mut accepts, attempt.writer, &tail);
+                    proposed.push(shard);
                     SealPhase::Acceptances(BTreeSet::new())
                 }
                 Some(false) => {
@@ -277,8 +278,8 @@ impl Replica {
             }
         }
         self.send_seal_messages(turn, attempt, SealStep::Lacks, lacks);
-        self.send_seal_messages(turn, attempt, SealStep::Accept, asks);
-        self.choose(turn, attempt, &asked);
+        self.send_seal_messages(turn, attempt, SealStep::Accept, accepts);
+        self.choose(turn, attempt, &proposed);
     }
 
     /// Repeats an accept request, with the entries that the replica lacks.
@@ -288,14 +289,14 @@ impl Replica {
         from: NodeId,
         word: &Sealing,
     ) {
-        let (attempt, mut asked) = (SealAttemptId::of(word), Vec::new());
+        let (attempt, mut tail_pairs) = (SealAttemptId::of(word), Vec::new());
         for theirs in &word.tails {
             let is_held = self.seal_of(theirs.shard, word.writer).promised == word.ballot;
             let round = self.round(attempt, theirs.shard).filter(|_| is_held);
             let round = round.filter(|it| matches!(it.phase, SealPhase::Acceptances(_)));
-            asked.extend(round.map(|it| (it.tail.clone(), theirs)));
+            tail_pairs.extend(round.map(|it| (it.tail.clone(), theirs)));
         }
-        let tails = self.with_entries(turn, asked);
+        let tails = self.with_entries(turn, tail_pairs);
         self.send_seal(turn, from, attempt, SealStep::Accept, tails);
     }
 

@@ -185,12 +185,12 @@ impl Replica {
     /// Handles a page of rows from a peer.
     pub(crate) fn on_page_of_rows(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
         let shard = page.shard;
-        let asked = self
+        let requested = self
             .peers
             .get_mut(&from)
             .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
         // A response to a pull that has timed out is still valid.
-        let purpose = asked.unwrap_or(PullPurpose::Repair);
+        let purpose = requested.unwrap_or(PullPurpose::Repair);
         let rows = page.rows.iter();
         let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
         self.note_copied(turn.now.monotonic, shard, bytes.sum());

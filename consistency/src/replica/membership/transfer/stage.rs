@@ -88,18 +88,18 @@ impl Replica {
     pub(crate) fn transfers_due(&self) -> Transfers {
         let mut due = Transfers::default();
         for shard in self.shards.keys().copied() {
-            let asked = self
+            let sources = self
                 .sources_in_stage(shard)
                 .into_iter()
                 .flat_map(Voters::nodes);
-            let asked: BTreeSet<NodeId> = asked
+            let sources: BTreeSet<NodeId> = sources
                 .chain(self.first_to_copy(shard).filter(|_| self.is_learner(shard)))
                 .filter(|it| *it != self.me.node && !self.moves().does_without(*it))
                 .collect();
             let holders = self.sources_of_missed_entries(shard);
-            due.fetches.want(shard, asked.union(&holders).copied());
+            due.fetches.want(shard, sources.union(&holders).copied());
             if !holders.is_empty() {
-                let spare = &holders - &asked;
+                let spare = &holders - &sources;
                 due.missed.insert(shard, MissedSources { holders, spare });
             }
         }

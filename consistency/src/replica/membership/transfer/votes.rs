@@ -137,9 +137,9 @@ impl Replica {
         row: Row,
         ballot: Ballot,
         mut value: Arc<StrongValue>,
-        asked: Votes,
+        requested: Votes,
     ) -> Voted {
-        let is_in_row = asked == Votes::BareValues
+        let is_in_row = requested == Votes::BareValues
             && self
                 .record(turn, &row)
                 .is_ok_and(|it| it.map(|it| it.state) == value.state);
@@ -148,7 +148,7 @@ impl Replica {
             row,
             ballot,
             bare: left_out.flatten().as_ref().map(digest_of),
-            value: (asked != Votes::Ballots).then_some(value),
+            value: (requested != Votes::Ballots).then_some(value),
         }
     }
 }

@@ -27,7 +27,7 @@ use hansa_proto::v1::UndoOutcome;
 
 use self::quota::QUOTA_STALENESS;
 use super::{partly_applied, scan_first_row};
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
@@ -96,50 +96,50 @@ impl Edge {
     /// Authorizes, audits and serves `Admin.RestoreProgress`.
     pub(crate) async fn serve_restore_progress(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::RestoreProgressRequest,
         within: Option<Duration>,
     ) -> Result<v1::RestoreProgressReply, Failure> {
         let did = "restore_progress";
-        let id = self.may_restore(asker, did, &request.keyspace)?;
+        let id = self.may_restore(principal, did, &request.keyspace)?;
         let work = self.restore_progress(&request, self.restore_deadline(within));
         if request.next.is_empty() {
             return work.await;
         }
         let about = format!("{} bytes", request.next.len());
-        self.recorded(asker, did, Some(id), about, work).await
+        self.recorded(principal, did, Some(id), about, work).await
     }
 
     /// Authorizes, audits and serves `Admin.RestoreRows`.
     pub(crate) async fn serve_restore_rows(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::RestoreRowsRequest,
         within: Option<Duration>,
     ) -> Result<v1::RestoreRowsReply, Failure> {
         let (did, source) = ("restore_rows", &request.source_keyspace);
-        let id = self.may_restore(asker, did, &request.keyspace)?;
+        let id = self.may_restore(principal, did, &request.keyspace)?;
         // Re-encrypting exposes the source's values to the readers of the destination, so also require access to the source.
         if self.names().keys_of(id).is_some() && self.names().keyspace(source).is_some() {
-            self.may_back_up(asker, did, source)?;
+            self.may_back_up(principal, did, source)?;
         }
         let restorer = Restorer::new(request.time_ms, request.time_ms);
         let rows = request.rows.len();
         let to = self.destination(&request.keyspace, source, restorer, rows, within)?;
         let about = format!("{rows} rows as of Unix time {} ms", request.time_ms);
         let work = self.restore_rows(&to, &request.rows);
-        self.recorded(asker, did, Some(id), about, work).await
+        self.recorded(principal, did, Some(id), about, work).await
     }
 
     /// Authorizes, audits and serves `Admin.UndoRows`.
     pub(crate) async fn serve_undo_rows(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::UndoRowsRequest,
         within: Option<Duration>,
     ) -> Result<v1::UndoRowsReply, Failure> {
         let (did, name) = ("undo_rows", &request.keyspace);
-        let id = self.may_restore(asker, did, name)?;
+        let id = self.may_restore(principal, did, name)?;
         let (from, until, rows) = (request.from_ms, request.to_ms, request.rows.len());
         if from >= until || until > self.hlc().ms() {
             let message = "the window must end after it starts, and must not end in the future";
@@ -149,16 +149,16 @@ impl Edge {
         let plan = if request.plan_only { "plan for " } else { "" };
         let about = format!("{plan}{rows} rows, Unix time {from} to {until} ms");
         let work = self.undo_rows(&to, &request);
-        self.recorded(asker, did, Some(id), about, work).await
+        self.recorded(principal, did, Some(id), about, work).await
     }
 
     fn may_restore(
         &self,
-        asker: &Asker,
+        principal: &Principal,
         did: &'static str,
         keyspace: &str,
     ) -> Result<KeyspaceId, Failure> {
-        let id = self.may_back_up(asker, did, keyspace)?;
+        let id = self.may_back_up(principal, did, keyspace)?;
         if self.names().holds_keys(id) {
             let message = "the encryption keys of data subjects cannot be restored to an earlier \
                            time, because that would reverse erasures";
@@ -226,7 +226,7 @@ impl Edge {
                 false => Expect::Value(record),
             };
             let swap = Command::CompareAndSet(row.clone(), expect, Some(request.next.clone()));
-            record = match self.ask(plain(swap, Level::Strong, 0, deadline)).await {
+            record = match self.execute(plain(swap, Level::Strong, 0, deadline)).await {
                 Ok(_) => request.next.clone(),
                 Err(lost) if lost.has_reason(Reason::ConditionFailed) => {
                     self.read_internal(&row, deadline).await?
@@ -240,7 +240,7 @@ impl Edge {
     /// Reads an internal register at level strong. The result is empty if the register has no value.
     async fn read_internal(&self, row: &Row, deadline: Duration) -> Result<Bytes, Failure> {
         let get = plain(Command::Get(row.clone()), Level::Strong, 0, deadline);
-        Ok(match self.ask(get).await?.answer {
+        Ok(match self.execute(get).await?.answer {
             Answer::Read {
                 found: Found::Value(record),
                 ..
@@ -259,7 +259,7 @@ impl Edge {
                     keyspace: target.id,
                     index: *index,
                 };
-                scans.push(self.ask(scan_first_row(shard, deadline)));
+                scans.push(self.execute(scan_first_row(shard, deadline)));
             }
             // A scan omits tombstones, but the causal context in its reply has the timestamps of both rows and tombstones. The context is
             // therefore empty only if the shard has neither.
@@ -357,7 +357,7 @@ impl Edge {
             State::Quota(_) => return self.undo_quota(to, row, &after, before, plan_only).await,
             _ => plain(Command::Get(row.clone()), Level::Strong, 0, to.deadline),
         };
-        let (found, etag) = match self.ask(read).await.map(|it| it.answer) {
+        let (found, etag) = match self.execute(read).await.map(|it| it.answer) {
             Ok(Answer::Read { found, etag, .. }) => (found, etag),
             Ok(_) => return Err(Failure::internal("a read returned no row")),
             Err(failure) if failure.has_reason(Reason::Overflow) => {
@@ -388,7 +388,7 @@ impl Edge {
         // merge. A strong read invalidates that ballot. The etag of the read also shows whether another write has replaced the merged
         // value.
         let get = plain(Command::Get(row), Level::Strong, 0, to.deadline);
-        Ok(match (self.ask(get).await?.answer, written) {
+        Ok(match (self.execute(get).await?.answer, written) {
             (Answer::Read { etag, .. }, Some(written)) if !etag.starts_with(&written) => {
                 UndoOutcome::WrittenLater
             }

@@ -21,7 +21,7 @@ use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::site_row::Content;
 
 use crate::access::grant::Verb;
-use crate::access::{Asker, Credentials};
+use crate::access::{Credentials, Principal};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -72,7 +72,7 @@ impl Edge {
             self.linked_target(&user, Verb::Download, &request.keyspace, &request.prefix)?;
             Ok(reply)
         };
-        let served: Result<_, Failure> = user.caller.asks(served).await;
+        let served: Result<_, Failure> = user.caller.scope(served).await;
         let keyspace = self.names().keyspace(&request.keyspace).map(|it| it.0);
         self.count(
             &user,
@@ -85,7 +85,7 @@ impl Edge {
 
     async fn download(
         &self,
-        user: &Asker,
+        user: &Principal,
         target: Target,
         request: &v1::DownloadRequest,
     ) -> Result<v1::DownloadReply, Failure> {
@@ -188,9 +188,11 @@ impl Edge {
             context: times.clone(),
             ..eventual.clone()
         };
-        let reply = match self.ask(session).await {
+        let reply = match self.execute(session).await {
             // No replica has some of those changes. The stream reports the loss, and the site then reloads.
-            Err(failure) if failure.has_reason(Reason::SessionLost) => self.ask(eventual).await?,
+            Err(failure) if failure.has_reason(Reason::SessionLost) => {
+                self.execute(eventual).await?
+            }
             reply => reply?,
         };
         let Answer::Read {

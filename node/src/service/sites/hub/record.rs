@@ -317,7 +317,7 @@ impl Edge {
             found: Found::Value(value),
             etag,
             ..
-        } = self.ask(read).await?.answer
+        } = self.execute(read).await?.answer
         else {
             return Ok((UploadRecord::default(), Expect::Absent));
         };
@@ -346,7 +346,7 @@ impl Edge {
             let value =
                 serde_json::to_vec(&next).map_err(|error| Failure::internal(error.to_string()))?;
             let write = Command::CompareAndSet(row(name)?, expect, Some(value.into()));
-            match self.ask(plain(write, Level::Strong, 0, deadline)).await {
+            match self.execute(plain(write, Level::Strong, 0, deadline)).await {
                 Err(failure) if failure.has_reason(Reason::ConditionFailed) => {}
                 written => {
                     let Answer::Written { etag, .. } = written?.answer else {

@@ -25,7 +25,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::site_row::Content;
 
 use super::record::{PageUpload, Pins, UploadRecord, pin_key};
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::access::grant::Verb;
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -103,7 +103,7 @@ impl Edge {
     /// Serves `Sites.Upload`. The page is completed even if the site disconnects, so that only the failure of a node leaves it unrecorded.
     pub(crate) async fn serve_upload(
         self: &Arc<Edge>,
-        user: Asker,
+        user: Principal,
         request: v1::UploadRequest,
     ) -> Result<v1::UploadReply, Failure> {
         let edge = Arc::clone(self);
@@ -114,10 +114,10 @@ impl Edge {
 
     async fn count_upload(
         &self,
-        user: &Asker,
+        user: &Principal,
         request: &v1::UploadRequest,
     ) -> Result<v1::UploadReply, Failure> {
-        let applied = user.caller.asks(self.apply_page(user, request)).await;
+        let applied = user.caller.scope(self.apply_page(user, request)).await;
         let names = self.names();
         let keyspace = request
             .page
@@ -131,7 +131,11 @@ impl Edge {
         applied.map(|()| v1::UploadReply {})
     }
 
-    async fn apply_page(&self, user: &Asker, request: &v1::UploadRequest) -> Result<(), Failure> {
+    async fn apply_page(
+        &self,
+        user: &Principal,
+        request: &v1::UploadRequest,
+    ) -> Result<(), Failure> {
         let page = request
             .page
             .as_ref()
@@ -183,7 +187,11 @@ impl Edge {
     }
 
     /// Checks the page's timestamp, and the permission, type and size of every row.
-    fn checked_groups(&self, user: &Asker, page: &v1::UploadPage) -> Result<Vec<Group>, Failure> {
+    fn checked_groups(
+        &self,
+        user: &Principal,
+        page: &v1::UploadPage,
+    ) -> Result<Vec<Group>, Failure> {
         let invalid = |what: &str| Failure::invalid("page", format!("{what}; nothing was applied"));
         if page.rows.is_empty() != page.keyspace.is_empty() || page.rows.len() > PAGE_ROWS_MAX {
             return Err(invalid(&format!(
@@ -255,7 +263,7 @@ impl Edge {
         // The read is strong, because a write with the strong version of a lagging replica would lose to older writes, even the site's own.
         let version_of = |row: Row| async move {
             let read = plain(Command::Get(row.clone()), Level::Strong, 0, deadline);
-            Ok::<_, Failure>(match self.ask(read).await?.answer {
+            Ok::<_, Failure>(match self.execute(read).await?.answer {
                 Answer::Read { found, etag, .. } => (row, HubVersion::new(&found, &etag)),
                 _ => (row, HubVersion::default()),
             })

@@ -58,7 +58,7 @@ fn denied(why: String) -> Failure {
 }
 
 impl Edge {
-    pub(in crate::service) async fn ask_at_site(
+    pub(in crate::service) async fn execute_at_site(
         &self,
         link: &Link,
         mut request: Request,
@@ -76,7 +76,7 @@ impl Edge {
         }
         check_request(link, &names, &request)?;
         if is_first_load(link, name, &request.command) {
-            return self.ask_during_first_load(&names, request).await;
+            return self.execute_during_first_load(&names, request).await;
         }
         if !request.command.is_read() {
             let _reservation = self.reserve_backlog(link, &request).await?;
@@ -156,7 +156,7 @@ impl Edge {
     }
 
     /// Serves only the rows that have arrived. A missing row, a short scan or a counter without the hub's part would be a wrong answer.
-    async fn ask_during_first_load(
+    async fn execute_during_first_load(
         &self,
         names: &Names,
         request: Request,

@@ -181,7 +181,7 @@ impl Edge {
         follower.set_up().await;
         link.is_loaded.send_replace(true);
         loop {
-            if let Err(failure) = follower.ask_hub().await {
+            if let Err(failure) = follower.query_hub().await {
                 tracing::warn!(failure.message, "cannot store the site's grants; retrying");
             }
             follower.set_up().await;
@@ -192,7 +192,7 @@ impl Edge {
 }
 
 impl Follower<'_> {
-    async fn ask_hub(&mut self) -> Result<(), Failure> {
+    async fn query_hub(&mut self) -> Result<(), Failure> {
         // The connection records why a call fails. Another user's grants must not change this site's rows.
         let described = self.link.connection.describe().await.ok();
         let Some(hub) = described.filter(|it| it.name == self.link.view().name) else {

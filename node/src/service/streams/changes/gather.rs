@@ -78,7 +78,7 @@ type NodeFailure = (Option<NodeId>, Failure);
 struct Gathering<'a> {
     edge: &'a Edge,
     request: &'a v1::ChangesRequest,
-    asked: &'a ReplyOptions,
+    reply_options: &'a ReplyOptions,
     wanted: &'a ChangesQuery,
     shares: BTreeMap<NodeId, Vec<u32>>,
 }
@@ -107,7 +107,7 @@ impl Edge {
     pub(super) async fn gather(
         &self,
         request: &v1::ChangesRequest,
-        asked: &ReplyOptions,
+        reply_options: &ReplyOptions,
         wanted: &ChangesQuery,
         local: Failure,
     ) -> Result<ServedPage, Failure> {
@@ -142,7 +142,7 @@ impl Edge {
             let gathering = Gathering {
                 edge: self,
                 request,
-                asked,
+                reply_options,
                 wanted,
                 shares,
             };
@@ -201,13 +201,13 @@ impl Edge {
         &self,
         share: v1::PeerChangesRequest,
     ) -> Result<ServedPage, Failure> {
-        let (asked, mut wanted) =
+        let (reply_options, mut wanted) =
             self.parse_changes_request(&share.request.unwrap_or_default(), None)?;
         wanted.is_log = share.log;
         let shards = &mut wanted.filter.shards;
         shards.retain(|it| share.shards.contains(&it.index.into()));
         let Some(until) = share.until else {
-            return self.read_here(&asked, wanted).await;
+            return self.read_here(&reply_options, wanted).await;
         };
         let mut until = Context::from_record(&until)
             .map_err(|_| Failure::invalid("until", "the value cannot be decoded"))?;
@@ -219,11 +219,11 @@ impl Edge {
         let cursor = wanted.start.cursor().cloned();
         let cursor =
             cursor.ok_or_else(|| Failure::invalid("until", "this field requires a cursor"))?;
-        let feed = self.feed(&asked);
+        let feed = self.feed(&reply_options);
         let covered_by = Instant::now() + GATHERED_WITHIN;
         // A write to any row can bring this node up to `until`.
         let _interest = feed.demand.follow(bytes::Bytes::new());
-        self.await_deferred_writes(&feed, asked.source, covered_by)
+        self.await_deferred_writes(&feed, reply_options.source, covered_by)
             .await;
         wanted.start = Start::Now;
         let tip = loop {
@@ -243,10 +243,10 @@ impl Edge {
         let page = self.read_store(feed.clone(), tip.clone(), cursor, &wanted);
         let mut page = page.await?;
         page.changes.retain(|it| it.current || !wanted.current_only);
-        Ok(self.served(&asked, page, &tip))
+        Ok(self.served(&reply_options, page, &tip))
     }
 
-    async fn ask_for_share(
+    async fn fetch_share(
         &self,
         node: NodeId,
         share: v1::PeerChangesRequest,
@@ -278,7 +278,7 @@ impl Gathering<'_> {
     async fn page(&self) -> Result<ServedPage, NodeFailure> {
         if let (1, Some(node)) = (self.shares.len(), self.shares.keys().next()) {
             return self
-                .ask(*node, self.request.clone(), self.wanted.waits_until, None)
+                .query_node(*node, self.request.clone(), self.wanted.waits_until, None)
                 .await;
         }
         let cursor = match &self.wanted.start {
@@ -347,7 +347,8 @@ impl Gathering<'_> {
             && cursor.place.is_none()
             && Instant::now() < self.wanted.waits_until
         {
-            let wait = |it: &NodeId| self.ask(*it, request.clone(), self.wanted.waits_until, None);
+            let wait =
+                |it: &NodeId| self.query_node(*it, request.clone(), self.wanted.waits_until, None);
             let waits = self.shares.keys().map(|it| Box::pin(wait(it)));
             let (first, _, others) = select_all(waits).await;
             let mut waited = vec![first?];
@@ -419,12 +420,14 @@ impl Gathering<'_> {
         let names = self.edge.names();
         let ends = shares.iter().map(|it| &it.page.cursor.times);
         let all: Vec<&Context> = ends.chain(more.iter().copied()).collect();
-        changes::meet(&all, |it| names.holders(self.asked.source.0).contains(&it))
+        changes::meet(&all, |it| {
+            names.holders(self.reply_options.source.0).contains(&it)
+        })
     }
 
     /// The request that starts at a cursor, or at the current time.
     fn from(&self, cursor: Option<&Cursor>) -> v1::ChangesRequest {
-        let text = cursor.map(|it| self.edge.cursor_text(self.asked, it));
+        let text = cursor.map(|it| self.edge.cursor_text(self.reply_options, it));
         v1::ChangesRequest {
             from: text.map(v1::changes_request::From::Cursor),
             ..self.request.clone()
@@ -437,11 +440,11 @@ impl Gathering<'_> {
         request: &v1::ChangesRequest,
         until: Option<&Context>,
     ) -> Result<Vec<ServedPage>, NodeFailure> {
-        let ask = |it: &NodeId| self.ask(*it, request.clone(), Instant::now(), until);
-        try_join_all(self.shares.keys().map(ask)).await
+        let query_node = |it: &NodeId| self.query_node(*it, request.clone(), Instant::now(), until);
+        try_join_all(self.shares.keys().map(query_node)).await
     }
 
-    async fn ask(
+    async fn query_node(
         &self,
         node: NodeId,
         mut request: v1::ChangesRequest,
@@ -459,7 +462,7 @@ impl Gathering<'_> {
             deadline_ms: left(self.wanted.deadline).max(1),
             ..v1::RequestOptions::default()
         });
-        let requested_stage = self.edge.cursor_stage(self.asked, &request);
+        let requested_stage = self.edge.cursor_stage(self.reply_options, &request);
         let names = self.edge.names();
         let share = v1::PeerChangesRequest {
             cluster_id: names.cluster_id().to_owned(),
@@ -471,7 +474,7 @@ impl Gathering<'_> {
             room: (PAGE_BYTES_MAX / self.shares.len()) as u32,
             log: self.wanted.is_log,
         };
-        let served = self.edge.ask_for_share(node, share, requested_stage).await;
+        let served = self.edge.fetch_share(node, share, requested_stage).await;
         served.map_err(|it| (Some(node), it))
     }
 }

@@ -17,7 +17,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 
 use super::{ChangesQuery, ReplyOptions, is_specific_to_node};
-use crate::access::Asker;
+use crate::access::Principal;
 use crate::failure::Failure;
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
@@ -27,18 +27,18 @@ impl Edge {
     /// Authorizes, audits and serves `Admin.ReadLog`.
     pub(crate) async fn serve_read_log(
         self: &Arc<Edge>,
-        asker: &Asker,
+        principal: &Principal,
         request: v1::ReadLogRequest,
         within: TransportTimeout,
     ) -> Result<v1::ReadLogReply, Failure> {
-        let id = self.may_back_up(asker, "read_log", &request.keyspace)?;
+        let id = self.may_back_up(principal, "read_log", &request.keyspace)?;
         let reply = self.read_log(request, within).await?;
         // A backup polls continuously, so write only the calls that return data to the audit log.
         let Some(page) = &reply.changes else {
             return Ok(reply);
         };
         let about = format!("{} changes", page.rows);
-        self.recorded(asker, "read_log", Some(id), about, async { Ok(reply) })
+        self.recorded(principal, "read_log", Some(id), about, async { Ok(reply) })
             .await
     }
 
@@ -70,7 +70,7 @@ impl Edge {
             }),
             ..v1::ChangesRequest::default()
         };
-        let (asked, mut wanted) = self.parse_changes_request(&request, within)?;
+        let (reply_options, mut wanted) = self.parse_changes_request(&request, within)?;
         if wanted.start.reads_rows() {
             let message =
                 "the cursor is reading the existing rows; use a cursor that ReadLog has returned";
@@ -84,15 +84,15 @@ impl Edge {
         // Fetch missing shards from other nodes only if all nodes support storage format 3. A node of an earlier version would ignore the
         // request for logged changes, and return ordinary changes.
         let may_gather = self.greeting().is_some_and(|it| it.writes_format_3());
-        let served = match self.read_here(&asked, wanted.clone()).await {
+        let served = match self.read_here(&reply_options, wanted.clone()).await {
             Err(failure) if may_gather && is_specific_to_node(&failure) => {
-                Box::pin(self.gather(&request, &asked, &wanted, failure)).await
+                Box::pin(self.gather(&request, &reply_options, &wanted, failure)).await
             }
             served => served,
         };
-        self.count_if_stalled(&asked, &wanted.start, &served);
+        self.count_if_stalled(&reply_options, &wanted.start, &served);
         let served = served?;
-        let has_cursor = by_region && self.has_passed_changes(&asked, &wanted);
+        let has_cursor = by_region && self.has_passed_changes(&reply_options, &wanted);
         let (names, page) = (self.names(), &served.page);
         let changes = page.changes.iter().map(logged_change);
         let mut changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
@@ -135,7 +135,7 @@ impl Edge {
         Ok(v1::ReadLogReply {
             changes: (!changes.is_empty())
                 .then(|| hansa_backup::log::page(names.cluster(), changes)),
-            cursor: self.cursor_text(&asked, &page.cursor),
+            cursor: self.cursor_text(&reply_options, &page.cursor),
             more: page.more,
             through_ms: complete_ms(through),
             regions: regions.collect(),
@@ -150,8 +150,8 @@ impl Edge {
     }
 
     /// Whether the shards that this node serves have every change that the cursor has passed.
-    fn has_passed_changes(&self, asked: &ReplyOptions, wanted: &ChangesQuery) -> bool {
-        let (tip, _) = self.feed(asked).look(None);
+    fn has_passed_changes(&self, reply_options: &ReplyOptions, wanted: &ChangesQuery) -> bool {
+        let (tip, _) = self.feed(reply_options).look(None);
         let tip = tip.and_then(Result::ok);
         tip.is_some_and(|tip| {
             wanted

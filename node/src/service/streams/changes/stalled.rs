@@ -27,7 +27,7 @@ impl Edge {
     /// Counts the request in `hansa_changes_stalled_total` if its reader is stalled.
     pub(super) fn count_if_stalled(
         &self,
-        asked: &ReplyOptions,
+        reply_options: &ReplyOptions,
         start: &Start,
         outcome: &Result<ServedPage, Failure>,
     ) {
@@ -35,7 +35,7 @@ impl Edge {
         if !is_stalled(start, page, self.driver.now().wall_ms) {
             return;
         }
-        let (names, (keyspace, level)) = (self.names(), asked.source);
+        let (names, (keyspace, level)) = (self.names(), reply_options.source);
         let level = match level {
             ChangeLevel::Eventual => "eventual",
             ChangeLevel::Stable => "stable",

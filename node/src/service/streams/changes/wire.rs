@@ -16,7 +16,7 @@ use hansa_consistency::topology::ValueType;
 use hansa_consistency::unstable::transaction::TransactionNumber;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
-use hansa_proto::v1::pipe_request::Body as Ask;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use prost::Message as _;
 
 use super::{ChangesQuery, Start};
@@ -40,10 +40,10 @@ pub(super) struct ReplyOptions {
 }
 
 /// If a request has no deadline, sets it to the wait time plus the default deadline.
-pub(in crate::service) fn allow_for_waiting(body: &mut Ask) {
+pub(in crate::service) fn allow_for_waiting(body: &mut RequestBody) {
     let (wait_ms, options) = match body {
-        Ask::Changes(it) => (it.wait_ms, it.options.get_or_insert_default()),
-        Ask::Pull(it) => (it.wait_ms, it.options.get_or_insert_default()),
+        RequestBody::Changes(it) => (it.wait_ms, it.options.get_or_insert_default()),
+        RequestBody::Pull(it) => (it.wait_ms, it.options.get_or_insert_default()),
         _ => return,
     };
     if options.deadline_ms == 0 {
@@ -79,7 +79,7 @@ impl Edge {
             current_only: request.current_only,
             ..ChangesQuery::new(start, filter(target, request)?, wait, budget)
         };
-        let asked = ReplyOptions {
+        let reply_options = ReplyOptions {
             source: (target.id, level),
             ends: request.ends,
             strong_read: read.transpose()?,
@@ -87,7 +87,7 @@ impl Edge {
             keys_only: request.keys_only,
             seen: options.context,
         };
-        Ok((asked, wanted))
+        Ok((reply_options, wanted))
     }
 
     fn start(&self, target: Target, from: Option<&From>) -> Result<Start, Failure> {
@@ -118,8 +118,12 @@ impl Edge {
 
     /// Returns the rebalancing stage in a request's cursor, which is the newest stage known to any node that served the stream. Returns 0
     /// if the request has no valid cursor.
-    pub(super) fn cursor_stage(&self, asked: &ReplyOptions, request: &v1::ChangesRequest) -> u64 {
-        match self.start(asked.target, request.from.as_ref()) {
+    pub(super) fn cursor_stage(
+        &self,
+        reply_options: &ReplyOptions,
+        request: &v1::ChangesRequest,
+    ) -> u64 {
+        match self.start(reply_options.target, request.from.as_ref()) {
             Ok(Start::Cursor(cursor)) => cursor.times.stage(),
             _ => 0,
         }
@@ -158,8 +162,8 @@ impl Edge {
         Ok(())
     }
 
-    pub(super) fn cursor_text(&self, asked: &ReplyOptions, cursor: &Cursor) -> String {
-        URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
+    pub(super) fn cursor_text(&self, reply_options: &ReplyOptions, cursor: &Cursor) -> String {
+        URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), reply_options.target.id))
     }
 
     /// Builds a reply header for a change stream or consumer call. Unlike a read or a write, such a call has no single reply of the core
@@ -182,20 +186,20 @@ impl Edge {
 
     pub(super) fn changes_reply(
         &self,
-        asked: &ReplyOptions,
+        reply_options: &ReplyOptions,
         served: ServedPage,
     ) -> Result<v1::ChangesReply, Failure> {
         let (names, mut page) = (self.names(), served.page);
-        let level = match asked.source.1 {
+        let level = match reply_options.source.1 {
             ChangeLevel::Eventual => v1::Level::Eventual,
             ChangeLevel::Stable => v1::Level::Stable,
             ChangeLevel::Strong => v1::Level::Strong,
         };
         let staleness = served.staleness.filter(|_| !page.more);
-        page.seen.join(&asked.seen);
+        page.seen.join(&reply_options.seen);
         // Return the caller's loss mark unchanged, because a change stream does not check the session against lost writes. The mark is
         // the part of a session token that records the newest data loss against which the session has been checked.
-        page.seen.set_loss_mark(asked.seen.loss_mark());
+        page.seen.set_loss_mark(reply_options.seen.loss_mark());
         if !page.seen.is_empty() {
             page.seen
                 .set_stage(page.seen.stage().max(page.cursor.times.stage()));
@@ -204,7 +208,7 @@ impl Edge {
             let region = it.region.map_or("", |it| names.region_name(it)).to_owned();
             Ok(v1::Change {
                 region,
-                ..change(asked, it)?
+                ..change(reply_options, it)?
             })
         };
         let lost = page.lost.iter().map(|(region, gap)| v1::Lost {
@@ -219,7 +223,7 @@ impl Edge {
                 .into_iter()
                 .map(change)
                 .collect::<Result<_, Failure>>()?,
-            cursor: self.cursor_text(asked, &page.cursor),
+            cursor: self.cursor_text(reply_options, &page.cursor),
             more: page.more,
             again: page.again,
             waits_for: served
@@ -236,12 +240,16 @@ impl Edge {
     }
 }
 
-fn level(target: Target, request: &v1::ChangesRequest, asked: i32) -> Result<ChangeLevel, Failure> {
+fn level(
+    target: Target,
+    request: &v1::ChangesRequest,
+    requested: i32,
+) -> Result<ChangeLevel, Failure> {
     let has_versions = matches!(
         target.policy.value_type,
         ValueType::Register | ValueType::Bundle
     );
-    let refused = match v1::Level::try_from(asked) {
+    let refused = match v1::Level::try_from(requested) {
         Ok(v1::Level::Unspecified | v1::Level::Eventual) => return Ok(ChangeLevel::Eventual),
         Ok(v1::Level::Stable) => return Ok(ChangeLevel::Stable),
         Ok(v1::Level::Strong) if !has_versions => {
@@ -321,18 +329,20 @@ fn filter(target: Target, request: &v1::ChangesRequest) -> Result<Filter, Failur
     })
 }
 
-fn change(asked: &ReplyOptions, told: RowChange) -> Result<v1::Change, Failure> {
+fn change(reply_options: &ReplyOptions, told: RowChange) -> Result<v1::Change, Failure> {
     let parts = told.row.parts();
     let parts = parts
         .ok_or_else(|| Failure::internal("internal error: a changed row has an invalid key"))?;
-    let is_map = asked.target.policy.value_type == ValueType::Map;
+    let is_map = reply_options.target.policy.value_type == ValueType::Map;
     let field = told.row.field().filter(|_| is_map);
     let content = match told.found {
-        found @ Found::Value(_) if asked.target.is_bundle() => Some(bundle::content(&found)?),
+        found @ Found::Value(_) if reply_options.target.is_bundle() => {
+            Some(bundle::content(&found)?)
+        }
         found => wire::content!(change, found),
     };
     // The etag of siblings has another form, and could resemble a transaction's version.
-    let has_registers = is_map || asked.target.policy.value_type == ValueType::Register;
+    let has_registers = is_map || reply_options.target.policy.value_type == ValueType::Register;
     let transaction = TransactionNumber::of_etag(&told.etag).filter(|_| has_registers);
     Ok(v1::Change {
         kind: wire::kind_to_wire(told.kind),

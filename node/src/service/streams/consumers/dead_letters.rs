@@ -126,15 +126,15 @@ impl Edge {
     /// Redelivers the dead letters whenever a retry is requested, until the future is dropped.
     pub(super) async fn retry_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
-            let asked = held.until(|state, window| {
+            let retries = held.until(|state, window| {
                 (state.retries > window.read.retried && !window.has_letters())
                     .then_some(state.retries)
             });
-            let asked = asked.await;
+            let retries = retries.await;
             match self.read_dead_letters(held).await {
                 Ok(()) => {
                     held.until(|_, it| (!it.has_letters()).then_some(())).await;
-                    held.change(|it| it.read.retried = asked);
+                    held.change(|it| it.read.retried = retries);
                 }
                 Err(failure) => {
                     held.change(|it| it.read.trouble = trouble(&failure));

@@ -60,7 +60,7 @@ pub(super) struct MemberState {
     pub(super) is_busy: bool,
     /// The number of open pulls, and the time at which the last call ended.
     pub(super) pulls: usize,
-    pub(super) asked_at: Duration,
+    pub(super) last_call_at: Duration,
     /// Maps the ID of each open pull to its latest attempt, because a retried pull keeps its ID. Canceled pulls are removed.
     pub(super) waiting: HashMap<u64, u64>,
     /// A session context that covers all changes read so far.
@@ -239,7 +239,7 @@ impl Edge {
             member.send_if_modified(|state| state.expire(now));
             let state = member.borrow();
             let is_out = state.windows.values().any(Window::is_out);
-            if state.pulls == 0 && !is_out && now > state.asked_at + CONSUMER_RENEWED_EVERY {
+            if state.pulls == 0 && !is_out && now > state.last_call_at + CONSUMER_RENEWED_EVERY {
                 return Ok(());
             }
         }

@@ -250,7 +250,9 @@ impl Edge {
     }
 
     async fn run_strong(&self, command: Command, deadline: Duration) -> Result<Answer, Failure> {
-        let reply = self.ask(plain(command, Level::Strong, 0, deadline)).await?;
+        let reply = self
+            .execute(plain(command, Level::Strong, 0, deadline))
+            .await?;
         Ok(reply.answer)
     }
 }

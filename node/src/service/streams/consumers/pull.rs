@@ -62,7 +62,7 @@ impl<'a> Pulling<'a> {
 impl Drop for Pulling<'_> {
     fn drop(&mut self) {
         self.member.send_if_modified(|state| {
-            (state.pulls, state.asked_at) = (state.pulls - 1, self.edge.driver.monotonic());
+            (state.pulls, state.last_call_at) = (state.pulls - 1, self.edge.driver.monotonic());
             if !self.is_canceled(state) {
                 state.waiting.remove(&self.id);
             }
@@ -322,7 +322,7 @@ impl Edge {
         let running = self.streams.members.known(&name);
         if let Some(member) = running.filter(|it| it.borrow().is_within(prefixes)) {
             member.send_modify(|state| {
-                (state.is_busy, state.asked_at) = (true, now);
+                (state.is_busy, state.last_call_at) = (true, now);
                 answers.retain(|(handle, failed)| {
                     let window = state.windows.values_mut().find(|it| it.id == handle.window);
                     !window.is_some_and(|it| it.answer(*handle, now, *failed))

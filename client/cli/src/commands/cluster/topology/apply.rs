@@ -58,7 +58,7 @@ async fn await_nodes(
     let (mut until, mut said) = (Instant::now() + time, String::new());
     let lacking = |its: &NodeTopology| wanted.at(its).err().filter(|it| it.awaits_nodes());
     while Instant::now() < until
-        && let Ok(running) = RunningTopology::ask(reach).await
+        && let Ok(running) = RunningTopology::query(reach).await
         && let Some(why) = running.by_node.values().find_map(lacking)
     {
         let why = why.to_string();
@@ -92,7 +92,7 @@ pub(super) async fn change(
     output: Output,
 ) -> Result<Code, Failure> {
     let (nodes, _) = ReachableNodes::find(reach).await?;
-    let reply = match ask(&nodes.all(), request).await {
+    let reply = match send_to_any(&nodes.all(), request).await {
         Err(Failure::Call(error, what)) if error.kind() == ErrorKind::Conflict => {
             let made = already_applied(&nodes.all(), request).await;
             made.ok_or(Failure::Call(error, what))?
@@ -122,7 +122,7 @@ pub(super) async fn change(
 }
 
 /// Sends the request to each node in turn. Tries the next node only if a node is unavailable and has certainly applied nothing.
-async fn ask(
+async fn send_to_any(
     nodes: &[&Admin],
     request: &ApplyTopologyRequest,
 ) -> Result<ApplyTopologyReply, Failure> {
@@ -154,7 +154,7 @@ pub(super) async fn rejection(
         ..wanted.request()
     };
     let (nodes, _) = ReachableNodes::find(reach).await?;
-    match ask(&nodes.all(), &request).await {
+    match send_to_any(&nodes.all(), &request).await {
         Ok(_) => Ok(None),
         Err(Failure::Call(error, _)) => Ok(Some(error)),
         Err(failure) => Err(failure),
@@ -172,7 +172,7 @@ async fn already_applied(
         plan_only: true,
         ..request.clone()
     };
-    let reply = ask(nodes, &plan).await.ok();
+    let reply = send_to_any(nodes, &plan).await.ok();
     reply.filter(|it| it.changes.is_empty())
 }
 
@@ -240,7 +240,7 @@ async fn wait(
 ) -> WaitOutcome {
     let began = Instant::now();
     loop {
-        let waited = match RunningTopology::ask(reach).await {
+        let waited = match RunningTopology::query(reach).await {
             Ok(running) => match overruled(&running, wanted, reply.epoch) {
                 Some(why) => {
                     let (behind, absent) = (BTreeMap::from([why]), Vec::new());

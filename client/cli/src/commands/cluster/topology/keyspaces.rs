@@ -212,7 +212,7 @@ async fn commit(
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let running = RunningTopology::ask(reach).await?;
+        let running = RunningTopology::query(reach).await?;
         let (_, current) = running.newest()?;
         let KeyspaceChange { set, purge, note } = plan(current)?;
         let wanted = TargetTopology {

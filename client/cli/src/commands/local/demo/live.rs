@@ -121,14 +121,14 @@ fn restart(files: &Files, name: &str) -> String {
 
 /// Returns the replication lag of each region, and the names of the nodes that do not respond.
 async fn look(shape: &Shape, nodes: &Nodes) -> ([Lag; REGIONS.len()], Vec<String>) {
-    let mut asked = JoinSet::new();
+    let mut queries = JoinSet::new();
     for node in 0..shape.nodes() {
         let nodes = nodes.clone();
-        asked.spawn(async move { (node, nodes.status(node).await) });
+        queries.spawn(async move { (node, nodes.status(node).await) });
     }
     let mut answers = [const { Vec::new() }; REGIONS.len()];
     let mut silent = BTreeSet::new();
-    while let Some(answer) = asked.join_next().await {
+    while let Some(answer) = queries.join_next().await {
         if let Ok((node, status)) = answer {
             if status.is_none() {
                 silent.insert(node);

@@ -209,13 +209,13 @@ where
 {
     let started = Instant::now();
     let mut last = "no response yet".to_owned();
-    let asking = async {
+    let polling = async {
         while let Some(why) = missing().await {
             last = why;
             sleep(LOOK_EVERY).await;
         }
     };
-    if timeout(within, asking).await.is_err() {
+    if timeout(within, polling).await.is_err() {
         bail!(
             "timed out after {} s waiting for {what}: {last}",
             within.as_secs_f64()

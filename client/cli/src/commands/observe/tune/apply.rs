@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 use super::args::TuneCommand;
 use super::{ClusterMeasurements, LevelLatencies, shown_price, unknown};
 use crate::connect::options::{ConnectionOptions, ENDPOINTS_DEFAULT};
-use crate::connect::{answered, ask_all, ask_until};
+use crate::connect::{answered, poll_until, query_all};
 use crate::terminal::exit::{Code, Failure, LEVELS, code_after_printing};
 use crate::terminal::hint::{invocation, quoted};
 use crate::terminal::output::Output;
@@ -92,8 +92,8 @@ async fn choose(
     level: Option<&str>,
     version: u64,
 ) -> Result<u64, Failure> {
-    let ask = |admin: Admin| async move { Ok((admin.status().await?.strong_available, admin)) };
-    let mut nodes = answered(ask_all(reach, ask).await)?;
+    let query = |admin: Admin| async move { Ok((admin.status().await?.strong_available, admin)) };
+    let mut nodes = answered(query_all(reach, query).await)?;
     nodes.sort_by_key(|(reaches, _)| !reaches);
     let mut failed = Failure::local("no endpoint was given; specify one with --endpoint");
     for (_, node) in nodes {
@@ -117,22 +117,22 @@ type RolloutStatus = (Vec<String>, Vec<String>);
 
 /// Waits until all nodes apply this version.
 async fn in_force(reach: &ConnectionOptions, version: u64) -> RolloutStatus {
-    let ask = || async {
-        let ask = |admin: Admin| async move {
+    let query = || async {
+        let query = |admin: Admin| async move {
             let node = admin.status().await?.node;
             Ok((node, admin.topology().await?.default_levels_version))
         };
-        let said = ask_all(reach, ask).await.into_iter();
+        let said = query_all(reach, query).await.into_iter();
         // A node that does not respond may still use the old level.
         let said = said.map(|(url, answer)| answer.unwrap_or((url, 0)));
         let (new, old): (Vec<_>, Vec<_>) = said.partition(|(_, it)| *it >= version);
         let names = |nodes: Vec<(String, u64)>| nodes.into_iter().map(|(node, _)| node).collect();
         (names(new), names(old))
     };
-    ask_until(
+    poll_until(
         IN_FORCE_WITHIN,
         |(_, old): &RolloutStatus| old.is_empty(),
-        ask,
+        query,
     )
     .await
 }

@@ -94,8 +94,8 @@ pub(super) async fn run(
 
 /// How far back the change history reaches on the node with the longest history. Nodes do not report the setting `history`.
 async fn history_ms(nodes: &ReachableNodes) -> Option<u64> {
-    let ask = |node: Admin| async move { node.metrics().await };
-    let replies = nodes.ask(|_| true, ask).await;
+    let query = |node: Admin| async move { node.metrics().await };
+    let replies = nodes.query(|_| true, query).await;
     let metrics = replies.values().filter_map(|it| it.as_ref().ok());
     metrics.filter_map(|it| reported_history_ms(it)).max()
 }

@@ -16,13 +16,13 @@ pub(super) fn run(
     output: Output,
     rules: &Rules,
     cluster: &ClusterInfo,
-    asked: &TestArgs,
+    test_args: &TestArgs,
 ) -> Result<Code, Failure> {
     let names = cluster.names()?;
-    let (need, user) = (need(&names, asked)?, rules.users.get(&asked.name));
+    let (need, user) = (need(&names, test_args)?, rules.users.get(&test_args.name));
     let configured = user.and_then(|it| it.region.as_ref());
-    check_user_region(&names, &asked.name, configured)?;
-    let region = asked
+    check_user_region(&names, &test_args.name, configured)?;
+    let region = test_args
         .from
         .as_ref()
         .or(configured)
@@ -37,15 +37,16 @@ pub(super) fn run(
     let from = user.and_then(|it| it.region(&names)).unwrap_or(here);
     // An edge site cannot use a grant that the current topology does not allow.
     let link_problem = |user: &User| {
-        let is_link = matches!(asked.verb, Verb::Download | Verb::Upload);
-        let keyspace = asked.keyspace.as_deref().filter(|_| is_link)?;
-        let links = rules.links(&asked.name, user, &names, from);
+        let is_link = matches!(test_args.verb, Verb::Download | Verb::Upload);
+        let keyspace = test_args.keyspace.as_deref().filter(|_| is_link)?;
+        let links = rules.links(&test_args.name, user, &names, from);
         let link = links.into_iter().find(|it| it.keyspace == keyspace)?;
         (!link.problem.is_empty()).then_some(link.problem)
     };
-    let deletes_register = asked.verb == Verb::Delete && need.is_of_registers(&names);
+    let deletes_register = test_args.verb == Verb::Delete && need.is_of_registers(&names);
     let role_with_all_fields = |user: &User| {
-        let allows = |it: &Grant| it.fields.is_none() && it.covers(&asked.name, &names, from, need);
+        let allows =
+            |it: &Grant| it.fields.is_none() && it.covers(&test_args.name, &names, from, need);
         let mut roles = user.roles.iter();
         let role = roles.find(|role| {
             rules
@@ -59,9 +60,9 @@ pub(super) fn run(
         _ if rules.version == 0 => {
             Ok("no access rules are defined, so every user has full access".to_owned())
         }
-        _ if asked.name == ROOT => Ok("root has every permission".to_owned()),
+        _ if test_args.name == ROOT => Ok("root has every permission".to_owned()),
         None => Err("the user is not defined in the access rules".to_owned()),
-        Some(user) => match rules.granting(&asked.name, user, &names, from, need) {
+        Some(user) => match rules.granting(&test_args.name, user, &names, from, need) {
             Some(_) if deletes_register => match role_with_all_fields(user) {
                 Some(role) => Ok(format!("granted by role {role}")),
                 None => Err(
@@ -104,18 +105,18 @@ pub(super) fn run(
         json!({"allowed": allowed, "why": why}),
         format!("{word}: {why}\n"),
     );
-    let limited = user.filter(|_| allowed && asked.name != ROOT);
+    let limited = user.filter(|_| allowed && test_args.name != ROOT);
     let fields = limited.and_then(|user| {
         let grants = user
             .roles
             .iter()
             .filter_map(|it| rules.roles.get(it))
             .flatten();
-        allowed_fields(grants.filter(|it| it.covers(&asked.name, &names, from, need)))
+        allowed_fields(grants.filter(|it| it.covers(&test_args.name, &names, from, need)))
     });
     if let Some(fields) = fields {
         text += &format!("only these fields: {}\n", show_names(&fields));
-        if asked.verb == Verb::Put && need.is_of_registers(&names) {
+        if test_args.verb == Verb::Put && need.is_of_registers(&names) {
             text += "a put replaces the whole register, and erases its other fields\n";
         }
         json["fields"] = json!(fields);
@@ -145,14 +146,17 @@ fn check_user_region(names: &Names, user: &str, region: Option<&String>) -> Resu
     }
 }
 
-fn need<'a>(names: &Names, asked: &'a TestArgs) -> Result<Need<'a>, Failure> {
+fn need<'a>(names: &Names, test_args: &'a TestArgs) -> Result<Need<'a>, Failure> {
     let need = Need {
-        level: asked.level,
-        ..Need::to(asked.verb)
+        level: test_args.level,
+        ..Need::to(test_args.verb)
     };
-    let key = asked.key.as_deref().unwrap_or_default().as_bytes();
-    let keyspace = asked.keyspace.as_ref().and_then(|it| names.keyspace(it));
-    match (asked.verb, keyspace) {
+    let key = test_args.key.as_deref().unwrap_or_default().as_bytes();
+    let keyspace = test_args
+        .keyspace
+        .as_ref()
+        .and_then(|it| names.keyspace(it));
+    match (test_args.verb, keyspace) {
         (Verb::Read | Verb::Write, _) => Err(Failure::local(
             "`read` and `write` are groups of permissions; test a single permission: get, scan, \
              put, update or delete",

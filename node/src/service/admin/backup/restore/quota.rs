@@ -74,12 +74,12 @@ impl Edge {
             ..plain(Command::Get(row.clone()), Level::Eventual, 0, to.deadline)
         };
         let read_ms = self.hlc().ms();
-        let mut read = self.ask(get(Some(QUOTA_STALENESS))).await;
+        let mut read = self.execute(get(Some(QUOTA_STALENESS))).await;
         let is_stale = read
             .as_ref()
             .is_err_and(|it| it.has_reason(Reason::TooStale));
         if is_stale {
-            read = self.ask(get(None)).await;
+            read = self.execute(get(None)).await;
         }
         let reply = match read {
             Ok(reply) => reply,
@@ -130,15 +130,21 @@ impl Edge {
         self.acquire_quota_lease(lease.clone(), deadline).await?;
         let now = Bytes::copy_from_slice(&self.hlc().ms().to_be_bytes());
         let record = Command::Put(internal_row(ATTEMPT, &row), now);
-        self.ask(plain(record, Level::Strong, 0, deadline)).await?;
+        self.execute(plain(record, Level::Strong, 0, deadline))
+            .await?;
         let take = Command::Increment(row, amount);
-        match self.ask(plain(take, Level::Eventual, 0, deadline)).await {
+        match self
+            .execute(plain(take, Level::Eventual, 0, deadline))
+            .await
+        {
             Ok(_) => Ok(UndoOutcome::PutBack),
             Err(failure) if failure.has_reason(Reason::BelowZero) => Ok(UndoOutcome::WrittenLater),
             Err(failure) if failure.has_reason(Reason::SharesUnreachable) => {
                 // Nothing was taken, so the next attempt need not wait. If the release fails, the lease expires instead.
                 let release = Command::CompareAndSet(lease, Expect::Value(HELD.into()), None);
-                let _ = self.ask(plain(release, Level::Strong, 0, deadline)).await;
+                let _ = self
+                    .execute(plain(release, Level::Strong, 0, deadline))
+                    .await;
                 Ok(UndoOutcome::Deferred)
             }
             Err(failure) => Err(failure),
@@ -153,7 +159,7 @@ impl Edge {
             ttl: Some(Duration::from_millis(QUOTA_LEASE_MS)),
             ..plain(acquire, Level::Strong, 0, deadline)
         };
-        match self.ask(acquire).await {
+        match self.execute(acquire).await {
             Err(held) if held.has_reason(Reason::ConditionFailed) => Err(Failure::rejected(
                 Reason::Overloaded,
                 "another undo is lowering the same quota; retry in a minute",

@@ -381,9 +381,9 @@ impl Actor {
         element: &str,
     ) -> Result<bool, Error> {
         let call = call!(self, level, contains(SETS, key, element.to_owned()));
-        let asked = element.to_owned();
+        let queried = element.to_owned();
         let answer = move |it: &Contained| RecordedReply {
-            value: Some(json!({"element": asked, "present": it.member})),
+            value: Some(json!({"element": queried, "present": it.member})),
             etag: None,
             receipt: it.receipt.clone(),
         };

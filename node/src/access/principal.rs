@@ -1,5 +1,5 @@
-//! Resolves credentials to a user under the access rules. [`Asker::check`] is the only function that decides whether
-//! the rules allow a request, and [`Asker::fields`] gives the fields to which they limit it.
+//! Resolves credentials to a user under the access rules. [`Principal::check`] is the only function that decides whether
+//! the rules allow a request, and [`Principal::fields`] gives the fields to which they limit it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -164,7 +164,7 @@ enum Rights {
 
 /// The identified caller of one request.
 #[derive(Clone)]
-pub(crate) struct Asker {
+pub(crate) struct Principal {
     /// The caller's name in the audit log.
     pub(crate) name: Arc<str>,
     /// The user's purpose, for the audit log.
@@ -178,7 +178,7 @@ pub(crate) struct Asker {
 
 impl Access {
     /// Identifies the caller with these credentials under the current rules.
-    pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Asker {
+    pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Principal {
         let names = self.names.get();
         let rights = match (&*self.known.borrow(), &shown.who) {
             (_, Who::Node(node))
@@ -198,38 +198,38 @@ impl Access {
             Who::User(label) => (Arc::clone(label), self.node),
             Who::Node(node) => (format!("node:{}", names.node_name(*node)).into(), *node),
         };
-        let mut asker = Asker {
+        let mut principal = Principal {
             name,
             purpose: None,
             region: names.region_of(beside),
             caller: shown.connection,
             rights,
         };
-        if let Rights::Of(users, at) = &asker.rights {
+        if let Rights::Of(users, at) = &principal.rights {
             let account = &users.accounts[*at];
-            asker.name = Arc::clone(&account.name);
-            asker.purpose.clone_from(&account.purpose);
+            principal.name = Arc::clone(&account.name);
+            principal.purpose.clone_from(&account.purpose);
             if *account.name != *ANONYMOUS {
-                asker.caller = account.caller;
+                principal.caller = account.caller;
             }
             let is_unconfirmed = account
                 .offline
                 .is_some_and(|most| self.age(now.monotonic).is_none_or(|age| age > most));
-            let region = account.user.caller_region(&names, asker.region);
-            asker.region = region.unwrap_or(NO_REGION);
+            let region = account.user.caller_region(&names, principal.region);
+            principal.region = region.unwrap_or(NO_REGION);
             let denial = match region {
                 Ok(_) => is_unconfirmed.then_some(Denial::Unconfirmed),
                 Err(name) => Some(Denial::UnknownRegion(name.to_owned())),
             };
             if let Some(denial) = denial {
-                asker.rights = Rights::Refused(denial);
+                principal.rights = Rights::Refused(denial);
             }
         }
-        asker
+        principal
     }
 }
 
-impl Asker {
+impl Principal {
     /// Checks that the caller has the permission for `need`.
     pub(crate) fn check(&self, names: &Names, need: Need<'_>) -> Result<(), Denial> {
         match &self.rights {
