@@ -19,7 +19,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::key::{KeyspaceId, NodeId, Row, ShardId};
+use crate::key::{KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
 use crate::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 
 /// The format version this build writes, first byte of every record.
@@ -441,6 +441,28 @@ impl<A: Encode, B: Encode> Encode for (A, B) {
     }
 }
 
+impl Encode for KeyRange {
+    fn encode(&self, out: &mut Encoder) {
+        out.bytes(self.start());
+        out.bytes(self.end());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<KeyRange> {
+        Ok(KeyRange::new(input.bytes("range")?, input.bytes("range")?))
+    }
+}
+
+impl Encode for Order {
+    fn encode(&self, out: &mut Encoder) {
+        out.bool(self.is_descending());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<Order> {
+        Ok(match input.bool("order")? {
+            true => Order::Descending,
+            false => Order::Ascending,
+        })
+    }
+}
+
 impl Encode for Hlc {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.0);
@@ -558,6 +580,8 @@ impl Encode for Row {
 
 #[cfg(test)]
 round_trip::round_trip_tests!(
+    KeyRange,
+    Order,
     Bytes,
     u64,
     Hlc,

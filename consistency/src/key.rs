@@ -13,6 +13,8 @@
 //!
 //! An [internal row](Row::internal) has an empty partition key, which no client can use.
 //!
+//! The shard number `ffff` has no rows. It holds the keyspace's index entries (`unstable/index.rs`).
+//!
 //! `key/range.rs` turns the bounds of a query into a range of storage keys.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -209,6 +211,9 @@ impl Row {
     /// Splits the key into the escaped partition key, the escaped sort key and the element. It does not copy, because it runs for every
     /// key that comes from a peer or the store.
     fn split(&self) -> Option<RowNameParts<'_>> {
+        if is_index_entry(&self.0) {
+            return None;
+        }
         let (partition, rest) = escaped(self.0.get(HEAD..)?)?;
         let (sort, rest) = escaped(rest)?;
         let element = match rest.split_first() {
@@ -238,6 +243,15 @@ impl std::fmt::Debug for Row {
 }
 
 impl ShardId {
+    /// The prefix of the storage keys of a keyspace's index entries. It follows all shards, because a keyspace has fewer shards.
+    #[doc(hidden)]
+    pub fn index_entries(keyspace: KeyspaceId) -> ShardId {
+        ShardId {
+            keyspace,
+            index: u16::MAX,
+        }
+    }
+
     /// The range of all possible shard IDs of a keyspace.
     pub fn all_of(keyspace: KeyspaceId) -> std::ops::RangeInclusive<ShardId> {
         let at = |index| ShardId { keyspace, index };
@@ -256,6 +270,12 @@ impl ShardId {
             .checked_add(1)
             .map(u32::to_be_bytes)
     }
+}
+
+/// Whether a storage key in the column family of rows belongs to an index entry instead of a row.
+#[doc(hidden)]
+pub fn is_index_entry(key: &[u8]) -> bool {
+    key.get(2..HEAD) == Some(&[0xff, 0xff])
 }
 
 /// The shard that holds a partition key. The hash function is part of the stored format, and must not change.
@@ -306,13 +326,13 @@ fn escape_open(out: &mut BytesMut, part: &[u8]) {
     }
 }
 
-fn escape(out: &mut BytesMut, part: &[u8]) {
+pub(crate) fn escape(out: &mut BytesMut, part: &[u8]) {
     escape_open(out, part);
     out.put_slice(&END);
 }
 
 /// Splits off the first escaped part. Returns the part without its terminator, and the bytes after the terminator.
-fn escaped(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn escaped(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut from = 0;
     loop {
         let zero = from + bytes.get(from..)?.iter().position(|byte| *byte == 0)?;

@@ -5,8 +5,8 @@
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
 //!        unrecoverable/<shard>
-//!        horizon
-//! data   <row>
+//!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16>
+//! data   <row>        <keyspace u16> ffff <index u32><hash u64><position> (index entry)
 //! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs, format 3)
 //! log    <shard><origin><seq u64>
 //! ledger extent | c<number u64> (conflict) | r<hash of row and node u128> (number of the last one)
@@ -97,6 +97,14 @@ pub const SEALS: &[u8] = b"seals/";
 pub const ROSTER: &[u8] = b"roster/";
 /// The key prefix of this node's votes on rosters.
 pub const FENCE: &[u8] = b"fence/";
+/// The common prefix of the next three keys, which require stored format 4.
+pub(crate) const INDEX_METADATA: &[u8] = b"index";
+/// The key of the configuration version that has last changed the list of indexes.
+pub(crate) const INDEXES_VERSION: &[u8] = b"indexes";
+/// The key prefix of each index's definition and progress.
+pub(crate) const INDEX: &[u8] = b"index/";
+/// The key prefix of each indexed keyspace's upper bound for the writes that have removed a row from an index.
+pub(crate) const INDEX_CONTEXTS: &[u8] = b"index-contexts/";
 /// The key prefix of log positions.
 pub const LOGS: &[u8] = b"logs/";
 /// The key of the start and end of the *conflict log*, which keeps the values that lost to concurrent writes.
@@ -152,6 +160,16 @@ pub fn leaving(shard: ShardId) -> Bytes {
 /// The key of the positions at which a shard's change history starts.
 pub fn history(shard: ShardId) -> Bytes {
     named(&[HISTORY, &shard.prefix()])
+}
+
+/// The key of an index's definition and progress.
+pub(crate) fn index(keyspace: KeyspaceId, number: u32) -> Bytes {
+    named(&[INDEX, &keyspace.0.to_be_bytes(), &number.to_be_bytes()])
+}
+
+/// The key of a keyspace's record under [`INDEX_CONTEXTS`].
+pub(crate) fn index_contexts(keyspace: KeyspaceId) -> Bytes {
+    named(&[INDEX_CONTEXTS, &keyspace.0.to_be_bytes()])
 }
 
 /// The key of a region's eviction.

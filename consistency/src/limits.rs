@@ -25,6 +25,7 @@
 
 pub(crate) mod batches;
 pub(crate) mod caps;
+pub(crate) mod indexes;
 pub(crate) mod transactions;
 
 /// Longest partition key plus sort key, bytes. The limit bounds memory, because every operation in progress holds its key.

@@ -20,6 +20,12 @@
 //! - It then *publishes* its values in the logs, stores the decision in its *record*, and *finishes* the intents, which removes them.
 //! - Recovery *inspects* a row to learn whether it was prepared. A *claim* is the place of a waiting request in the queue for a row.
 //!
+//! Indexes and strong scans:
+//!
+//! - A *backfill* adds the index entries of older rows, and a *sweep* deletes entries that no row has.
+//! - A *removal marker* keeps the session context of a row that has left its place in an index. The *floor* covers all older markers.
+//! - For a strong scan, each voter sends a *report* on its rows in the range. A row is *unsettled* if its accepted value may be newer.
+//!
 //! Logs and sessions:
 //!
 //! - Each replica is a *writer*: it appends to its own log for each shard. An entry is *committed* once a majority of its region has it.
@@ -899,6 +905,66 @@ rules! {
     ReadOnlyBlocksEmptySlot: Script("a_tombstone_of_a_read_only_replica_does_not_block_an_empty_slot");
     /// A coordinator never forwards its batch to a distant proposer, so it starves while that proposer keeps writing.
     NeverYieldsToDistantOwner: Script("a_write_that_keeps_losing_joins_the_batch_of_a_distant_proposer");
+    /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.
+    StepsChangeDelegate: Simulator;
+    /// A strong scan continues after the first report.
+    StrongScanQuorumOne: Simulator;
+    /// A strong scan ignores the rows that only other voters have.
+    StrongScanListsOwnRows: Simulator;
+    /// A strong scan returns a local row although a voter has reported another state.
+    StrongScanIgnoresDifference: Simulator;
+    /// A voter does not report the rows whose accepted value may be newer than their state.
+    StrongScanIgnoresUnsettled: Simulator;
+    /// A voter does not report the rows that have intents.
+    StrongScanIgnoresIntents: Simulator;
+    /// A strong scan returns an eventual write without absorbing it.
+    StrongScanReturnsUnchosen: Simulator;
+    /// The page of a strong scan extends beyond the end of a voter's report.
+    StrongScanPassesReport: Simulator;
+    /// A voter reports on a range before it has found its unsettled rows after a restart.
+    StrongScanTrustsRestartedVoter: Simulator;
+    /// A strong clear lists its rows at level `session`.
+    StrongClearListsLocally: Simulator;
+    /// A write leaves the index entry of the row's previous value.
+    IndexKeepsOldEntry: Simulator;
+    /// A write that loses to the row's value gets an index entry.
+    IndexesLosingWrite: Simulator;
+    /// A row that is copied from another replica does not change its index entries.
+    CopiedRowNotIndexed: Simulator;
+    /// Tombstone collection leaves the index entries of an expired row.
+    CollectedRowKeepsEntry: Simulator;
+    /// A row copy deletes a row that its sender has collected, but leaves the row's index entries.
+    ForgottenRowKeepsEntry: Simulator;
+    /// The repair of a damaged row does not search for the index entries of its lost value.
+    DamagedRowKeepsEntry: Simulator;
+    /// A shard that leaves a node leaves its index entries.
+    MovedShardKeepsEntries: Simulator;
+    /// A node that discards damaged shards does not rebuild its indexes.
+    DiscardKeepsIndexes: Simulator;
+    /// A backfill or a sweep ends after its first page.
+    IndexPassEndsAfterPage: Simulator;
+    /// A replica answers an index query before its backfill has passed the shard.
+    IncompleteIndexQueried: Simulator;
+    /// A replica answers an index query although a damaged row has missed changes.
+    IndexIgnoresDamagedRow: Simulator;
+    /// The merged page of an index query extends beyond the end of one node's page.
+    IndexMergePassesPart: Simulator;
+    /// A node answers an index query for all of its shards instead of the assigned ones.
+    IndexAssignmentIgnored: Simulator;
+    /// A node checks the session token and the staleness bound of an index query in only one shard.
+    IndexWaitsForOneShard: Simulator;
+    /// The token of an index query does not cover the write that moved a row out of its range.
+    OverwriteLeavesNoMarker: Simulator;
+    /// The token of an index query does not cover the write to which a value in its range has lost.
+    LosingWriteLeavesNoMarker: Simulator;
+    /// A removal marker is discarded without raising the floor of its index.
+    FoldedMarkerForgotten: Simulator;
+    /// The floor of an index does not cover the removal markers from before a restart.
+    MarkersLostAtRestart: Simulator;
+    /// A row that is copied from another replica does not raise the floor of its index.
+    CopyLeavesIndexFloor: Simulator;
+    /// A backfill does not raise the floor of its index.
+    BackfillLeavesIndexFloor: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -56,6 +56,8 @@
 //! | `replies.rs` | Answers and errors that all consistency levels share |
 //! | `stored.rs` | Helpers that read records, pages and log entries |
 //! | `rows.rs` | Reading and merging rows |
+//! | `indexes.rs` | Writing rows together with their index entries |
+//! | `listing.rs` | The stored rows of a page of an index query or a strong scan |
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
 //! | `audit.rs` | A comparison of the state in memory with the store, for tests |
@@ -67,7 +69,9 @@ mod bookkeeping;
 mod damage;
 mod dispatch;
 mod eventual;
+mod indexes;
 mod internal_events;
+mod listing;
 mod logs;
 mod maintenance;
 mod membership;
@@ -181,6 +185,8 @@ enum Timer {
     Retry(Row),
     /// A round of a strong read has timed out.
     Read(u64),
+    /// A round of a strong scan has timed out.
+    Range(JobId),
     /// The pause of a request that met the lock of a transaction has ended.
     Locked(JobId),
     /// Searches for intents whose transactions need recovery.
@@ -233,6 +239,10 @@ pub struct Replica {
     peers: BTreeMap<NodeId, Peer>,
     jobs: Jobs,
     clients: BTreeMap<OpId, JobId>,
+    /// The jobs that other jobs have opened, and whose results those jobs have yet to take.
+    finished_parts: Vec<pending::FinishedPart>,
+    index_queries: dispatch::IndexQueries,
+    indexes: indexes::Indexes,
     next_job: u64,
     next_round: u64,
     timers: BTreeSet<(Duration, Timer)>,
@@ -299,6 +309,9 @@ impl Replica {
             peers: stored.peers,
             jobs: BTreeMap::new(),
             clients: BTreeMap::new(),
+            finished_parts: Vec::new(),
+            index_queries: dispatch::IndexQueries::default(),
+            indexes: indexes::Indexes::load(reader)?,
             next_job: first_number,
             next_round: first_number,
             timers: BTreeSet::new(),

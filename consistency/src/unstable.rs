@@ -11,6 +11,8 @@
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
 //! | `transaction.rs` | Transactions across rows |
+//! | `index.rs` | Secondary indexes |
+//! | `range.rs` | The messages of strong scans |
 //! | `site.rs` | Edge sites |
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
@@ -22,8 +24,10 @@ mod durability;
 mod effect;
 mod event;
 mod history;
+pub mod index;
 mod keyspaces;
 mod message;
+pub mod range;
 mod refusal;
 mod request;
 mod request_ids;

@@ -3,7 +3,7 @@
 //! The byte order of storage keys equals the order of rows, so bounds on a sort key, a field name or an element select
 //! one contiguous range. A scan of that range reads no row outside the bounds.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -42,6 +42,14 @@ impl Order {
         })
     }
 
+    /// The position that a scan reaches first. `None` stands for the end of the scan.
+    pub(crate) fn earliest(self, one: Option<Bytes>, other: Option<Bytes>) -> Option<Bytes> {
+        match (one, other) {
+            (Some(one), Some(other)) if self.precedes(&other, &one) => Some(other),
+            (one, other) => one.or(other),
+        }
+    }
+
     /// The position to pass to [`KeyRange::remainder`] so that `key` is the next key that the scan reads.
     pub fn position_of(self, key: &[u8]) -> Bytes {
         match self {
@@ -72,9 +80,14 @@ impl KeyRange {
     /// The rows under the partition key of `row` whose sort keys start with `prefix` and are within the bounds.
     pub fn sort_keys(row: &Row, prefix: &[u8], bounds: Bounds<'_>) -> KeyRange {
         let partition = partition_prefix(row.as_bytes()).unwrap_or_default();
-        let mut start = BytesMut::from(partition);
+        KeyRange::parts(partition, prefix, bounds)
+    }
+
+    /// The keys in which `base` is followed by an escaped part that starts with `prefix` and is within the bounds.
+    pub(crate) fn parts(base: &[u8], prefix: &[u8], bounds: Bounds<'_>) -> KeyRange {
+        let mut start = BytesMut::from(base);
         escape_open(&mut start, prefix);
-        KeyRange::prefixed(start.freeze()).within(bounds, |sort| escaped_part(partition, sort))
+        KeyRange::prefixed(start.freeze()).within(bounds, |part| escaped_part(base, part))
     }
 
     /// The row `map` and its fields whose names are within the bounds.
@@ -99,9 +112,8 @@ impl KeyRange {
         })
     }
 
-    /// The range of all keys that start with `prefix`. The prefix always contains the terminator of a partition key, so the range has
-    /// an upper bound.
-    fn prefixed(prefix: Bytes) -> KeyRange {
+    /// The range of all keys that start with `prefix`. The prefix must have a byte below `ff`, so that the range has an upper bound.
+    pub(crate) fn prefixed(prefix: Bytes) -> KeyRange {
         let end = prefix_end(&prefix).unwrap_or_default();
         KeyRange::new(prefix, end)
     }
@@ -134,6 +146,25 @@ impl KeyRange {
     /// Whether the range contains no key.
     pub fn is_empty(&self) -> bool {
         self.start == self.end
+    }
+
+    /// Whether the range contains a key.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.start[..] <= *key && *key < self.end[..]
+    }
+
+    /// The range as bounds for a map of rows. The bounds need not be valid rows.
+    pub(crate) fn rows(&self) -> Range<Row> {
+        Row(self.start.clone())..Row(self.end.clone())
+    }
+
+    /// The part of the range that a scan has read, which complements [`KeyRange::remainder`]. `None` stands for the end of the scan.
+    pub(crate) fn passed(&self, order: Order, position: Option<&Bytes>) -> KeyRange {
+        let reverse = match order {
+            Order::Ascending => Order::Descending,
+            Order::Descending => Order::Ascending,
+        };
+        position.map_or_else(|| self.clone(), |it| self.remainder(reverse, it.clone()))
     }
 
     /// The part of the range that a scan has yet to read. `position` is the new start of an ascending scan, or the new end of a

@@ -29,7 +29,8 @@ impl Clear {
         prefix: Bytes,
         template: Request,
     ) -> Result<Clear, Refusal> {
-        let inner = new::Clear::new(value_type, key, prefix, template.into())?;
+        let inner =
+            new::Clear::new(value_type, key, prefix, template.into())?.without_strong_scans();
         Ok(Clear {
             inner,
             summary: None,

@@ -66,6 +66,18 @@ pub struct BatchSizes {
     /// Request IDs in one page, on average. A row's accepted value records request IDs to detect retries, and a large table of IDs is
     /// stored in pages.
     pub request_ids_per_page: usize,
+    /// Rows that one step of an index's backfill reads, or entries that one step of its sweep checks.
+    #[doc(hidden)]
+    pub index_rows: usize,
+    /// Bytes of the removal markers of all indexes.
+    #[doc(hidden)]
+    pub index_marker_bytes: usize,
+    /// Rows or index entries that an index query or a strong scan visits in one step.
+    #[doc(hidden)]
+    pub listed_rows: usize,
+    /// Strong reads that one strong scan runs concurrently.
+    #[doc(hidden)]
+    pub range_reads: usize,
     /// The caps on queues and tables, for tests. They are not part of the compatibility promise.
     #[doc(hidden)]
     pub caps: Caps,
@@ -97,6 +109,10 @@ impl Default for BatchSizes {
             spread_scan_bytes: limits::SPREAD_SCAN_BYTES,
             spread_scan_shards: limits::SPREAD_SCAN_SHARDS,
             request_ids_per_page: limits::REQUEST_IDS_PER_PAGE,
+            index_rows: limits::indexes::INDEX_STEP_ROWS,
+            index_marker_bytes: limits::indexes::MARKER_BYTES_MAX,
+            listed_rows: limits::SCAN_VISITED_MAX,
+            range_reads: limits::indexes::RANGE_READS_AT_ONCE,
             caps: Caps::default(),
         }
     }

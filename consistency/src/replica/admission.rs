@@ -105,11 +105,6 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
                  below zero",
             )
         }
-        (Command::Scan(_), Level::Strong) => refuse(
-            Reason::LevelNotSupported,
-            "scans and whole-set reads do not support level strong, which covers only one row at a time; read at level \
-             eventual or session",
-        ),
         (_, Level::Eventual | Level::Session)
             if keyspace.mixing == Mixing::StrongOnly && !command.is_read() =>
         {
@@ -131,6 +126,11 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
         _ => None,
     };
     let bytes = value.map_or(0, Bytes::len);
+    let limit = match command {
+        Command::Scan(scan) => scan.limit,
+        Command::QueryIndex(query) => query.limit,
+        _ => 1,
+    };
     let lives = request.ttl.map(|ttl| ttl.as_millis());
     let bounds = u128::from(TTL_MS_MIN)..=u128::from(TTL_MS_MAX);
     match command {
@@ -151,11 +151,10 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
                 "the item is {bytes} bytes long, but the limit is {ELEMENT_BYTES_MAX} bytes"
             ))
         }
-        Command::Scan(scan) if scan.limit == 0 || scan.limit > SCAN_ROWS_MAX => invalid(format!(
-            "the page size must be between 1 and {SCAN_ROWS_MAX} rows, but is {}",
-            scan.limit
+        _ if !(1..=SCAN_ROWS_MAX).contains(&limit) => invalid(format!(
+            "the page size must be between 1 and {SCAN_ROWS_MAX} rows, but is {limit}"
         )),
-        Command::Scan(scan) if !scan.starts_in_its_shard() => {
+        Command::Scan(scan) if !scan.starts_in_its_shard(request.level) => {
             invalid("the scan range does not belong to a shard of the keyspace".into())
         }
         _ => Ok(()),

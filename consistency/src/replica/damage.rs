@@ -1,8 +1,9 @@
 //! The reaction to a damaged record or to lost data, shared by all subsystems.
 //!
-//! A damaged row is fetched from a peer. Any other damaged record stops the node from *voting*, that is, from acting as a Paxos acceptor.
+//! A damaged row is fetched from a peer, and a damaged index entry is derived again. Any other damaged record stops the node from *voting*, that is, from acting as a Paxos acceptor.
 
 use crate::effect::Note;
+use crate::key::is_index_entry;
 use crate::port::{Damaged, Family};
 use crate::unstable::{Reason, Refusal};
 
@@ -14,12 +15,15 @@ impl Replica {
     /// this node from voting.
     pub(crate) fn handle_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
         turn.note(Note::DamageMet);
+        let is_entry = damage.family == Family::Data && is_index_entry(&damage.key);
         let help = match damage.family {
+            _ if is_entry => "this node rebuilds the index automatically",
             Family::Data => "this node repairs the row automatically if a peer has it",
             _ => "`hansa check` shows whether this node heals itself or needs an operator",
         };
         let message = format!("{damage}; try another node ({help})");
         match damage.family {
+            _ if is_entry => self.indexes.drop_damaged_entry(turn, &damage.key),
             Family::Data => self
                 .maintenance
                 .remember_damaged(&damage.key, self.batches.caps.damaged_rows),

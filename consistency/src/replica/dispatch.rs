@@ -20,9 +20,11 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `requests.rs` | Admission and routing of client requests |
+//! | `index_queries.rs` | Dividing an index query among replicas, and merging their pages |
 //! | `links.rs` | Sender checks, heartbeats, and peers that connect or disconnect |
 //! | `prefetch.rs`, `prefetch_reader.rs` | Predictions of the records that a step reads |
 
+mod index_queries;
 mod links;
 mod prefetch;
 mod prefetch_reader;
@@ -31,7 +33,7 @@ mod requests;
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::effect::Note;
-use crate::key::NodeId;
+use crate::key::{NodeId, is_index_entry};
 use crate::layout;
 use crate::port::{Damaged, Family, Reader};
 use crate::unstable::{BackgroundTask, Effect, Envelope, Event, History, Message, TaskKind};
@@ -40,6 +42,8 @@ use super::internal_events::InternalEvent;
 use super::sessions::time::HeartbeatTime;
 use super::step::Turn;
 use super::{Replica, Timer};
+
+pub(super) use index_queries::IndexQueries;
 
 impl Replica {
     /// Loads the state that earlier runs stored. The order matters, because each part can depend on the parts loaded before it.
@@ -120,6 +124,11 @@ impl Replica {
             Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
             Event::Listening(listens) => self.on_listening(&mut turn, listens),
             Event::Evict(region) => self.on_evict(&mut turn, region),
+            Event::Indexes(list) => self.adopt_indexes(&mut turn, &list),
+            Event::DamagedIndexEntry(key) if is_index_entry(&key) => {
+                self.indexes.drop_damaged_entry(&mut turn, &key)
+            }
+            Event::DamagedIndexEntry(_) => {}
             Event::LateMerged => self.on_late_merged(&mut turn),
             Event::Format(format) => self.on_format(&mut turn, format),
             Event::Propose(proposal) => self.on_propose(&mut turn, proposal),
@@ -262,6 +271,8 @@ impl Replica {
                 }
             }
             Message::Forwarded { id, result } => self.on_forwarded(turn, from, id, result),
+            Message::ReadRange(request) => self.on_read_range(turn, from, &request),
+            Message::RangeReport(report) => self.on_range_report(turn, from, report),
             Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
             Message::Seal(word) => self.on_seal(turn, from, word),
             Message::Roster(decree) => self.on_decree(turn, from, decree),
@@ -323,6 +334,8 @@ impl Replica {
             Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
             Timer::Retry(row) => self.on_retry_timer(turn, &row),
             Timer::Read(round) => self.on_read_timer(turn, round),
+            Timer::Range(id) => self.on_range_timer(turn, id),
+            Timer::Task(TaskKind::Index) => self.continue_index_pass(turn),
             Timer::Locked(id) => self.serve(turn, id),
             Timer::Intents => self.report_abandoned_intents(turn),
             Timer::Seals => self.on_seal_timer(turn),
@@ -343,6 +356,7 @@ impl Replica {
         self.truncate_next_logs(turn);
         self.shorten_history(turn);
         self.advance_repairs(turn);
+        self.maintain_indexes(turn);
         self.advance_chain(turn);
         self.pull_closed_timestamps(turn);
         self.report_progress(turn);
@@ -370,6 +384,7 @@ impl Replica {
                 }
                 InternalEvent::ClosedFurther => self.wake_all_sessions(turn),
                 InternalEvent::Ready(id) => self.serve(turn, id),
+                InternalEvent::PartsFinished => self.take_finished_parts(turn),
                 InternalEvent::Configured => {
                     for envelope in self.membership.take_early() {
                         self.on_received(turn, envelope);

@@ -25,6 +25,8 @@ pub(crate) enum InternalEvent {
     ClosedFurther,
     /// A request in progress has stopped waiting, and must be served again from the beginning.
     Ready(JobId),
+    /// Jobs have ended that are parts of other jobs.
+    PartsFinished,
     /// This node has learned a newer configuration, and can now process the messages that were sent under it.
     Configured,
     /// A heartbeat must be sent to a peer now.

@@ -10,8 +10,9 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, OpId, ShardId};
 use crate::register::intent::Priority;
 use crate::request::Applied;
-use crate::unstable::{Reason, Refusal, Reply, Request};
+use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
+use super::internal_events::InternalEvent;
 use super::step::Turn;
 use super::{Replica, Timer};
 use crate::effect::Note;
@@ -33,6 +34,17 @@ pub(crate) enum Requester {
     /// There is no recipient. The replica itself started the request, to complete a strong write whose value is accepted but not known to
     /// be chosen.
     Recovery,
+    /// Another job, of which this one is a part.
+    Job(JobId),
+}
+
+/// The result of a job that is a part of another job.
+#[derive(Debug)]
+pub(crate) struct FinishedPart {
+    pub(crate) whole: JobId,
+    pub(crate) part: JobId,
+    pub(crate) command: Command,
+    pub(crate) result: Result<Reply, Refusal>,
 }
 
 /// The progress of a job, which determines the error at its deadline.
@@ -70,6 +82,8 @@ pub(crate) struct Job {
     pub(crate) loss_mark: Option<Hlc>,
     /// The rank of a strong request that has met the lock of a transaction.
     pub(crate) priority: Option<Priority>,
+    /// Whether the reply contains rows that an earlier step has read. Their writes may not be durable yet.
+    pub(crate) has_earlier_reads: bool,
     /// Whether the job's deadline timer is set, and its client can cancel it.
     is_watched: bool,
 }
@@ -103,6 +117,7 @@ impl Replica {
             entry: None,
             forward_at: None,
             priority: None,
+            has_earlier_reads: false,
             is_watched: false,
         };
         self.jobs.insert(id, Box::new(job));
@@ -139,6 +154,15 @@ impl Replica {
         }
         match job.requester {
             Requester::Recovery => {}
+            Requester::Job(whole) => {
+                self.finished_parts.push(FinishedPart {
+                    whole,
+                    part: id,
+                    command: job.request.command,
+                    result,
+                });
+                turn.emit(InternalEvent::PartsFinished);
+            }
             Requester::Client(op) => {
                 self.clients.remove(&op);
                 if self.mark_losses(&job, &mut result) {
@@ -156,7 +180,9 @@ impl Replica {
                         // durable before they were sent.
                         let is_proven = job.entry.is_none()
                             && reply.receipt.path == Some(crate::request::Path::Proven);
-                        !(local_read || is_proven) || turn.has_read_own_writes()
+                        !(local_read || is_proven)
+                            || turn.has_read_own_writes()
+                            || job.has_earlier_reads
                     }
                     Err(_) => job.stage == JobStage::Begun,
                 };
@@ -177,6 +203,10 @@ impl Replica {
         self.sessions.forget(shard, id);
         self.eventual.forget(id);
         self.membership.forget(id);
+        if job.request.command.row().is_none() {
+            self.strong.forget_range(id);
+            self.index_queries.forget(id);
+        }
         if job.is_watched {
             self.timers
                 .remove(&(job.request.deadline, Timer::Deadline(id)));

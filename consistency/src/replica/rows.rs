@@ -81,8 +81,19 @@ impl Replica {
             let now = turn.now.monotonic;
             self.eventual
                 .note_row_changed(row, &joined, now, self.batches.caps.spread_queue);
-            turn.store(Family::Data, row.as_bytes().clone(), &joined);
+            // With this mutant, the entries seem to match the new value already.
+            let skips = self.rules.broken(Mutant::CopiedRowNotIndexed);
+            let indexed = self.indexes.value_of(
+                row,
+                if skips {
+                    Some(&joined)
+                } else {
+                    before.as_ref()
+                },
+            );
+            self.store_row(turn, row, indexed, Some(&joined));
         }
+        self.note_copied_row(turn, row, &joined);
         before.is_none_or(|before| before.state != joined.state)
     }
 

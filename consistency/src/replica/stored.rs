@@ -132,17 +132,21 @@ pub(crate) fn read_run(
 }
 
 /// Deletes up to `room` records of a shard after the key `after`. Returns the last deleted key, or `None` at the end of the shard.
+/// Also deletes the records of the same family that `derived` returns for a key and its value.
 pub(crate) fn delete_after(
     turn: &mut Turn<'_>,
     family: Family,
     shard: ShardId,
     after: &Bytes,
     room: &mut usize,
+    derived: &dyn Fn(&Bytes, &Bytes) -> Vec<Bytes>,
 ) -> Result<Option<Bytes>, Damaged> {
-    let mut keys = Vec::new();
+    let (mut keys, mut others) = (Vec::new(), Vec::new());
     let scanned = range_after(shard, after).map_or(Ok(()), |(from, to)| {
-        turn.scan(family, &from, &to, &mut |key, _| {
-            keys.push(Bytes::copy_from_slice(key));
+        turn.scan(family, &from, &to, &mut |key, value| {
+            let key = Bytes::copy_from_slice(key);
+            others.extend(derived(&key, &value));
+            keys.push(key);
             match keys.len() < *room {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(()),
@@ -152,7 +156,7 @@ pub(crate) fn delete_after(
     let last = keys.last().filter(|_| keys.len() == *room).cloned();
     // Count an empty scan as one record, because it also takes time.
     *room = room.saturating_sub(keys.len().max(1));
-    for key in keys {
+    for key in keys.into_iter().chain(others) {
         turn.delete(family, key);
     }
     scanned.map(|()| last)

@@ -74,6 +74,7 @@
 //! 11. `stored.rs`: the stored records of accepted values and their request IDs.
 //! 12. `dependencies.rs`: the writes that each message waits for, and the restart promise.
 //! 13. `intents.rs`: the locks of transactions.
+//! 14. `ranges.rs`: strong scans and index queries.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
@@ -86,6 +87,7 @@ mod intents;
 pub(super) mod kept;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod ranges;
 pub(super) mod reach;
 pub(super) mod read;
 pub(super) mod recovery;
@@ -95,6 +97,8 @@ use std::collections::BTreeMap;
 
 use crate::key::{Row, ShardId};
 use crate::version::Ballot;
+
+use super::pending::JobId;
 
 /// The strong operations in progress on this node, and the caches that speed up later ones.
 #[derive(Debug, Default)]
@@ -107,6 +111,7 @@ pub(super) struct StrongState {
     /// The row of each active proposal round.
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, read::StrongRead>,
+    ranges: ranges::RangeReads,
     unsettled: recovery::Unsettled,
     intents: intents::HeldIntents,
     /// Tracks the writes that must be durable before each Paxos message may be sent.
@@ -138,6 +143,16 @@ impl StrongState {
     pub(super) fn forget_accepted(&mut self, shard: ShardId) {
         self.unsettled.forget(shard);
         self.intents.forget(shard);
+    }
+
+    /// Records that some unsettled rows or intents may be missing from memory.
+    pub(super) fn distrust_unsettled(&mut self) {
+        self.unsettled.distrust();
+    }
+
+    /// Removes the state of a strong scan that has ended.
+    pub(super) fn forget_range(&mut self, id: JobId) {
+        self.ranges.forget(id);
     }
 
     /// The number of rows with an accepted value that is not known to be chosen.

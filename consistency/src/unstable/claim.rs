@@ -33,6 +33,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         Message::Pull { .. }
         | Message::ExchangeRequest { .. }
         | Message::Forward { .. }
+        | Message::ReadRange(_)
         | Message::AskShare { .. }
         | Message::ClockRefused { .. }
         // A `Nack` reports only a promised ballot that its step read from the store, so that ballot is already durable.
@@ -78,6 +79,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Delegate(_)
         | Message::Delegated(_)
         | Message::ReadAnswer { .. }
+        | Message::RangeReport(_)
         | Message::Handover(_)
         | Message::Transfer(Transfer::Page(_))
         | Message::History(History::Page(..))
@@ -90,7 +92,7 @@ pub(super) fn claim(message: &Message) -> Claim {
 fn outcome(result: &Result<Reply, Refusal>) -> Claim {
     match result {
         Ok(Reply {
-            answer: Answer::Read { .. } | Answer::Page { .. },
+            answer: Answer::Read { .. } | Answer::Page { .. } | Answer::IndexPage(_),
             level: Level::Eventual | Level::Session,
             ..
         }) => Claim::Nothing,

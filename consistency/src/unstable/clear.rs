@@ -38,6 +38,8 @@ pub struct Clear {
     value_type: ValueType,
     /// The request from which every listing and deletion copies its options, such as the level and the deadline.
     template: Request,
+    /// The level of the listings.
+    listing_level: Level,
     /// Any row under the partition key that is being cleared.
     key: Row,
     /// The storage key at which the next listing starts, or `None` after the last page.
@@ -87,6 +89,7 @@ impl Clear {
                 Level::Strong => STRONG_PAGE_ROWS,
                 Level::Eventual | Level::Session => SCAN_ROWS_MAX,
             },
+            listing_level: template.level,
             template,
             key,
             next: Some(prefix),
@@ -108,6 +111,16 @@ impl Clear {
         }
     }
 
+    /// Lists the rows at level `session` at most, for a cluster that has no strong scans yet. The summary then has that level too, because
+    /// the clear can miss strong writes.
+    #[must_use]
+    pub fn without_strong_scans(mut self) -> Clear {
+        if self.value_type != ValueType::Bundle {
+            self.listing_level = self.listing_level.min(Level::Session);
+        }
+        self
+    }
+
     /// Skips to the [`position`](Clear::position) at which an earlier clear stopped. Returns `false` if the position is outside the
     /// remaining range.
     pub fn resume_at(&mut self, position: Bytes) -> bool {
@@ -127,13 +140,17 @@ impl Clear {
     /// The request that lists the next page, or `None` after the last page.
     pub fn listing(&self) -> Option<Request> {
         let from = self.next.clone()?;
-        let (command, level) = match self.value_type {
-            ValueType::Bundle => (Command::Get(self.key.clone()), self.template.level),
+        let command = match self.value_type {
+            ValueType::Bundle => Command::Get(self.key.clone()),
             _ => {
                 let keyspace = self.key.shard().keyspace;
                 let scan = Scan::ascending(keyspace, from, self.end.clone(), self.page_rows);
-                (Command::Scan(scan), self.template.level.min(Level::Session))
+                Command::Scan(scan)
             }
+        };
+        let level = match self.rules.broken(Mutant::StrongClearListsLocally) {
+            true => self.listing_level.min(Level::Session),
+            false => self.listing_level,
         };
         Some(Request {
             level,
@@ -155,7 +172,10 @@ impl Clear {
             Answer::Read { found, .. } if *found != Found::Nothing => {
                 (vec![Command::Delete(self.key.clone())], None)
             }
-            Answer::Read { .. } | Answer::Written { .. } | Answer::Intent(_) => (Vec::new(), None),
+            Answer::Read { .. }
+            | Answer::Written { .. }
+            | Answer::Intent(_)
+            | Answer::IndexPage(_) => (Vec::new(), None),
         };
         self.next = next.filter(|_| !self.rules.broken(Mutant::ClearEndsAfterPage));
         self.summarize(listing);
@@ -230,7 +250,7 @@ impl Clear {
             receipt: reply.receipt.clone(),
         });
         summary.join(reply);
-        summary.level = self.template.level;
+        summary.level = self.listing_level;
         let trips = &mut summary.receipt.wan_round_trips;
         *trips = (*trips).max(reply.receipt.wan_round_trips);
     }

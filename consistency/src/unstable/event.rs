@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::BackgroundTask;
+use super::index::IndexList;
 use crate::configuration::{Configuration, Proposal};
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
 use crate::limits::batches::BatchSizes;
@@ -46,6 +49,10 @@ pub enum Event {
     BeginShutdown,
     /// The caller found that a row's record is damaged. The replica fetches the row from a peer.
     DamagedRow(Row),
+    /// The caller found that the index entry with this storage key is damaged. The replica repeats the backfill of that index.
+    DamagedIndexEntry(Bytes),
+    /// Maintain these indexes from now on. The caller sends the list after every startup, and whenever it changes.
+    Indexes(Arc<IndexList>),
     /// Replace the size limits of steps, messages and tables. The nodes of a cluster may use different limits. Only tests send this
     /// event.
     Resize(Box<BatchSizes>),

@@ -39,6 +39,22 @@ impl Message {
             | Message::StaleEpoch { vote, .. } => of_rows([&vote.row], each),
             Message::Delegate(it) => of_rows([&it.vote.row], each),
             Message::Delegated(it) => of_rows([&it.vote.row], each),
+            Message::ReadRange(it) => each(it.query.keyspace()),
+            Message::RangeReport(it) => {
+                each(it.keyspace);
+                of_rows(it.rows.iter().map(|it| &it.row), each);
+            }
+            Message::Forwarded {
+                result:
+                    Ok(Reply {
+                        answer: Answer::IndexPage(page),
+                        ..
+                    }),
+                ..
+            } => {
+                each(page.keyspace);
+                of_rows(page.rows.iter().map(|it| &it.row.row), each);
+            }
             Message::AskShare { row, .. } => of_rows([row], each),
             Message::Repair(repair) => of_repair(repair, each),
             Message::Forward { request, .. } => of_command(&request.command, each),
@@ -112,6 +128,9 @@ fn of_command(command: &Command, each: &mut KeyspaceVisitor<'_>) {
     of_rows(command.row(), each);
     if let Command::Scan(scan) = command {
         each(scan.keyspace);
+    }
+    if let Command::QueryIndex(query) = command {
+        each(query.index.keyspace);
     }
     if let Command::Atomic(_, changes) = command {
         of_rows(changes.iter().filter_map(Command::row), each);

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::range::{RangeReport, RangeRequest};
 use super::{Batch, Combined, Delegate, Delegated, History, Refusal, Reply, Request};
 use crate::clock::Hlc;
 use crate::configuration::Chain;
@@ -252,6 +253,11 @@ pub enum Message {
         epoch: ShardEpoch,
     },
 
+    /// Requests a voter's state of a range of rows for a strong scan. Requires stored format 4.
+    ReadRange(Box<RangeRequest>),
+    /// The response to `ReadRange`.
+    RangeReport(RangeReport),
+
     // --- requests served elsewhere
     /// Asks the receiver to serve a client request on behalf of the sender.
     Forward {
@@ -354,6 +360,7 @@ impl Message {
                 | Message::Delegate(_)
                 | Message::Delegated(_)
                 | Message::ReadAnswer { .. }
+                | Message::RangeReport(_)
                 | Message::Heartbeat(_)
                 | Message::Progress(_)
                 | Message::Handover(_)
@@ -439,8 +446,8 @@ impl Message {
             Message::Combine { .. } => "combine",
             Message::Combined { .. } => "combined",
             Message::Nack { .. } => "nack",
-            Message::Read { .. } => "read",
-            Message::ReadAnswer { .. } => "read_answer",
+            Message::Read { .. } | Message::ReadRange(_) => "read",
+            Message::ReadAnswer { .. } | Message::RangeReport(_) => "read_answer",
             Message::StaleEpoch { .. } => "stale_epoch",
             Message::Forward { .. } => "forward",
             Message::Forwarded { .. } => "forwarded",

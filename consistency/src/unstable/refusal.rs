@@ -36,6 +36,8 @@ pub enum Reason {
     ConditionFailed,
     /// Transactions kept a row locked, or kept changing it, until the deadline.
     Contended,
+    /// No reachable replica of some shard has completed the index.
+    IndexBuilding,
     /// No quorum is reachable from here.
     QuorumUnreachable,
     /// The writes that the session has seen did not reach the replica in time.
@@ -71,7 +73,7 @@ pub enum Reason {
 
 impl Reason {
     /// One variant for each name that clients see. The error reference documents them.
-    pub const ALL: [Reason; 26] = [
+    pub const ALL: [Reason; 27] = [
         Reason::UnknownKeyspace,
         Reason::WrongType,
         Reason::LevelNotSupported,
@@ -84,6 +86,7 @@ impl Reason {
         Reason::BundleFull,
         Reason::ConditionFailed,
         Reason::Contended,
+        Reason::IndexBuilding,
         Reason::QuorumUnreachable,
         Reason::SessionUnavailable,
         Reason::TooStale,
@@ -139,6 +142,7 @@ impl Reason {
             Reason::BundleFull => "BUNDLE_FULL",
             Reason::ConditionFailed => "CONDITION_FAILED",
             Reason::Contended => "CONTENDED",
+            Reason::IndexBuilding => "INDEX_BUILDING",
             Reason::QuorumUnreachable => "QUORUM_UNREACHABLE",
             Reason::SessionUnavailable => "SESSION_UNAVAILABLE",
             Reason::TooStale => "TOO_STALE",

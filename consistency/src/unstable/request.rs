@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::index::{IndexPage, IndexQuery};
 use super::site::RowCopy;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
@@ -56,22 +57,24 @@ pub enum Command {
     Copy(Row, RowCopy),
     /// A step of a transaction on a register. Level strong only, and from stored format 4 on.
     Intent(Row, IntentStep),
-    /// Reads rows in order. Level eventual or session only.
+    /// Reads rows in order. Level strong requires stored format 4.
     Scan(Scan),
+    /// Reads rows in the order of an index. From stored format 4 on.
+    QueryIndex(Box<IndexQuery>),
 }
 
 impl Command {
     /// The shard that the command addresses.
     pub fn shard(&self) -> ShardId {
-        self.row_or_scan().map_or_else(Scan::shard, Row::shard)
+        self.row_or_shard().map_or_else(|shard| shard, Row::shard)
     }
 
-    /// The row the command is about; `None` for a scan.
+    /// The row the command is about; `None` for a scan or an index query.
     pub fn row(&self) -> Option<&Row> {
-        self.row_or_scan().ok()
+        self.row_or_shard().ok()
     }
 
-    fn row_or_scan(&self) -> Result<&Row, &Scan> {
+    fn row_or_shard(&self) -> Result<&Row, ShardId> {
         match self {
             Command::Get(row)
             | Command::Put(row, _)
@@ -88,7 +91,8 @@ impl Command {
             | Command::Copy(row, _)
             | Command::Intent(row, _)
             | Command::Merge(row, ..) => Ok(row),
-            Command::Scan(scan) => Err(scan),
+            Command::Scan(scan) => Err(scan.shard()),
+            Command::QueryIndex(query) => Err(query.first_shard()),
         }
     }
 
@@ -100,7 +104,7 @@ impl Command {
                 one_of(&[ValueType::Register])
             }
             // Recovery must get an answer even if another keyspace has taken the number of a purged one.
-            Command::Scan(_) | Command::Intent(..) => true,
+            Command::Scan(_) | Command::QueryIndex(_) | Command::Intent(..) => true,
             Command::Get(_) | Command::GetState(_) => holds.is_some(),
             Command::Copy(_, copy) => holds.is_some_and(|holds| copy.fits(holds)),
             Command::Put(..) | Command::CompareAndSet(..) => {
@@ -129,6 +133,7 @@ impl Command {
             Command::Get(_)
                 | Command::GetState(_)
                 | Command::Scan(_)
+                | Command::QueryIndex(_)
                 | Command::Intent(_, IntentStep::Read)
         )
     }
@@ -152,6 +157,7 @@ impl Command {
             Command::Copy(..) => "copy",
             Command::Intent(_, step) => step.name(),
             Command::Scan(_) => "scan",
+            Command::QueryIndex(_) => "query_index",
         }
     }
 
@@ -193,15 +199,16 @@ impl Scan {
         Scan::new(keyspace, &KeyRange::new(from, to), Order::Ascending, limit)
     }
 
-    /// Whether the range starts in a shard of the keyspace. For a descending scan, the range must also end in that shard.
-    pub(crate) fn starts_in_its_shard(&self) -> bool {
+    /// Whether the range starts in a shard of the keyspace. For a descending or strong scan, the range must also end in that shard.
+    pub(crate) fn starts_in_its_shard(&self, level: Level) -> bool {
         let (shard, range) = (self.shard(), &self.range);
         let ends_inside = shard.end().is_none_or(|end| range.end()[..] <= end[..]);
-        range.start().starts_with(&shard.prefix()) && (ends_inside || !self.order.is_descending())
+        let may_exceed = !self.order.is_descending() && level != Level::Strong;
+        range.start().starts_with(&shard.prefix()) && (ends_inside || may_exceed)
     }
 
     /// The shard in which the range starts.
-    fn shard(&self) -> ShardId {
+    pub(crate) fn shard(&self) -> ShardId {
         let byte = |at: usize| self.range.start().get(at).copied().unwrap_or(0);
         ShardId {
             keyspace: self.keyspace,
@@ -280,6 +287,8 @@ pub enum Answer {
         /// The storage key at which the scan continues, or `None` at the end of the range.
         next: Option<Bytes>,
     },
+    /// The result of an index query.
+    IndexPage(IndexPage),
 }
 
 /// A reply.

@@ -16,6 +16,7 @@ impl BackgroundTask {
     pub fn name(&self) -> &'static str {
         match self.0 {
             TaskKind::Collect => "collect_task",
+            TaskKind::Index => "index_task",
             TaskKind::Move => "move_task",
             TaskKind::Repair => "repair_task",
             TaskKind::Slots(_) => "slots_task",
@@ -34,4 +35,6 @@ pub(crate) enum TaskKind {
     Repair,
     /// Continues the scan after a restart, from this key, for rows with an accepted value that is not known to be chosen.
     Slots(Bytes),
+    /// Continues the backfill or the sweep of an index.
+    Index,
 }

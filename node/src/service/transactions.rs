@@ -194,28 +194,12 @@ fn size_of_values(values: &[Observed]) -> Result<usize, Failure> {
 
 /// The error for a transaction that did not get the latch of the target at `index`.
 fn contended(call: &Call, index: usize) -> Failure {
-    let problem = format!("earlier transactions kept the row of items[{index}] busy for too long");
-    // The holder of the latch may be an earlier call of this transaction.
-    let refusal = match call.may_be_retry {
-        true => Refusal::maybe_applied(
-            Reason::Contended,
-            format!(
-                "{problem}, and an earlier call may have committed this one; retry with the same request ID"
-            ),
-        ),
-        false => Refusal::not_applied(
-            Reason::Contended,
-            format!(
-                "{problem}, so nothing was written; retry, allow more time, or spread the writes over more keys"
-            ),
-        ),
-    };
     let item = v1::FailedItem {
         index: index as u32,
         reason: Reason::Contended.name().to_owned(),
         current: None,
     };
-    Failure::from_refusal(ClusterId(0), refusal).with_failed_items(vec![item])
+    Failure::from_refusal(ClusterId(0), call.contended(index)).with_failed_items(vec![item])
 }
 
 /// The transaction's record lists all keys, and can be stored in any of its keyspaces. A restricted keyspace can therefore be combined

@@ -37,7 +37,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
         name: "hansa-consistency",
         ours: &[],
         // Transitive dependencies are checked too; see `CORE_CLOSURE`.
-        outside: Outside::Only(&["bytes", "crdts", "thiserror", "xxhash-rust"]),
+        outside: Outside::Only(&["base64", "bytes", "crdts", "thiserror", "xxhash-rust"]),
     },
     CrateRule {
         name: "hansa-backup",
@@ -234,6 +234,7 @@ pub(crate) const LAYERS: &[Layers] = &[
 pub(crate) const CORE_CLOSURE: &[&str] = &[
     "hansa-consistency",
     "autocfg",
+    "base64",
     "bytes",
     "crdts",
     "num",

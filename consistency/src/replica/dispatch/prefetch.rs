@@ -13,8 +13,9 @@ use bytes::Bytes;
 
 use crate::clock::Now;
 use crate::codec::Encode;
-use crate::key::{Row, ShardId, partition_prefix, prefix_end};
+use crate::key::{Row, ShardId, partition_prefix, prefix_end, shard_of};
 use crate::layout;
+use crate::limits::indexes::INDEX_STEP_BYTES;
 use crate::limits::{
     COLLECT_ROW_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES,
 };
@@ -24,6 +25,8 @@ use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
 use crate::register::acceptor::Accepted;
 use crate::request::Level;
+use crate::unstable::index::IndexQuery;
+use crate::unstable::range::{RangeQuery, RangeRequest};
 use crate::unstable::{BackgroundTask, Command, History, Message, Request, Scan, TaskKind};
 use crate::version::{Origin, Seq};
 
@@ -39,16 +42,24 @@ const TASK_RANGES_MAX: usize = 16;
 /// Bytes of one range whose scan has no limit of its own in bytes. The limit bounds the caller's memory.
 const RANGE_BYTES_MAX: usize = 4 << 20;
 
+/// Records that are requested first for a voter's report on a range, whose size is unknown. It exceeds the default size of a page.
+const RANGE_RECORDS_FIRST: usize = 128;
+
 impl Replica {
     /// Requests the records that this node reads to serve a request.
     #[doc(hidden)]
     pub fn predict_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
-        if !self.shards.contains_key(&request.command.shard())
+        let is_query = matches!(request.command, Command::QueryIndex(_));
+        if !(is_query || self.shards.contains_key(&request.command.shard()))
             || self.rules.broken(Mutant::RequestNotPredicted)
         {
             return;
         }
         match &request.command {
+            Command::QueryIndex(query) => self.prefetch_index_query(now, request, query, reads),
+            Command::Scan(scan) if request.level == Level::Strong => {
+                self.prefetch_range(now, &RangeQuery::Scan(scan.clone()), true, reads);
+            }
             Command::Scan(scan) => self.prefetch_scan(now, request, scan, reads),
             command => {
                 for row in command.parts().iter().filter_map(Command::row) {
@@ -134,6 +145,20 @@ impl Replica {
                     prefetch_row(row, reads);
                 }
             }
+            Message::ReadRange(request) => {
+                let reader = PrefetchReader::new(
+                    reads,
+                    RANGE_RECORDS_FIRST..=SCAN_VISITED_MAX,
+                    SCAN_BYTES_MAX,
+                );
+                // The step reports a damaged record.
+                let _ = self.report_range(&Turn::new(now, &reader), request);
+            }
+            Message::RangeReport(report) => {
+                for row in self.doubted_by(report) {
+                    self.prefetch_register(row, reads);
+                }
+            }
             Message::AskShare { row, .. } => prefetch_row(row, reads),
             other => {
                 let row = other.register_row();
@@ -154,6 +179,11 @@ impl Replica {
                     self.prefetch_tombstone_search(now, reads);
                 }
                 self.prefetch_empty_slot_search(now, reads);
+            }
+            TaskKind::Index => {
+                let records = self.batches.index_rows;
+                let reader = PrefetchReader::new(reads, records..=records, INDEX_STEP_BYTES);
+                self.read_index_pass(&Turn::new(now, &reader));
             }
             TaskKind::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);
@@ -194,6 +224,61 @@ impl Replica {
         let reader = PrefetchReader::new(reads, records, SCAN_BYTES_MAX);
         // The step reports a damaged record.
         let _ = self.read_page(&Turn::new(now, &reader), request, scan);
+    }
+
+    /// This node's part of an index query.
+    fn prefetch_index_query(
+        &self,
+        now: Now,
+        request: &Request,
+        query: &IndexQuery,
+        reads: &mut dyn Prefetcher,
+    ) {
+        let (mut part, keyspace) = (query.clone(), query.index.keyspace);
+        if part.shards.is_empty() {
+            let count = self.topology.keyspace(keyspace).map_or(0, |it| it.shards);
+            let only = query
+                .selection
+                .partition
+                .as_ref()
+                .map(|it| shard_of(keyspace, count, it));
+            let held = self
+                .shards
+                .range(ShardId::all_of(keyspace))
+                .map(|(shard, _)| *shard);
+            let is_own = |it: &ShardId| {
+                only.is_none_or(|only| only == *it)
+                    && self.admit_index_shard(request, query, *it).is_ok()
+            };
+            part.shards = held.filter(is_own).collect();
+        }
+        if !part.shards.is_empty() {
+            self.prefetch_range(
+                now,
+                &RangeQuery::Index(part),
+                request.level == Level::Strong,
+                reads,
+            );
+        }
+    }
+
+    /// A page of a listing. At level `strong`, this node also reports on that page as a voter.
+    fn prefetch_range(
+        &self,
+        now: Now,
+        query: &RangeQuery,
+        is_strong: bool,
+        reads: &mut dyn Prefetcher,
+    ) {
+        let records = query.extent().2.clamp(1, SCAN_VISITED_MAX)..=SCAN_VISITED_MAX;
+        let reader = PrefetchReader::new(reads, records, SCAN_BYTES_MAX);
+        let turn = Turn::new(now, &reader);
+        // The step reports a damaged record.
+        let listing = self.list(&turn, query, SCAN_BYTES_MAX, self.clock.moment(now));
+        if let Some(listing) = listing.ok().filter(|_| is_strong && !reader.has_missed()) {
+            let query = query.until(listing.next.as_ref());
+            let _ = self.report_range(&turn, &RangeRequest { round: 0, query });
+        }
     }
 
     /// The rows of the received entries that are not applied yet.

@@ -1,7 +1,7 @@
 //! Predicts which records the replica will read when it handles an event, so that they can be loaded into memory beforehand. The prediction
 //! runs the same read-only function as the handler, on a reader that requests each record, so the two cannot diverge.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ pub(super) struct PrefetchReader<'a> {
     records: RangeInclusive<usize>,
     /// The byte limit of each request.
     bytes: usize,
+    has_missed: Cell<bool>,
 }
 
 impl<'a> PrefetchReader<'a> {
@@ -28,7 +29,13 @@ impl<'a> PrefetchReader<'a> {
             reads: RefCell::new(reads),
             records,
             bytes,
+            has_missed: Cell::new(false),
         }
+    }
+
+    /// Whether a scan has ended early, because its records were not in memory.
+    pub(super) fn has_missed(&self) -> bool {
+        self.has_missed.get()
     }
 }
 
@@ -70,6 +77,8 @@ impl Reader for PrefetchReader<'_> {
                 .scan(range.clone(), &mut |key, value| {
                     is_done = is_done || visit(key, value.clone()).is_break();
                 });
+            self.has_missed
+                .set(self.has_missed() || prefetched == Prefetched::Missing);
             match prefetched {
                 Prefetched::Until(next) if !is_done && order.is_descending() => {
                     range.to = Some(next)

@@ -2,7 +2,7 @@
 //! consistency level.
 
 use crate::effect::Note;
-use crate::key::OpId;
+use crate::key::{OpId, ShardId};
 use crate::request::Level;
 use crate::unstable::{Command, Reason, Refusal, Request};
 
@@ -36,6 +36,9 @@ impl Replica {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
+        if matches!(job.request.command, Command::QueryIndex(_)) {
+            return self.serve_index_query(turn, id);
+        }
         let issued = job.request.request_id.map(|request| request.issued);
         let admitted = self.admit(&job.request);
         // Advance the clock to the request's issue time, so that the upper bound that the node stores for its clock covers that time. After
@@ -95,8 +98,21 @@ impl Replica {
                  and remove the setting `format_max`",
             ));
         }
-        self.admit_if_recoverable(request)?;
-        let shard = request.command.shard();
+        let is_strong_scan =
+            request.level == Level::Strong && matches!(request.command, Command::Scan(_));
+        if is_strong_scan && !self.writes_format_4() {
+            return Err(Refusal::not_applied(
+                Reason::LevelNotSupported,
+                "scans at level strong require stored format 4; read at level eventual or session, or upgrade and start every \
+                 node of this cluster, and remove the setting `format_max`",
+            ));
+        }
+        self.admit_in_shard(request, request.command.shard())
+    }
+
+    /// Checks that this node is in a state to serve a request in a shard.
+    pub(super) fn admit_in_shard(&self, request: &Request, shard: ShardId) -> Result<(), Refusal> {
+        self.admit_if_recoverable(request, shard)?;
         let local_read = request.command.is_read() && request.level != Level::Strong;
         if local_read {
             return match self.is_hidden(shard) {

@@ -12,19 +12,21 @@ use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
-use crate::request::{Found, Receipt, ScannedRow};
+use crate::request::{Found, Receipt};
 use crate::session::Context;
 use crate::topology::ValueType;
+use crate::unstable::index::{IndexPage, IndexQuery};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
 use crate::replica::Replica;
 use crate::replica::admission::ttl_of;
+use crate::replica::listing::{decode_row, shown_row};
 use crate::replica::pending::JobId;
-use crate::replica::replies::{answer_at, found, overflow};
+use crate::replica::replies::{answer_at, overflow};
 use crate::replica::shard::PendingReply;
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::Turn;
 
 impl Replica {
     /// Serves a request. This replica must already have all writes in the request's session token.
@@ -36,6 +38,7 @@ impl Replica {
         let result = match &request.command {
             Command::Get(row) | Command::GetState(row) => self.read_row(turn, &request, row),
             Command::Scan(scan) => self.serve_scan(turn, &request, scan, shard),
+            Command::QueryIndex(query) => self.read_index_page(turn, &request, query),
             _ => {
                 let mut parts = request.command.parts().iter();
                 let admitted = parts.try_for_each(|it| self.admit_merge(it));
@@ -115,6 +118,42 @@ impl Replica {
         Ok(self.local_reply(turn, request, answer, &seen, shard))
     }
 
+    /// Reads this node's part of an index query.
+    fn read_index_page(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: &Request,
+        query: &IndexQuery,
+    ) -> Result<Reply, Refusal> {
+        let listing = self
+            .list_index(turn, query, SCAN_BYTES_MAX)
+            .map_err(|damage| self.handle_damage(turn, damage))?;
+        let moment = self.moment_for(turn, request);
+        let mut seen = self.removals_before(query, listing.next.as_ref());
+        let rows = listing.rows.into_iter();
+        let page = IndexPage {
+            keyspace: query.index.keyspace,
+            rows: rows
+                .filter_map(|it| self.show_listed(it, moment, &mut seen))
+                .collect(),
+            next: listing.next,
+        };
+        let mut reply = self.local_reply(
+            turn,
+            request,
+            Answer::IndexPage(page),
+            &seen,
+            query.first_shard(),
+        );
+        let mut bounds = query
+            .shards
+            .iter()
+            .map(|it| self.staleness(turn.now.monotonic, *it));
+        reply.receipt.staleness =
+            bounds.try_fold(Duration::ZERO, |oldest, it| Some(oldest.max(it?)));
+        Ok(reply)
+    }
+
     /// Reads one page of a scan. Also returns the timestamps that the page adds to the session token.
     pub(crate) fn read_page(
         &self,
@@ -142,8 +181,9 @@ impl Replica {
             }
             visited += 1;
             bytes += key.len() + value.len();
-            match scanned(key, &value, moment) {
+            match decode_row(key, &value) {
                 Ok((row, record)) => {
+                    let row = shown_row(row, &record.state, moment);
                     // Add every visited row to the session token, because the session also observes the deletions of the
                     // rows that the page omits.
                     let context = record.context();
@@ -377,6 +417,7 @@ impl Replica {
             | Command::GetState(_)
             | Command::Intent(..)
             | Command::Scan(_)
+            | Command::QueryIndex(_)
             | Command::CompareAndSet(..)
             | Command::Alter(..)
             | Command::Replace(..)
@@ -543,22 +584,4 @@ fn preview(before: Option<&State>, change: &State) -> (Bytes, i64) {
     let etag = after.as_ref().map_or_else(Bytes::new, State::etag);
     let total = after.as_ref().map_or(Ok(0), State::total).unwrap_or(0);
     (etag, total)
-}
-
-fn scanned(key: &[u8], value: &Bytes, at: Hlc) -> Result<(Option<ScannedRow>, Record), Damaged> {
-    let record = Record::from_record(value).map_err(|error| damaged(Family::Data, &error))?;
-    let row = Row::from_bytes(Bytes::copy_from_slice(key)).ok_or_else(|| Damaged {
-        family: Family::Data,
-        key: Bytes::copy_from_slice(key),
-        what: "the stored key is not a valid row key".into(),
-    })?;
-    let shown = Some(&record.state).filter(|state| !state.is_expired(at));
-    let found = found(shown).unwrap_or(Found::Nothing);
-    let shown = (found != Found::Nothing && !row.is_internal()).then(|| ScannedRow {
-        row,
-        found,
-        etag: record.state.etag_of_read(at),
-        expires_at: record.state.expires_at(),
-    });
-    Ok((shown, record))
 }

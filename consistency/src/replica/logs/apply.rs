@@ -231,7 +231,11 @@ impl Replica {
         let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
         #[cfg(feature = "mutants")]
         let change: &Change = &self.mutate_change(region, change);
+        let indexed = self.indexes.value_of(&change.row, before.as_ref());
         let (record, changed) = Record::apply(before, region, entry, change, self.rules);
+        if !changed {
+            self.note_losing_write(turn, &change.row, change.state.bytes(), &record);
+        }
         if change.chosen > Ballot::ZERO {
             self.strong.note_chosen(&change.row, change.chosen);
         }
@@ -246,7 +250,7 @@ impl Replica {
                 now,
                 self.batches.caps.spread_queue,
             );
-            turn.store(Family::Data, change.row.as_bytes().clone(), &record);
+            self.store_row(turn, &change.row, indexed, Some(&record));
         }
     }
 }

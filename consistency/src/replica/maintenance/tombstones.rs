@@ -757,7 +757,8 @@ impl Replica {
             // In a collection of empty slots, the replicas have not agreed on a tombstone.
             if !record.retired && *state != NO_STATE {
                 record.retired = true;
-                turn.store(Family::Data, row.as_bytes().clone(), &record);
+                let indexed = self.indexes.value_of(row, Some(&record));
+                self.store_row(turn, row, indexed, Some(&record));
             }
         }
         if self.rules.broken(Mutant::NoFloor) {
@@ -776,7 +777,9 @@ impl Replica {
             };
             let is_used = self.strong.rows().any(|it| it == row);
             if (record.retired || any) && record.state.digest() == *state && !is_used {
-                turn.delete(Family::Data, row.as_bytes().clone());
+                let is_indexed = !self.rules.broken(Mutant::CollectedRowKeepsEntry);
+                let indexed = self.indexes.value_of(row, is_indexed.then_some(&record));
+                self.store_row(turn, row, indexed, None);
                 turn.note(Note::DeletionForgotten);
             }
         }

@@ -343,7 +343,7 @@ impl Replica {
     }
 
     /// The round trip to a peer, if requests may be forwarded to it.
-    fn serves_others(&self, now: Duration, node: NodeId) -> Option<Duration> {
+    pub(crate) fn serves_others(&self, now: Duration, node: NodeId) -> Option<Duration> {
         let peer = self.peers.get(&node)?;
         (self.answers_retries(now, node) && !peer.is_stopping).then(|| peer.round_trip())
     }
@@ -498,7 +498,13 @@ impl Replica {
         }
     }
 
-    fn send_forward(&mut self, turn: &mut Turn<'_>, id: JobId, mut request: Request, to: NodeId) {
+    pub(crate) fn send_forward(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: JobId,
+        mut request: Request,
+        to: NodeId,
+    ) {
         request.deadline = self.time_left(id, turn.now.monotonic);
         if let Some(job) = self
             .jobs

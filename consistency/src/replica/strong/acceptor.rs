@@ -201,6 +201,7 @@ impl Replica {
             self.restart_proposals(turn, shard);
             self.restart_reads(turn, shard);
         }
+        self.restart_ranges(turn);
         self.refuse_unreachable(turn);
     }
 

@@ -20,13 +20,14 @@ use crate::quorum::Tally;
 use crate::record::{Change, Entry};
 use crate::register::StrongValue;
 use crate::register::intent::{IntentAnswer, IntentStep};
-use crate::request::{Level, Path, Receipt};
+use crate::request::{Found, Level, Path, Receipt};
 use crate::session::Context;
 use crate::unstable::{Action, Answer, Outcome, Reason, Refusal, Reply};
-use crate::value::Unwritable;
+use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
 use crate::replica::Replica;
+use crate::replica::listing::listed_value;
 use crate::replica::pending::{Job, JobId, Requester};
 use crate::replica::replies::{answer_at, bundle_full, overflow, raise, unwritable};
 use crate::replica::shard::{PendingReply, Shard};
@@ -61,10 +62,11 @@ impl Replica {
             let mut context = job.request.context.clone();
             context.join(&value.deps);
             self.add_expiry_to_token(&mut context, value.state.as_ref(), proposal.moment);
-            let mut receipt = self.strong_receipt(row, &proposal.votes, trips, proposal.path);
+            let mut receipt =
+                self.strong_receipt(row.shard(), &proposal.votes, trips, proposal.path);
             (receipt.absorbed, receipt.merged) = (proposal.absorbed, proposal.absorbed);
             let outcome = if is_locked { &Outcome::Locked } else { outcome };
-            let result = answer(step, outcome, proposal, &context).map(|answer| Reply {
+            let result = answer(job, outcome, proposal, &context).map(|answer| Reply {
                 answer,
                 level: Level::Strong,
                 context,
@@ -110,12 +112,12 @@ impl Replica {
     /// Builds the receipt of a strong operation that these votes decided.
     pub(crate) fn strong_receipt(
         &self,
-        row: &Row,
+        shard: ShardId,
         votes: &Tally,
         round_trips: u8,
         path: Path,
     ) -> Receipt {
-        let held = self.shards.get(&row.shard());
+        let held = self.shards.get(&shard);
         let regions = held.map_or_else(Vec::new, |h| h.voters().regions_reached(|n| votes.has(n)));
         let far = held.is_some_and(|h| h.voters().regions().len() > 1);
         Receipt {
@@ -253,16 +255,24 @@ pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
     }
 }
 
+/// The answer to a strong read. A read for a scan must tell a deleted counter from one that is zero, because the scan omits it.
+pub(super) fn read_answer(job: &Job, state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
+    let is_omitted =
+        matches!(job.requester, Requester::Job(_)) && listed_value(state, at) == Found::Nothing;
+    answer_at(state.filter(|_| !is_omitted), at)
+}
+
 fn answer(
-    step: Option<&IntentStep>,
+    job: &Job,
     outcome: &Outcome,
     proposal: &GroupProposal,
     context: &Context,
 ) -> Result<Answer, Refusal> {
+    let step = step_of(&job.request.command);
     match outcome {
         Outcome::Read => match step {
             None | Some(IntentStep::Read) => {
-                answer_at(proposal.value.state.as_ref(), proposal.moment)
+                read_answer(job, proposal.value.state.as_ref(), proposal.moment)
             }
             Some(step) => Ok(step_answer(step, &proposal.value)),
         },

@@ -57,7 +57,12 @@ impl Replica {
             return;
         };
         let Some(row) = job.request.command.row().cloned() else {
-            return;
+            let (now, shard) = (turn.now.monotonic, job.request.command.shard());
+            // Without a quorum, the scan fails at once instead of waiting for the session's writes.
+            return match self.covers_for(now, id, shard) || !self.voters_reachable(now, shard) {
+                true => self.serve_strong_range(turn, id),
+                false => self.wait_for_session(turn, id, shard),
+            };
         };
         let (shard, mut seen) = (row.shard(), job.request.context.newest());
         // A read that has met a lock is proposed, because it must store a claim.
@@ -785,7 +790,8 @@ pub(super) fn operation_of(
         | Command::Merge(..)
         | Command::GetState(_)
         | Command::Copy(..)
-        | Command::Scan(_) => return None,
+        | Command::Scan(_)
+        | Command::QueryIndex(_) => return None,
     };
     Some(Operation {
         request: request.request_id,

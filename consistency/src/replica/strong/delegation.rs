@@ -115,9 +115,11 @@ impl Replica {
         let Some(group) = self.group(row) else {
             return false;
         };
-        let Some(route) = routes
-            .iter()
-            .find(|route| group.suits(route.region))
+        let preferred = self.strong.intents.delegate_of(row);
+        let preferred = preferred.filter(|_| !self.rules.broken(Mutant::StepsChangeDelegate));
+        let suitable = routes.iter().filter(|route| group.suits(route.region));
+        let Some(route) = suitable
+            .min_by_key(|it| Some(it.region) != preferred)
             .cloned()
         else {
             return false;
@@ -328,6 +330,12 @@ impl Replica {
             // choose a value.
             self.begin_attempt(turn, row);
             return;
+        }
+        let delegate = made.accepted.first();
+        if let Some(region) = delegate.and_then(|it| self.topology.region_of(*it)) {
+            self.strong
+                .intents
+                .note_delegate(row, region, &made.executed.value);
         }
         let Some(group) = self.group_mut(row) else {
             return;

@@ -41,7 +41,8 @@ const BUCKETS: usize = 1 << 14;
 
 /// The key prefixes of the metadata that changes often and that no message of the strong register depends on. A write to any other
 /// metadata delays all those messages until it is durable.
-const UNRELATED_METADATA: [&[u8]; 7] = [
+const UNRELATED_METADATA: [&[u8]; 8] = [
+    layout::INDEX_METADATA,
     layout::SEQUENCE,
     layout::LOGS,
     layout::SEEN,
@@ -230,6 +231,7 @@ impl StrongState {
             kept: Default::default(),
             proposals: Default::default(),
             reads: Default::default(),
+            ranges: Default::default(),
             unsettled: Default::default(),
             intents: Default::default(),
             dependencies: Dependencies::new(clock_bound, sequence),

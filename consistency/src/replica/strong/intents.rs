@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::key::{KeyspaceId, Row, ShardId};
+use crate::key::{KeyRange, KeyspaceId, RegionId, Row, ShardId};
 use crate::limits::transactions::{INTENT_REPEAT_MS, INTENT_SEARCH_MS};
 use crate::mutants::Mutant;
 use crate::record::{Change, Entry};
@@ -32,6 +32,8 @@ const CONTENDED: &str = "transactions kept the key locked until the deadline, so
 #[derive(Debug, Default)]
 pub(crate) struct HeldIntents {
     rows: BTreeMap<Row, Vec<HeldIntent>>,
+    /// For a row with intents, the region to which this node last delegated it.
+    delegates: BTreeMap<Row, RegionId>,
     has_timer: bool,
     /// Every value that a slot has held with intents. Only a mutant uses them.
     #[cfg(feature = "mutants")]
@@ -51,6 +53,24 @@ impl HeldIntents {
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.rows.retain(|row, _| row.shard() != shard);
     }
+
+    /// The region that has this row's intents, besides the local region. If the step that removes them went to another region, they would
+    /// remain in the first one until they time out.
+    pub(super) fn delegate_of(&self, row: &Row) -> Option<RegionId> {
+        self.delegates.get(row).copied()
+    }
+
+    /// Records the region that has executed a batch with this result.
+    pub(super) fn note_delegate(&mut self, row: &Row, region: RegionId, value: &StrongValue) {
+        if value.has_intents() {
+            self.delegates.insert(row.clone(), region);
+        }
+    }
+
+    /// The rows in a range that have intents.
+    pub(super) fn rows_in(&self, range: &KeyRange) -> impl Iterator<Item = &Row> {
+        self.rows.range(range.rows()).map(|(row, _)| row)
+    }
 }
 
 impl Replica {
@@ -68,6 +88,7 @@ impl Replica {
     pub(crate) fn note_intents(&mut self, now: Duration, row: &Row, value: &StrongValue) {
         let before = self.strong.intents.rows.remove(row).unwrap_or_default();
         if !value.has_intents() || self.rules.broken(Mutant::IntentsNotRecovered) {
+            self.strong.intents.delegates.remove(row);
             return;
         }
         let held = |Intent { owner, .. }: &Intent| {
@@ -111,11 +132,17 @@ impl Replica {
         let mut attempts: BTreeMap<TransactionId, Abandoned> = BTreeMap::new();
         let mut rows = std::mem::take(&mut self.strong.intents.rows);
         // The voters recover the intents that a replica accepted before it became read-only.
+        let held = rows.len();
         rows.retain(|row, _| {
             self.shards
                 .get(&row.shard())
                 .is_some_and(|it| !only_reads(it, self.me.node))
         });
+        if rows.len() < held {
+            self.strong.distrust_unsettled();
+        }
+        let delegates = &mut self.strong.intents.delegates;
+        delegates.retain(|row, _| rows.contains_key(row));
         for (row, intents) in &mut rows {
             let may_recover = || {
                 self.votes() && self.serves(row.shard()) && self.quorum_reachable(now, row.shard())

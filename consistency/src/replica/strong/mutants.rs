@@ -231,8 +231,9 @@ impl Replica {
             extension: Bytes::new(),
         };
         if let Ok(before) = self.record(turn, row) {
+            let indexed = self.indexes.value_of(row, before.as_ref());
             let (record, _) = Record::apply(before, self.me.region, &entry, &change, self.rules);
-            turn.store(Family::Data, row.as_bytes().clone(), &record);
+            self.store_row(turn, row, indexed, Some(&record));
         }
     }
 }

@@ -134,6 +134,7 @@ impl Replica {
             gone.extend(self.abandon(&row));
         }
         gone.extend(self.take_unreachable_reads(now));
+        self.refuse_unreachable_ranges(turn);
         for id in gone {
             let Some(job) = self.jobs.get(&id) else {
                 continue;

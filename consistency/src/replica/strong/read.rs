@@ -23,8 +23,8 @@ use crate::unstable::{Answer, Message, Reason, Reply};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;
-use crate::replica::replies::answer_at;
 use crate::replica::step::Turn;
+use crate::replica::strong::answer::read_answer;
 use crate::replica::strong::intents::step_of;
 use crate::replica::strong::reach::REGION_GONE;
 use crate::replica::{Replica, Timer};
@@ -307,7 +307,7 @@ impl Replica {
             return self.wait_for_lock(turn, read.job, trips);
         }
         self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
-        let answer = match answer_at(value.state.as_ref(), read.moment) {
+        let answer = match read_answer(job, value.state.as_ref(), read.moment) {
             _ if is_locked => Answer::Intent(value.locked(None)),
             Ok(answer) => answer,
             Err(refusal) => {
@@ -325,7 +325,7 @@ impl Replica {
             level: Level::Strong,
             context,
             hlc: self.reply_hlc(turn),
-            receipt: self.strong_receipt(&read.row, &voted, trips, path),
+            receipt: self.strong_receipt(read.row.shard(), &voted, trips, path),
         };
         reply.receipt.durable_regions.clear();
         match record.filter(|record| record.chosen >= ballot) {

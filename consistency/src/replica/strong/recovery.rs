@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::effect::Note;
-use crate::key::{NodeId, Row, ShardId};
+use crate::key::{KeyRange, NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_SLOTS_MS};
 use crate::mutants::Mutant;
@@ -30,12 +30,43 @@ use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Timer};
 
 /// The rows whose accepted value is not known to be chosen.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Unsettled {
     rows: BTreeMap<Row, (Ballot, Duration)>,
+    /// The key at which the scan of the slots continues, while it runs.
+    scan: Option<Bytes>,
+    /// Whether rows may be missing that the scan has passed. Only strong scans need them, so the first one repeats the scan.
+    has_gaps: bool,
+    /// Whether a strong scan needs the result of the running scan.
+    is_awaited: bool,
+}
+
+impl Default for Unsettled {
+    fn default() -> Unsettled {
+        Unsettled {
+            rows: BTreeMap::new(),
+            scan: Some(Bytes::new()),
+            has_gaps: false,
+            is_awaited: false,
+        }
+    }
 }
 
 impl Unsettled {
+    /// Whether all unsettled rows and intents of a shard are known in memory.
+    pub(super) fn is_complete(&self, shard: ShardId) -> bool {
+        let has_passed = |next: &Bytes| shard.end().is_some_and(|end| next[..] >= end[..]);
+        !self.has_gaps && self.scan.as_ref().is_none_or(has_passed)
+    }
+
+    pub(super) fn distrust(&mut self) {
+        self.has_gaps = true;
+    }
+
+    pub(super) fn rows_in(&self, range: &KeyRange) -> impl Iterator<Item = &Row> {
+        self.rows.range(range.rows()).map(|(row, _)| row)
+    }
+
     /// Marks a row as unsettled after a value was accepted.
     pub(crate) fn accepted(&mut self, row: &Row, ballot: Ballot, now: Duration) {
         self.rows.insert(row.clone(), (ballot, now));
@@ -95,15 +126,33 @@ impl Replica {
                 .into_iter()
                 .try_for_each(|(row, value)| self.check_unsettled_slot(turn, row, &value))
         });
+        let unsettled = &mut self.strong.unsettled;
+        unsettled.scan = last.clone().filter(|_| looked.is_ok());
         match (looked, last) {
             (Err(damage), _) => {
+                unsettled.distrust();
                 self.handle_damage(turn, damage);
             }
             (Ok(()), Some(next)) if !self.rules.broken(Mutant::SlotScanEndsAfterBatch) => {
-                let at = turn.now.monotonic + Duration::from_millis(RECOVERY_SLOTS_MS);
+                let pause = if unsettled.is_awaited {
+                    1
+                } else {
+                    RECOVERY_SLOTS_MS
+                };
+                let at = turn.now.monotonic + Duration::from_millis(pause);
                 self.set_timer(at, Timer::Task(TaskKind::Slots(next)));
             }
             (Ok(()), _) => {}
+        }
+    }
+
+    /// Speeds up the scan of the slots, or repeats it, because a strong scan needs its result.
+    pub(super) fn hasten_slot_scan(&mut self, now: Duration) {
+        let unsettled = &mut self.strong.unsettled;
+        unsettled.is_awaited = true;
+        if unsettled.has_gaps && unsettled.scan.is_none() {
+            (unsettled.has_gaps, unsettled.scan) = (false, Some(Bytes::new()));
+            self.set_timer(now, Timer::Task(TaskKind::Slots(Bytes::new())));
         }
     }
 
@@ -141,12 +190,14 @@ impl Replica {
         // before.
         let (me, shards) = (self.me.node, &self.shards);
         if !self.topology.read_only.is_empty() {
-            let unsettled = &mut self.strong.unsettled.rows;
-            unsettled.retain(|row, _| {
+            let unsettled = &mut self.strong.unsettled;
+            let before = unsettled.len();
+            unsettled.rows.retain(|row, _| {
                 !shards
                     .get(&row.shard())
                     .is_some_and(|it| only_reads(it, me))
             });
+            unsettled.has_gaps |= unsettled.len() < before;
         }
         let now = turn.now.monotonic;
         // Each replica waits for a different time, so that usually only one of them does the work.

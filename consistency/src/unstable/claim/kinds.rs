@@ -335,6 +335,14 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             step: SealStep::Promised,
             tails: Vec::new(),
         }),
+        Message::Seal(_) => Message::RangeReport(crate::unstable::range::RangeReport {
+            round: 1,
+            keyspace: SHARD.keyspace,
+            shards: vec![SHARD],
+            rows: Vec::new(),
+            next: None,
+            obstacle: None,
+        }),
         _ => return None,
     })
 }

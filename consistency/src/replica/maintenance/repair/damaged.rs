@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
-use crate::key::{NodeId, Row, ShardId};
+use crate::key::{KeyRange, NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DAMAGED_ROWS_MS, REPAIR_LAG_MAX};
 use crate::message::{End, Repair};
@@ -22,6 +22,7 @@ use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::{Entry, Record};
 use crate::replica::Replica;
+use crate::replica::indexes::IndexedValue;
 use crate::replica::step::Turn;
 use crate::version::{Origin, Seq};
 
@@ -46,6 +47,13 @@ impl DamagedRows {
 }
 
 impl Replica {
+    /// Whether a shard has a row that is known to be damaged. Such a row misses changes until it is repaired.
+    pub(crate) fn has_damaged_row(&self, shard: ShardId) -> bool {
+        let damaged = &self.maintenance.repairs.damaged.rows;
+        let rows = || KeyRange::prefixed(Bytes::copy_from_slice(&shard.prefix())).rows();
+        !damaged.is_empty() && damaged.range(rows()).next().is_some()
+    }
+
     pub(crate) fn on_damaged_row(&mut self, row: Row) {
         self.maintenance
             .repairs
@@ -153,12 +161,19 @@ impl Replica {
                 Ok(mine) => Some(mine),
                 Err(_) => self.rebuilt(turn, &row, &record, &ends, retired),
             };
-            match whole {
-                Some(Some(record)) => turn.store(Family::Data, row.as_bytes().clone(), &record),
-                Some(None) => turn.delete(Family::Data, row.as_bytes().clone()),
-                // The next attempt queries another peer.
-                None => continue,
+            // The next attempt queries another peer.
+            let Some(record) = whole else {
+                continue;
+            };
+            self.store_row(turn, &row, IndexedValue::default(), record.as_ref());
+            if let Some(record) = &record {
+                self.note_copied_row(turn, &row, record);
             }
+            if !self.rules.broken(Mutant::DamagedRowKeepsEntry) {
+                self.indexes.sweep_after_damage(turn, row.shard().keyspace);
+            }
+            // The peer's row may be older than this node's accepted value.
+            self.strong.distrust_unsettled();
             self.maintenance.repairs.damaged.rows.remove(&row);
             self.count_repaired_row(turn, from);
         }

@@ -576,13 +576,20 @@ impl Replica {
                 returns |= self.placement_of(shard).holders().contains(self.me.node);
                 continue;
             };
-            let next = match delete_after(turn, *of, shard, &after, &mut room) {
+            let has_entries =
+                *of == Family::Data && !self.rules.broken(Mutant::MovedShardKeepsEntries);
+            let entries = |key: &Bytes, record: &Bytes| match has_entries {
+                true => self.indexes.entries_of_stored(key, record),
+                false => Vec::new(),
+            };
+            let next = match delete_after(turn, *of, shard, &after, &mut room, &entries) {
                 Ok(Some(last)) if !self.rules.broken(Mutant::DeletionEndsAfterBatch) => {
                     (family, last)
                 }
                 Ok(_) => (family + 1, Bytes::new()),
                 Err(damage) if !damage.key.is_empty() => {
                     turn.delete(*of, damage.key.clone());
+                    self.indexes.sweep_after_damage(turn, shard.keyspace);
                     (family, damage.key)
                 }
                 Err(damage) => {

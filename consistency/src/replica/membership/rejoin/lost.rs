@@ -320,7 +320,9 @@ impl Replica {
             && let Some((shard, after)) = left.pop_first()
         {
             self.strong.forget_accepted(shard);
-            match delete_after(turn, Family::Slot, shard, &after, &mut room) {
+            match delete_after(turn, Family::Slot, shard, &after, &mut room, &|_, _| {
+                Vec::new()
+            }) {
                 Ok(_) if self.rules.broken(Mutant::LostSlotsKeptAfterBatch) => {}
                 Ok(last) => left.extend(last.map(|it| (shard, it))),
                 Err(damage) => {

@@ -40,6 +40,7 @@ use crate::unstable::Message;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
+use crate::replica::listing::decode_row;
 use crate::replica::peer::PullPurpose;
 use crate::replica::shard::{LogState, RowCopy, Shard};
 use crate::replica::step::Turn;
@@ -339,9 +340,13 @@ impl Replica {
             }
             room -= 1;
             let key = last_key.insert(Bytes::copy_from_slice(key)).clone();
-            let old = |record: Record| record.touched.newest() <= page.retired;
-            if !held.contains(&key) && Record::from_record(&value).is_ok_and(old) {
-                forgotten.push(key);
+            if !held.contains(&key)
+                && let Ok((row, record)) = decode_row(&key, &value)
+                && record.touched.newest() <= page.retired
+            {
+                let is_indexed = !self.rules.broken(Mutant::ForgottenRowKeepsEntry);
+                let indexed = self.indexes.value_of(&row, is_indexed.then_some(&record));
+                forgotten.push((row, indexed));
             }
             ControlFlow::Continue(())
         });
@@ -351,8 +356,8 @@ impl Replica {
             last_key = last_key.max(Some(page.after.clone().max(damage.key.clone())));
             self.handle_damage(turn, damage);
         }
-        for key in forgotten {
-            turn.delete(Family::Data, key);
+        for (row, indexed) in forgotten {
+            self.store_row(turn, &row, indexed, None);
         }
         last_key.filter(|_| is_unfinished)
     }

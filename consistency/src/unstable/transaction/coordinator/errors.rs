@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use crate::request::Applied;
-use crate::unstable::transaction::{Failed, FailedItem, Host};
+use crate::unstable::transaction::{Call, Failed, FailedItem, Host};
 use crate::unstable::{Reason, Refusal};
 
 /// Failed items that an error message names. The message must fit into the trailers of a gRPC call.
@@ -30,20 +30,7 @@ impl<H: Host> Coordinator<'_, H> {
             // The replica's advice about retries applies to one step, and not to the transaction.
             refusal.message = "the deadline passed before the transaction completed".to_owned();
         }
-        // Like the error of any other write, this error describes only this call, so that the client can try another node. However, the
-        // locks that stopped a retry may be those of its earlier call.
-        let is_in_doubt = self.doubts > 0 || (self.is_retry && refusal.reason == Reason::Contended);
-        if self.call.targets.iter().all(|it| !it.writes) {
-            refusal.applied = Applied::No;
-        } else if is_in_doubt {
-            refusal.applied = Applied::Maybe;
-            if refusal.reason != Reason::UnknownOutcome {
-                refusal.message = format!(
-                    "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {}",
-                    refusal.message
-                );
-            }
-        }
+        let refusal = self.call.error(refusal, self.doubts > 0, self.is_retry);
         let reason = refusal.reason;
         let is_reported =
             |at: &&usize| reason == Reason::Contended && **at < self.call.targets.len();
@@ -56,6 +43,35 @@ impl<H: Host> Coordinator<'_, H> {
             })
             .collect();
         Failed { refusal, items }
+    }
+}
+
+impl Call {
+    /// The error for a call that ran out of time while it waited for the target at `index`, before it sent any step.
+    pub fn contended(&self, index: usize) -> Refusal {
+        let message = format!(
+            "earlier transactions kept the row of items[{index}] busy for too long; retry, allow more time, or spread the writes over \
+             more keys"
+        );
+        let refusal = Refusal::not_applied(Reason::Contended, message);
+        self.error(refusal, false, self.may_be_retry)
+    }
+
+    /// Sets whether the transaction may have committed. Like the error of any other write, the result describes only this call, so that the
+    /// client can try another node. However, the locks that stopped a retry may be those of its earlier call.
+    fn error(&self, mut refusal: Refusal, has_doubts: bool, is_retry: bool) -> Refusal {
+        if self.targets.iter().all(|it| !it.writes) {
+            refusal.applied = Applied::No;
+        } else if has_doubts || (is_retry && refusal.reason == Reason::Contended) {
+            refusal.applied = Applied::Maybe;
+            if refusal.reason != Reason::UnknownOutcome {
+                refusal.message = format!(
+                    "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {}",
+                    refusal.message
+                );
+            }
+        }
+        refusal
     }
 }
 

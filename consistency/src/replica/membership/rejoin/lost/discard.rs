@@ -22,6 +22,7 @@ use crate::port::{Damaged, Family, Reader, Write};
 use crate::replica::shard::LogStates;
 use crate::replica::stored::read_named;
 use crate::topology::Topology;
+use crate::unstable::index::StoredIndex;
 
 /// The shards of which `node` is the only voter in `topology`. If `configuration` has a rebalancing in progress, also includes such shards
 /// of the old topology.
@@ -101,6 +102,14 @@ impl Discard {
         // applied positions.
         let histories = self.shards.iter().chain(&self.logs);
         writes.extend(histories.map(|shard| write(layout::history(*shard), None)));
+        // The damaged files may have held index entries, and the entries of the discarded rows remain.
+        if !rules.broken(Mutant::DiscardKeepsIndexes) {
+            for mut index in StoredIndex::load_all(reader)? {
+                index.restart_backfill();
+                index.restart_sweep();
+                writes.push(write(index.record_key(), Some(index.to_record())));
+            }
+        }
         let was_lost = reader.get(Family::Meta, layout::LOST)?.is_some()
             && !rules.broken(Mutant::DiscardHidesEarlierLoss);
         if !self.shards.is_empty() && !was_lost {

@@ -112,8 +112,11 @@ impl Replica {
     }
 
     /// Rejects a request that an unrecoverable shard cannot serve.
-    pub(crate) fn admit_if_recoverable(&self, request: &Request) -> Result<(), Refusal> {
-        let shard = request.command.shard();
+    pub(crate) fn admit_if_recoverable(
+        &self,
+        request: &Request,
+        shard: ShardId,
+    ) -> Result<(), Refusal> {
         if !self.is_unrecoverable(shard) {
             return Ok(());
         }

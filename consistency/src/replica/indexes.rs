@@ -1,0 +1,263 @@
+//! Keeps the entries of secondary indexes equal to the rows (`unstable/index.rs` defines the entries).
+//!
+//! Every change of a row goes through [`Replica::store_row`], which replaces the row's entries in the same step. The caller passes the
+//! row's previous value, from which the old entries are computed.
+//!
+//! # Invariants
+//!
+//! - Every row before an index's backfill position has its entry.
+//! - Every entry belongs to a row, unless a sweep has yet to pass it. Queries check each entry against its row, so such an entry is
+//!   harmless.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `indexes/removals.rs` | The session contexts of rows that have left an index |
+//! | `indexes/passes.rs` | The backfill and the sweep |
+
+mod passes;
+mod removals;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::removals::Removals;
+use super::Replica;
+use super::step::Turn;
+use super::stored::read_meta;
+use crate::codec::Encode;
+use crate::key::{KeyspaceId, Row, ShardId};
+use crate::layout;
+use crate::mutants::Mutant;
+use crate::port::{Damaged, Family, Reader};
+use crate::record::Record;
+use crate::unstable::index::{Index, IndexId, IndexList, IndexProgress, StoredIndex};
+
+/// The indexes in this node's store, including dropped indexes that still have entries.
+#[derive(Debug, Default)]
+pub(crate) struct Indexes {
+    stored: BTreeMap<IndexId, StoredIndex>,
+    /// The version of the newest list.
+    version: u64,
+    /// Has an item for each keyspace in `stored`.
+    removals: BTreeMap<KeyspaceId, Removals>,
+    backfilled_rows: BTreeMap<IndexId, u64>,
+    /// The indexes whose backfill waits for the repair of a damaged row.
+    stalled: BTreeSet<IndexId>,
+    /// When the timer of the background passes fires.
+    due: Duration,
+}
+
+/// The value from which a row's entries were computed. It is `None` if the row has no value, or if its keyspace has no index.
+#[derive(Default)]
+pub(crate) struct IndexedValue(Option<Bytes>);
+
+impl Indexes {
+    pub(crate) fn load(reader: &dyn Reader) -> Result<Indexes, Damaged> {
+        let mut indexes = Indexes {
+            version: read_meta(reader, layout::INDEXES_VERSION)?.unwrap_or(0),
+            ..Indexes::default()
+        };
+        for stored in StoredIndex::load_all(reader)? {
+            let id = stored.index.id;
+            indexes
+                .removals
+                .insert(id.keyspace, Removals::load(reader, id.keyspace)?);
+            indexes.stored.insert(id, stored);
+        }
+        Ok(indexes)
+    }
+
+    /// An index, unless it is unknown or dropped.
+    pub(crate) fn get(&self, id: IndexId) -> Option<&StoredIndex> {
+        self.stored.get(&id).filter(|it| !it.is_dropped)
+    }
+
+    fn of(&self, keyspace: KeyspaceId) -> impl Iterator<Item = &StoredIndex> + Clone {
+        let id = |number| IndexId { keyspace, number };
+        self.stored.range(id(0)..=id(u32::MAX)).map(|(_, it)| it)
+    }
+
+    fn covers(&self, row: &Row) -> bool {
+        self.removals.contains_key(&row.shard().keyspace)
+    }
+
+    /// The value to pass to [`Replica::store_row`] when this record is replaced.
+    pub(crate) fn value_of(&self, row: &Row, record: Option<&Record>) -> IndexedValue {
+        let record = record.filter(|_| self.covers(row));
+        IndexedValue(record.and_then(|it| it.state.bytes()).cloned())
+    }
+
+    /// For each index of the row's keyspace, the storage key of the entry of this value.
+    fn entries_of(&self, row: &Row, value: Option<&Bytes>) -> Vec<Option<Bytes>> {
+        let indexes = self.of(row.shard().keyspace);
+        let keys = Index::keys_of(indexes.clone().map(StoredIndex::live), row, value);
+        indexes
+            .zip(keys)
+            .map(|(index, key)| Some(index.entry(&key?)))
+            .collect()
+    }
+
+    /// The storage keys of the entries that must be deleted together with a stored row.
+    pub(crate) fn entries_of_stored(&self, key: &Bytes, stored: &Bytes) -> Vec<Bytes> {
+        let Some(row) = Row::from_bytes(key.clone()).filter(|it| self.covers(it)) else {
+            return Vec::new();
+        };
+        let value = self.value_of(&row, Record::from_record(stored).ok().as_ref());
+        self.entries_of(&row, value.0.as_ref())
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Changes an index's record, and stores it.
+    fn update(&mut self, turn: &mut Turn<'_>, id: IndexId, change: impl FnOnce(&mut StoredIndex)) {
+        if let Some(stored) = self.stored.get_mut(&id) {
+            change(stored);
+            turn.store(Family::Meta, stored.record_key(), stored);
+        }
+    }
+
+    /// Schedules a search for the entries of a row whose previous value is unknown, because its record was damaged.
+    pub(crate) fn sweep_after_damage(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId) {
+        for id in self.of(keyspace).map(|it| it.index.id).collect::<Vec<_>>() {
+            self.update(turn, id, StoredIndex::restart_sweep);
+        }
+    }
+
+    /// Deletes a damaged entry. The entry may have belonged to a row, so the backfill starts again.
+    pub(crate) fn drop_damaged_entry(&mut self, turn: &mut Turn<'_>, key: &Bytes) {
+        turn.delete(Family::Data, key.clone());
+        let owner = self.stored.values().find(|it| it.entries().contains(key));
+        if let Some(id) = owner.map(|it| it.index.id) {
+            self.update(turn, id, StoredIndex::restart_backfill);
+        }
+    }
+}
+
+impl Replica {
+    /// Writes or deletes a row, and replaces its index entries.
+    pub(crate) fn store_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        before: IndexedValue,
+        record: Option<&Record>,
+    ) {
+        match record {
+            Some(record) => turn.store(Family::Data, row.as_bytes().clone(), record),
+            None => turn.delete(Family::Data, row.as_bytes().clone()),
+        }
+        let after = self.indexes.value_of(row, record);
+        if before.0 == after.0 {
+            return;
+        }
+        let old = self.indexes.entries_of(row, before.0.as_ref());
+        let new = self.indexes.entries_of(row, after.0.as_ref());
+        let mut removed = Vec::new();
+        for (old, new) in old.into_iter().zip(new).filter(|(old, new)| old != new) {
+            if let Some(new) = new {
+                turn.put(Family::Data, new, Bytes::new());
+            }
+            if let Some(old) = old.filter(|_| !self.rules.broken(Mutant::IndexKeepsOldEntry)) {
+                turn.delete(Family::Data, old.clone());
+                removed.push(old);
+            }
+        }
+        // A collected row needs no marker, because all replicas have its tombstone.
+        if let Some(record) = record.filter(|_| !self.rules.broken(Mutant::OverwriteLeavesNoMarker))
+        {
+            self.mark_removals(turn, row, removed, record);
+        }
+    }
+
+    /// Handles a write of the value `lost` that did not change its row. A session that knows the write would expect its entries.
+    pub(crate) fn note_losing_write(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        lost: Option<&Bytes>,
+        winner: &Record,
+    ) {
+        if !self.indexes.covers(row) || lost == winner.state.bytes() {
+            return;
+        }
+        let entries: Vec<Bytes> = self
+            .indexes
+            .entries_of(row, lost)
+            .into_iter()
+            .flatten()
+            .collect();
+        if self.rules.broken(Mutant::IndexesLosingWrite) {
+            entries
+                .iter()
+                .for_each(|it| turn.put(Family::Data, it.clone(), Bytes::new()));
+        }
+        if !self.rules.broken(Mutant::LosingWriteLeavesNoMarker) {
+            self.mark_removals(turn, row, entries, winner);
+        }
+    }
+
+    /// Starts to maintain the new indexes of a list, and drops the indexes that it lacks.
+    pub(crate) fn adopt_indexes(&mut self, turn: &mut Turn<'_>, list: &IndexList) {
+        let indexes = &mut self.indexes;
+        if list.version < indexes.version {
+            return;
+        }
+        indexes.version = list.version;
+        let listed: BTreeSet<IndexId> = list.indexes.iter().map(|it| it.id).collect();
+        let is_dropped = |id: &IndexId| indexes.get(*id).is_some() && !listed.contains(id);
+        let dropped: Vec<IndexId> = indexes.stored.keys().copied().filter(is_dropped).collect();
+        let is_new = |it: &&Index| indexes.get(it.id).is_none_or(|known| known.index != **it);
+        let added: Vec<&Index> = list.indexes.iter().filter(is_new).collect();
+        if !dropped.is_empty() || !added.is_empty() {
+            turn.store(Family::Meta, layout::INDEXES_VERSION.into(), &list.version);
+        }
+        for id in dropped {
+            indexes.update(turn, id, |it| {
+                (it.is_dropped, it.backfill) = (true, None);
+                it.restart_sweep();
+            });
+        }
+        for index in added {
+            let mut stored = StoredIndex::new(index.clone(), list.secret);
+            if indexes.stored.contains_key(&index.id) {
+                // An outdated list has dropped the index, and some of its entries remain.
+                stored.restart_sweep();
+            }
+            turn.store(Family::Meta, stored.record_key(), &stored);
+            indexes.stored.insert(index.id, stored);
+            indexes.removals.entry(index.id.keyspace).or_default();
+        }
+        self.schedule_index_pass(turn.now.monotonic);
+    }
+
+    /// Whether this node has the entries of all rows that it stores in a shard.
+    pub(crate) fn has_complete_index(&self, id: IndexId, shard: ShardId) -> bool {
+        let is_complete = |it: &StoredIndex| {
+            it.is_complete(shard) || self.rules.broken(Mutant::IncompleteIndexQueried)
+        };
+        self.indexes.get(id).is_some_and(is_complete)
+    }
+
+    /// The state of each index on this node.
+    #[doc(hidden)]
+    pub fn index_progress(&self) -> Vec<IndexProgress> {
+        let progress = |(id, stored): (&IndexId, &StoredIndex)| {
+            let held = || {
+                self.shards
+                    .range(ShardId::all_of(id.keyspace))
+                    .map(|(shard, _)| *shard)
+            };
+            IndexProgress {
+                id: *id,
+                shards: held().count(),
+                complete_shards: held().filter(|it| stored.is_complete(*it)).count(),
+                backfilled_rows: self.indexes.backfilled_rows.get(id).copied().unwrap_or(0),
+                is_dropped: stored.is_dropped,
+            }
+        };
+        self.indexes.stored.iter().map(progress).collect()
+    }
+}

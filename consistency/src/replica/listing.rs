@@ -1,0 +1,242 @@
+//! Lists the stored rows of one page of an index query or of a strong scan.
+//!
+//! A row's *position* determines its place in the page. In a scan, the position is the row's storage key.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::Replica;
+use super::replies::found;
+use super::step::{Turn, damaged};
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::key::{Row, ShardId};
+use crate::limits::indexes::ABSENT_ROWS_MAX;
+use crate::mutants::Mutant;
+use crate::port::{Damaged, Family};
+use crate::record::Record;
+use crate::request::{Found, ScannedRow};
+use crate::session::Context;
+use crate::unstable::Scan;
+use crate::unstable::index::{IndexKey, IndexQuery, IndexedRow, StoredIndex};
+use crate::unstable::range::RangeQuery;
+use crate::value::State;
+
+/// All stored rows before the position `next`, in order. It includes deleted and expired rows.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) rows: Vec<ListedRow>,
+    /// `None` at the end of the range.
+    pub(crate) next: Option<Bytes>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ListedRow {
+    pub(crate) position: Bytes,
+    pub(crate) row: Row,
+    pub(crate) record: Record,
+}
+
+impl Replica {
+    /// Lists rows until the query's limit or about `bytes_max` bytes. Rows that have expired by `at` may not count against the limit.
+    pub(crate) fn list(
+        &self,
+        turn: &Turn<'_>,
+        query: &RangeQuery,
+        bytes_max: usize,
+        at: Hlc,
+    ) -> Result<Listing, Damaged> {
+        match query {
+            RangeQuery::Scan(scan) => self.list_scan(turn, scan, bytes_max, at),
+            RangeQuery::Index(query) => self.list_index(turn, query, bytes_max),
+        }
+    }
+
+    fn list_scan(
+        &self,
+        turn: &Turn<'_>,
+        scan: &Scan,
+        bytes_max: usize,
+        at: Hlc,
+    ) -> Result<Listing, Damaged> {
+        let (mut listing, mut damage) = (Listing::default(), None);
+        let (mut shown, mut visited, mut bytes) = (0, 0, 0);
+        let mut visit = |key: &[u8], value: Bytes| {
+            if shown >= scan.limit || visited >= self.batches.listed_rows || bytes >= bytes_max {
+                listing.next = Some(scan.order.position_of(key));
+                return ControlFlow::Break(());
+            }
+            (visited, bytes) = (visited + 1, bytes + key.len() + value.len());
+            let Ok((row, record)) = decode_row(key, &value).map_err(|it| damage = Some(it)) else {
+                return ControlFlow::Break(());
+            };
+            if !row.is_internal() && !record.retired {
+                shown += usize::from(record.state.is_found(at));
+                let position = row.as_bytes().clone();
+                listing.rows.push(ListedRow {
+                    position,
+                    row,
+                    record,
+                });
+            }
+            ControlFlow::Continue(())
+        };
+        turn.scan_ordered(
+            Family::Data,
+            scan.range.start(),
+            scan.range.end(),
+            scan.order,
+            &mut visit,
+        )?;
+        damage.map_or(Ok(listing), Err)
+    }
+
+    /// Lists the rows of the query's shards. For a query without shards, lists those of all local shards.
+    pub(crate) fn list_index(
+        &self,
+        turn: &Turn<'_>,
+        query: &IndexQuery,
+        bytes_max: usize,
+    ) -> Result<Listing, Damaged> {
+        let Some(stored) = self.indexes.get(query.index) else {
+            return Ok(Listing::default());
+        };
+        let (entries, mut next) = self.read_entries(turn, stored, query, bytes_max)?;
+        let (mut rows, mut bytes, mut absent) = (Vec::with_capacity(entries.len()), 0, 0);
+        for (position, row) in entries {
+            if bytes >= bytes_max || absent >= ABSENT_ROWS_MAX {
+                next = Some(query.order.position_of(&position));
+                break;
+            }
+            let Some(record) = self.record(turn, &row)? else {
+                absent += 1;
+                continue;
+            };
+            bytes += position.len() + record.state.size();
+            // The entry may be stale, or belong to other `match` fields with the same hash.
+            let key = record
+                .state
+                .bytes()
+                .and_then(|it| stored.index.key_of(&row, it));
+            let is_entry =
+                |it: IndexKey| it.position == position && it.matched == query.selection.matched;
+            if key.is_some_and(is_entry) && !record.retired {
+                rows.push(ListedRow {
+                    position,
+                    row,
+                    record,
+                });
+            }
+        }
+        Ok(Listing { rows, next })
+    }
+
+    /// Reads the positions and rows of one page of entries, and the position at which the entries continue.
+    #[allow(
+        clippy::type_complexity,
+        reason = "the only caller takes the result apart"
+    )]
+    fn read_entries(
+        &self,
+        turn: &Turn<'_>,
+        stored: &StoredIndex,
+        query: &IndexQuery,
+        bytes_max: usize,
+    ) -> Result<(Vec<(Bytes, Row)>, Option<Bytes>), Damaged> {
+        let mut shards = query.shards.clone();
+        shards.sort_unstable();
+        let is_wanted = |shard: ShardId| match shards.is_empty()
+            || self.rules.broken(Mutant::IndexAssignmentIgnored)
+        {
+            true => self.shards.contains_key(&shard),
+            false => shards.binary_search(&shard).is_ok(),
+        };
+        let (mut entries, mut next, mut visited, mut bytes) = (Vec::new(), None, 0, 0);
+        let mut visit = |key: &[u8], _| {
+            let position = StoredIndex::position_of(key);
+            if entries.len() >= query.limit
+                || visited >= self.batches.listed_rows
+                || bytes >= bytes_max
+            {
+                next = Some(query.order.position_of(position));
+                return ControlFlow::Break(());
+            }
+            (visited, bytes) = (visited + 1, bytes + key.len());
+            if let Some(row) = stored.row_of(key).filter(|it| is_wanted(it.shard())) {
+                entries.push((Bytes::copy_from_slice(position), row));
+            }
+            ControlFlow::Continue(())
+        };
+        let range = stored.entries_at(&query.selection.matched, &query.selection.range);
+        turn.scan_ordered(
+            Family::Data,
+            range.start(),
+            range.end(),
+            query.order,
+            &mut visit,
+        )?;
+        Ok((entries, next))
+    }
+
+    /// The row as a page shows it at the time `at`. Adds it to `seen`, even if the page omits it.
+    pub(crate) fn show_listed(
+        &self,
+        listed: ListedRow,
+        at: Hlc,
+        seen: &mut Context,
+    ) -> Option<IndexedRow> {
+        let ListedRow {
+            position,
+            row,
+            record,
+        } = listed;
+        seen.join(&self.context_of(&record));
+        self.add_expiry_to_token(seen, Some(&record.state), at);
+        let row = shown_row(row, &record.state, at)?;
+        Some(IndexedRow { position, row })
+    }
+
+    /// A context that covers the rows that have left the part of an index query before the position `next`.
+    pub(crate) fn removals_before(&self, query: &IndexQuery, next: Option<&Bytes>) -> Context {
+        let Some(stored) = self.indexes.get(query.index) else {
+            return Context::new();
+        };
+        let positions = query.selection.range.passed(query.order, next);
+        self.removals_in(
+            query.index.keyspace,
+            &stored.entries_at(&query.selection.matched, &positions),
+        )
+    }
+}
+
+/// Decodes a row's storage key and its record.
+pub(crate) fn decode_row(key: &[u8], value: &Bytes) -> Result<(Row, Record), Damaged> {
+    let key = Bytes::copy_from_slice(key);
+    let record = Record::from_record(value).map_err(|error| Damaged {
+        key: key.clone(),
+        ..damaged(Family::Data, &error)
+    })?;
+    let row = Row::from_bytes(key.clone()).ok_or_else(|| Damaged {
+        family: Family::Data,
+        key,
+        what: "the stored key is not a valid row key".into(),
+    })?;
+    Ok((row, record))
+}
+
+/// The row as a page shows it at the time `at`, or `None` if a page omits it.
+pub(crate) fn shown_row(row: Row, state: &State, at: Hlc) -> Option<ScannedRow> {
+    let found = listed_value(Some(state), at);
+    (found != Found::Nothing && !row.is_internal()).then(|| ScannedRow {
+        row,
+        found,
+        etag: state.etag_of_read(at),
+        expires_at: state.expires_at(),
+    })
+}
+
+/// The value that a page shows at the time `at`.
+pub(crate) fn listed_value(state: Option<&State>, at: Hlc) -> Found {
+    found(state.filter(|it| !it.is_expired(at))).unwrap_or(Found::Nothing)
+}

@@ -1,0 +1,258 @@
+//! A voter's report on a range of rows, for a strong scan.
+//!
+//! The report must name every row whose accepted value may be newer than its state, even if the voter has no such row yet. Those rows are
+//! known in memory (`recovery.rs`, `intents.rs`), except after a restart. Until the background scan has passed a shard, the voter reads the
+//! range's slots itself, or abstains if they are too many.
+//!
+//! In an index, any unfinished write can move its row into the range. The report therefore names all unsettled rows that the index covers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::key::{KeyRange, NodeId, Row, ShardId, key_prefix};
+use crate::layout;
+use crate::limits::SCAN_BYTES_MAX;
+use crate::limits::indexes::{
+    RANGE_SLOT_BYTES_MAX, RANGE_SLOTS_MAX, UNSETTLED_REPORTED_BYTES_MAX, UNSETTLED_REPORTED_MAX,
+};
+use crate::mutants::Mutant;
+use crate::port::{Damaged, Family};
+use crate::record::Record;
+use crate::register::acceptor::Accepted;
+use crate::replica::Replica;
+use crate::replica::step::{Turn, damaged};
+use crate::unstable::Message;
+use crate::unstable::range::{
+    RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+};
+use crate::version::Ballot;
+
+/// The slots that one report may still read.
+struct SlotBudget {
+    records: usize,
+    bytes: usize,
+}
+
+/// The digest by which a report identifies a row's state.
+pub(super) fn digest_of(record: &Record) -> u64 {
+    record.state.digest() as u64
+}
+
+impl Replica {
+    pub(crate) fn on_read_range(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        request: &RangeRequest,
+    ) {
+        if !self.votes() {
+            return;
+        }
+        if !request
+            .query
+            .shards()
+            .iter()
+            .all(|it| self.strong.unsettled.is_complete(*it))
+        {
+            self.hasten_slot_scan(turn.now.monotonic);
+        }
+        match self.report_range(turn, request) {
+            Ok(report) => self.send(turn, from, Message::RangeReport(report)),
+            Err(damage) => drop(self.handle_damage(turn, damage)),
+        }
+    }
+
+    pub(crate) fn report_range(
+        &self,
+        turn: &Turn<'_>,
+        request: &RangeRequest,
+    ) -> Result<RangeReport, Damaged> {
+        let mut query = request.query.clone();
+        let mut report = RangeReport {
+            round: request.round,
+            keyspace: query.keyspace(),
+            shards: query.shards(),
+            rows: Vec::new(),
+            next: None,
+            obstacle: None,
+        };
+        let votes_on = |shard: &ShardId| {
+            self.shards
+                .get(shard)
+                .is_some_and(|it| it.voters().contains(self.me.node))
+        };
+        report
+            .shards
+            .retain(|it| it.keyspace == report.keyspace && votes_on(it));
+        if let RangeQuery::Index(query) = &mut query {
+            let voted = report.shards.len();
+            report
+                .shards
+                .retain(|it| self.has_complete_index(query.index, *it));
+            report.obstacle = (report.shards.len() < voted).then_some(RangeObstacle::IndexBuilding);
+            report.shards.retain(|it| !self.has_damaged_row(*it));
+            query.shards.clone_from(&report.shards);
+        }
+        if report.shards.is_empty() {
+            return Ok(report);
+        }
+        // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
+        let listing = self.list(turn, &query, 2 * SCAN_BYTES_MAX, Hlc::ZERO)?;
+        let unsettled = match self.unsettled_rows(turn, &query.until(listing.next.as_ref()))? {
+            Ok(rows) => rows,
+            Err(obstacle) => {
+                (report.shards, report.obstacle) = (Vec::new(), Some(obstacle));
+                return Ok(report);
+            }
+        };
+        let mut rows: BTreeMap<Row, (u64, RowStatus)> = unsettled
+            .into_iter()
+            .map(|it| (it, (0, RowStatus::Unsettled)))
+            .collect();
+        for listed in listing.rows {
+            // The slot is exact, whereas the list in memory keeps a row whose entry arrived before its accept request.
+            let status = self.status_of(turn, &listed.row, Some(&listed.record))?;
+            let digest = if status == RowStatus::Unsettled {
+                0
+            } else {
+                digest_of(&listed.record)
+            };
+            rows.insert(listed.row, (digest, status));
+        }
+        report.rows = rows
+            .into_iter()
+            .map(|(row, (digest, status))| RowReport {
+                row,
+                digest,
+                status,
+            })
+            .collect();
+        report.next = listing.next;
+        Ok(report)
+    }
+
+    fn status_of(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        record: Option<&Record>,
+    ) -> Result<RowStatus, Damaged> {
+        let Some(stored) = turn.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))? else {
+            return Ok(RowStatus::Settled);
+        };
+        let Accepted { ballot, value } =
+            Accepted::from_slot_record(&stored).map_err(|it| damaged(Family::Slot, &it))?;
+        let chosen = record.map_or(Ballot::ZERO, |it| it.chosen);
+        let is_locked = value.has_intents() && !self.rules.broken(Mutant::StrongScanIgnoresIntents);
+        let is_ahead = value.state.is_some()
+            && ballot > chosen
+            && !self.rules.broken(Mutant::StrongScanIgnoresUnsettled);
+        Ok(match record {
+            _ if is_locked || is_ahead => RowStatus::Unsettled,
+            Some(record) if ballot == chosen && !value.lacks(&record.state) => RowStatus::Chosen,
+            _ => RowStatus::Settled,
+        })
+    }
+
+    /// The unsettled rows that a query may select.
+    fn unsettled_rows(
+        &self,
+        turn: &Turn<'_>,
+        query: &RangeQuery,
+    ) -> Result<Result<BTreeSet<Row>, RangeObstacle>, Damaged> {
+        let mut budget = SlotBudget {
+            records: RANGE_SLOTS_MAX,
+            bytes: RANGE_SLOT_BYTES_MAX,
+        };
+        let mut rows = BTreeSet::new();
+        for shard in query.shards() {
+            let range = self.candidates(query, shard);
+            if !self.rules.broken(Mutant::StrongScanIgnoresUnsettled) {
+                rows.extend(
+                    self.strong
+                        .unsettled
+                        .rows_in(&range)
+                        .take(2 * UNSETTLED_REPORTED_MAX)
+                        .cloned(),
+                );
+            }
+            if !self.rules.broken(Mutant::StrongScanIgnoresIntents) {
+                rows.extend(
+                    self.strong
+                        .intents
+                        .rows_in(&range)
+                        .take(2 * UNSETTLED_REPORTED_MAX)
+                        .cloned(),
+                );
+            }
+            if rows.len() > UNSETTLED_REPORTED_MAX {
+                return Ok(Err(RangeObstacle::Busy));
+            }
+            if self.strong.unsettled.is_complete(shard)
+                || self.rules.broken(Mutant::StrongScanTrustsRestartedVoter)
+            {
+                continue;
+            }
+            let Some(voted) = rows_with_slots(turn, &range, &mut budget)? else {
+                return Ok(Err(RangeObstacle::Restarted));
+            };
+            for row in voted {
+                let record = self.record(turn, &row)?;
+                if self.status_of(turn, &row, record.as_ref())? == RowStatus::Unsettled {
+                    rows.insert(row);
+                }
+            }
+        }
+        rows.retain(|it| !it.is_internal());
+        let bytes: usize = rows.iter().map(|it| it.as_bytes().len()).sum();
+        Ok((bytes <= UNSETTLED_REPORTED_BYTES_MAX)
+            .then_some(rows)
+            .ok_or(RangeObstacle::Busy))
+    }
+
+    /// The storage keys of all rows in a shard that a query may select.
+    fn candidates(&self, query: &RangeQuery, shard: ShardId) -> KeyRange {
+        match query {
+            RangeQuery::Scan(scan) => scan.range.clone(),
+            RangeQuery::Index(query) => {
+                let covered = self.indexes.get(query.index).map(|it| &it.index.key_prefix);
+                let prefix = query.selection.partition.as_ref().or(covered);
+                KeyRange::prefixed(key_prefix(shard, prefix.map_or(&[], |it| it)))
+            }
+        }
+    }
+}
+
+/// Returns all rows in a range that have an accepted value, and possibly some others. Returns `None` if the budget does not suffice.
+fn rows_with_slots(
+    turn: &Turn<'_>,
+    range: &KeyRange,
+    budget: &mut SlotBudget,
+) -> Result<Option<Vec<Row>>, Damaged> {
+    let (mut rows, mut is_complete) = (Vec::new(), true);
+    turn.scan(
+        Family::Slot,
+        range.start(),
+        range.end(),
+        &mut |key, value| {
+            if budget.records == 0 || budget.bytes == 0 {
+                is_complete = false;
+                return ControlFlow::Break(());
+            }
+            budget.records -= 1;
+            budget.bytes = budget.bytes.saturating_sub(value.len());
+            if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+                rows.push(row);
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    // A slot's key has one more byte than its row. If the row is a prefix of the range's end, the slot can lie beyond that end.
+    let end: &Bytes = range.end();
+    rows.extend((0..end.len()).filter_map(|length| Row::from_bytes(end.slice(..length))));
+    rows.retain(|it| range.contains(it.as_bytes()));
+    Ok(is_complete.then_some(rows))
+}
