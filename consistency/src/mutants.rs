@@ -965,6 +965,8 @@ rules! {
     CopyLeavesIndexFloor: Simulator;
     /// A backfill does not raise the floor of its index.
     BackfillLeavesIndexFloor: Simulator;
+    /// A copied row that replaces the local row also lowers its chosen ballot, so an accepted value stays unsettled without recovery.
+    CopyLowersChosenBallot: Script("a_copied_row_keeps_the_local_chosen_ballot");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -58,7 +58,6 @@ impl Replica {
         theirs: Record,
         retired: Hlc,
     ) -> bool {
-        let chosen = theirs.chosen;
         let joined = match before.clone() {
             // Keep the local row: it was written after the sender's watermark, so it wins over the sender's retired tombstone.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
@@ -71,9 +70,15 @@ impl Replica {
                 joined.join(theirs);
                 joined
             }
+            // An entry can raise the chosen ballot without changing the value or its timestamps, so even an old local row can know of a
+            // later ballot than the sender. This replica never applies that entry again.
+            Some(mine) if !mine.retired && !self.rules.broken(Mutant::CopyLowersChosenBallot) => {
+                let chosen = mine.chosen.max(theirs.chosen);
+                Record { chosen, ..theirs }
+            }
             _ => theirs,
         };
-        self.strong.note_chosen(row, chosen);
+        self.strong.note_chosen(row, joined.chosen);
         if let Some(since) = joined.ends() {
             self.note_deleted(row.shard(), since);
         }
