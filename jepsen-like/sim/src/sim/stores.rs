@@ -26,6 +26,7 @@ use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::Standing;
 use hansa_consistency::value::State;
+use hansa_consistency::version::Ballot;
 
 use super::disk::Disk;
 use super::node::Node;
@@ -233,15 +234,24 @@ fn unsettled_value(world: &World, node: &Node) -> Option<String> {
         let (row, _) = layout::slot_row(key).filter(|it| it.1 == layout::ACCEPTED)?;
         let accepted = Accepted::from_slot_record(record).ok()?;
         let stored = node.disk.get(Family::Data, row.as_bytes()).ok()?;
-        let chosen = stored.and_then(|it| Some(Record::from_record(&it).ok()?.chosen));
+        let stored = stored.and_then(|it| Record::from_record(&it).ok());
+        let chosen = stored.as_ref().map(|it| it.chosen);
         let mut voters = world.topology().voting_regions(row.shard().keyspace);
         let is_unsettled = accepted.value.state.is_some()
             && chosen.is_none_or(|it| it < accepted.ballot)
+            && !stored.is_some_and(|it| has_replaced_tombstone(&it, &accepted))
             && voters.any(|it| it == node.region);
         let ballot = accepted.ballot;
         is_unsettled
             .then(|| format!("has accepted {ballot:?} for {row:?}, but its row shows {chosen:?}"))
     })
+}
+
+/// Whether a row may have been written again after the accepted value was retired as its tombstone. Such a write resets the chosen ballot.
+/// The slot can still exist, because a copy of rows can deliver a retired tombstone before the collection drops the local slot.
+fn has_replaced_tombstone(record: &Record, accepted: &Accepted) -> bool {
+    let is_replaced = |it: &State| !it.is_found(Hlc(u64::MAX)) && record.state.beyond(Some(it));
+    record.chosen == Ballot::ZERO && accepted.value.state.as_ref().is_some_and(is_replaced)
 }
 
 /// The shards that follow `prefix` in the keys of a family. Reads one record of each shard.
