@@ -624,6 +624,29 @@ pub struct ScanRequest {
     /// apply to the field names of a map or the elements of a set. Bounds and descending order require `key`.
     #[prost(message, optional, tag = "9")]
     pub range: ::core::option::Option<Range>,
+    /// Starts after the rows with these keys, in the order of the scan. The rows need not exist. With `key`, the
+    /// partition keys must be equal. Ignored if `page_token` is set.
+    #[prost(message, optional, tag = "10")]
+    pub start_after: ::core::option::Option<StartAfter>,
+    /// Limits a scan without `key` to the shards whose number modulo `slices` equals `slice`, so that several
+    /// readers can share the work. `slices` is at most the keyspace's number of shards, and 0 means 1.
+    #[prost(uint32, tag = "11")]
+    pub slice: u32,
+    #[prost(uint32, tag = "12")]
+    pub slices: u32,
+}
+/// The keys of the row after which a scan or an index query starts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartAfter {
+    /// The partition key. Required.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sort: ::prost::bytes::Bytes,
+    /// In an index query with `match` values, the row's values of all `order` fields. Otherwise empty.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub order: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Narrows and orders a scan or a list of elements. Bounds have at most 4096 bytes and compare in byte order.
 /// If the lower bound is above the upper bound, the result is empty.
@@ -687,6 +710,204 @@ pub struct ScanReply {
     /// The number of rows that this page covers, if the range selects a count.
     #[prost(uint64, optional, tag = "6")]
     pub count: ::core::option::Option<u64>,
+    /// True if the request had `start_after` or `slices`. If it is false for such a request, the node does not
+    /// support them, and the client must discard the page.
+    #[prost(bool, tag = "7")]
+    pub position_applied: bool,
+}
+/// A request for one page of an index. Each value is written as in the rows, without JSON's quotes and escapes:
+/// a number as decimal text, and a base64 field as base64 text.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueryIndexRequest {
+    /// The name of the keyspace, 1 to 64 bytes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The name of the index.
+    #[prost(string, tag = "2")]
+    pub index: ::prost::alloc::string::String,
+    /// One value for each `match` field, at most 2048 bytes each. If the index has such fields and this list is
+    /// empty, the query lists all indexed rows in the order of a scan, and costs as much as a scan. It then accepts
+    /// no `order`, `prefix`, bounds or descending order.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub r#match: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Values for the leading `order` fields, at most 1024 bytes each.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub order: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// A prefix of the first `order` field that has no value in `order`. Not for numbers.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Bounds on that same field, and the order, the limit and the form of the result. It cannot select partition
+    /// keys.
+    #[prost(message, optional, tag = "6")]
+    pub range: ::core::option::Option<Range>,
+    /// The maximum number of rows in the page, from 1 to 1000. 0 means 100. A page also ends at about 1 MiB.
+    #[prost(uint32, tag = "7")]
+    pub page_size: u32,
+    /// The `next_page_token` from the previous page, or empty for the first page. A token is valid on every node,
+    /// but only with the same index and conditions.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub page_token: ::prost::bytes::Bytes,
+    /// Starts after this row, in the order of the query. Ignored if `page_token` is set.
+    #[prost(message, optional, tag = "9")]
+    pub start_after: ::core::option::Option<StartAfter>,
+    /// Level sla is not supported.
+    #[prost(message, optional, tag = "10")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// One page of an index.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueryIndexReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// The rows, sorted by their `order` fields. A page can be empty even if more pages follow.
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<ScanRow>,
+    /// The token for the next page, at most 32 KiB. Empty on the last page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next_page_token: ::prost::bytes::Bytes,
+    /// The number of rows that this page covers, if the range selects a count.
+    #[prost(uint64, optional, tag = "4")]
+    pub count: ::core::option::Option<u64>,
+}
+/// A request to manage the indexes of a keyspace. Without an action, it lists them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IndexesRequest {
+    /// The name of the keyspace. A listing may leave it empty, and then covers all keyspaces.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The name of the index: 1 to 64 letters, digits, `-`, `_` and `.`. A listing may leave it empty.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// For `verify`, the `next_page_token` from the previous page, or empty for the first page.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub page_token: ::prost::bytes::Bytes,
+    /// Only the deadline applies.
+    #[prost(message, optional, tag = "7")]
+    pub options: ::core::option::Option<RequestOptions>,
+    #[prost(oneof = "indexes_request::Action", tags = "3, 4, 5")]
+    pub action: ::core::option::Option<indexes_request::Action>,
+}
+/// Nested message and enum types in `IndexesRequest`.
+pub mod indexes_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        /// Creates the index, and returns before the existing rows are indexed. Does nothing if the index already
+        /// exists with the same definition, and fails with INDEX_EXISTS if the definition differs. Needs a majority of
+        /// regions.
+        #[prost(message, tag = "3")]
+        Create(super::IndexSpec),
+        /// Drops the index. Does nothing if it does not exist. Needs a majority of regions.
+        #[prost(bool, tag = "4")]
+        Drop(bool),
+        /// Compares the index's entries with the rows on every node, page by page.
+        #[prost(bool, tag = "5")]
+        Verify(bool),
+    }
+}
+/// The definition of an index. It cannot change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IndexSpec {
+    /// The fields that a query compares for equality. At most 4.
+    #[prost(message, repeated, tag = "1")]
+    pub r#match: ::prost::alloc::vec::Vec<IndexField>,
+    /// The fields by which results are sorted. At most 4. An index needs at least one `match` or `order` field.
+    #[prost(message, repeated, tag = "2")]
+    pub order: ::prost::alloc::vec::Vec<IndexField>,
+    /// Limits the index to partition keys with this prefix. It must be UTF-8.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key_prefix: ::prost::bytes::Bytes,
+    /// The name of the indexed register field. Required in a map keyspace, and not allowed in a register keyspace.
+    #[prost(string, optional, tag = "4")]
+    pub map_field: ::core::option::Option<::prost::alloc::string::String>,
+    /// Confirms that `order` fields from values may be stored unencrypted. A cluster with encryption at rest requires
+    /// it for such fields.
+    #[prost(bool, tag = "5")]
+    pub order_unencrypted: bool,
+}
+/// One field of an index. A row is indexed only if it has all fields, with the right types.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IndexField {
+    /// A JSON pointer into the value, such as `/status`, or one of the words `value`, `key` and `sort`.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// One of `string`, `bytes`, `base64` and `number`.
+    #[prost(string, tag = "2")]
+    pub r#type: ::prost::alloc::string::String,
+}
+/// The result of an IndexesRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IndexesReply {
+    /// The listed indexes, or the created index. Empty after `drop` and `verify`.
+    #[prost(message, repeated, tag = "1")]
+    pub indexes: ::prost::alloc::vec::Vec<IndexInfo>,
+    /// Whether `create` or `drop` has changed anything.
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
+    /// The result of one page of `verify`. Add up the pages of each node.
+    #[prost(message, optional, tag = "3")]
+    pub verification: ::core::option::Option<IndexVerification>,
+    /// For `verify`, the token for the next page. Empty on the last page.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub next_page_token: ::prost::bytes::Bytes,
+}
+/// An index and its state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IndexInfo {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub spec: ::core::option::Option<IndexSpec>,
+    /// Whether the index is complete on every node that holds the keyspace and has answered.
+    #[prost(bool, tag = "4")]
+    pub ready: bool,
+    /// The progress on each node that holds the keyspace. The data is at most about a second old.
+    #[prost(message, repeated, tag = "5")]
+    pub nodes: ::prost::alloc::vec::Vec<IndexNode>,
+}
+/// The progress of an index on one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IndexNode {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub region: ::prost::alloc::string::String,
+    /// The number of the keyspace's shards on the node.
+    #[prost(uint32, tag = "3")]
+    pub shards: u32,
+    /// Those of the shards whose existing rows are all indexed.
+    #[prost(uint32, tag = "4")]
+    pub complete_shards: u32,
+    /// The existing rows that the node has read for this index since it started.
+    #[prost(uint64, tag = "5")]
+    pub backfilled_rows: u64,
+    /// The reason why the node has not answered, such as UNREACHABLE. The counts are then 0.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
+/// The result of comparing some of one node's index entries with its rows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IndexVerification {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub region: ::prost::alloc::string::String,
+    /// The checked rows that belong in the index.
+    #[prost(uint64, tag = "3")]
+    pub rows: u64,
+    /// Those of the rows that lack their entry. Queries on this node omit them.
+    #[prost(uint64, tag = "4")]
+    pub missing: u64,
+    /// The checked entries.
+    #[prost(uint64, tag = "5")]
+    pub entries: u64,
+    /// Those of the entries that belong to no row. Queries skip them.
+    #[prost(uint64, tag = "6")]
+    pub stale: u64,
+    /// The reason why the rest of the node was not checked, such as UNREACHABLE or INDEX_BUILDING.
+    #[prost(string, tag = "7")]
+    pub error: ::prost::alloc::string::String,
 }
 /// One row returned by a scan.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1437,7 +1658,7 @@ pub struct PipeRequest {
     /// The operation. Required, unless `cancel` or `ping` is set.
     #[prost(
         oneof = "pipe_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24"
     )]
     pub body: ::core::option::Option<pipe_request::Body>,
 }
@@ -1478,6 +1699,10 @@ pub mod pipe_request {
         Clear(super::ClearRequest),
         #[prost(message, tag = "22")]
         Transact(super::TransactRequest),
+        #[prost(message, tag = "23")]
+        QueryIndex(super::QueryIndexRequest),
+        #[prost(message, tag = "24")]
+        Indexes(super::IndexesRequest),
     }
 }
 /// One reply on a Pipe.
@@ -1488,7 +1713,7 @@ pub struct PipeReply {
     pub id: u64,
     #[prost(
         oneof = "pipe_reply::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22, 23, 24"
     )]
     pub body: ::core::option::Option<pipe_reply::Body>,
 }
@@ -1534,6 +1759,10 @@ pub mod pipe_reply {
         Clear(super::ClearReply),
         #[prost(message, tag = "22")]
         Transact(super::TransactReply),
+        #[prost(message, tag = "23")]
+        QueryIndex(super::QueryIndexReply),
+        #[prost(message, tag = "24")]
+        Indexes(super::IndexesReply),
     }
 }
 /// The handshake of a Pipe, which identifies the node.
@@ -2105,7 +2334,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Transact"));
             self.inner.unary(req, path, codec).await
         }
-        /// Scans a keyspace or one partition key, page by page. Requires level eventual or session.
+        /// Scans a keyspace or one partition key, page by page.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -2143,7 +2372,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "BatchGet"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the elements of one set, page by page. Requires level eventual or session.
+        /// Lists the elements of one set, page by page.
         pub async fn members(
             &mut self,
             request: impl tonic::IntoRequest<super::MembersRequest>,
@@ -2160,6 +2389,47 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Members");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Members"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Finds rows by fields of their values, page by page. See `docs/build/indexes.md`.
+        pub async fn query_index(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QueryIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::QueryIndexReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/QueryIndex");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "QueryIndex"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists, creates, verifies or drops the secondary indexes of a keyspace.
+        pub async fn indexes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::IndexesRequest>,
+        ) -> std::result::Result<tonic::Response<super::IndexesReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Indexes");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Indexes"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the changes to a keyspace since a cursor. If there are none, the call waits for one. Runs at
@@ -2383,7 +2653,7 @@ pub mod kv_server {
         ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Scans a keyspace or one partition key, page by page. Requires level eventual or session.
+        /// Scans a keyspace or one partition key, page by page.
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
@@ -2397,11 +2667,28 @@ pub mod kv_server {
         ) -> std::result::Result<tonic::Response<super::BatchGetReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Lists the elements of one set, page by page. Requires level eventual or session.
+        /// Lists the elements of one set, page by page.
         async fn members(
             &self,
             request: tonic::Request<super::MembersRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Finds rows by fields of their values, page by page. See `docs/build/indexes.md`.
+        async fn query_index(
+            &self,
+            request: tonic::Request<super::QueryIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::QueryIndexReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists, creates, verifies or drops the secondary indexes of a keyspace.
+        async fn indexes(
+            &self,
+            request: tonic::Request<super::IndexesRequest>,
+        ) -> std::result::Result<tonic::Response<super::IndexesReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the changes to a keyspace since a cursor. If there are none, the call waits for one. Runs at
@@ -3008,6 +3295,92 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MembersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/QueryIndex" => {
+                    #[allow(non_camel_case_types)]
+                    struct QueryIndexSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::QueryIndexRequest>
+                    for QueryIndexSvc<T> {
+                        type Response = super::QueryIndexReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::QueryIndexRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::query_index(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = QueryIndexSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Indexes" => {
+                    #[allow(non_camel_case_types)]
+                    struct IndexesSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::IndexesRequest>
+                    for IndexesSvc<T> {
+                        type Response = super::IndexesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::IndexesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::indexes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = IndexesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6211,6 +6584,26 @@ pub struct NodeReport {
     /// The state of the node's files. Only peers that request it receive it.
     #[prost(message, optional, tag = "8")]
     pub files: ::core::option::Option<FileCheck>,
+    /// The node's progress in each index.
+    #[prost(message, repeated, tag = "9")]
+    pub indexes: ::prost::alloc::vec::Vec<IndexProgress>,
+}
+/// The progress of one index on a node. `Kv.Indexes` reports the same figures with names.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IndexProgress {
+    /// The number of the keyspace.
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// The number of the index.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    /// As in IndexNode.
+    #[prost(uint32, tag = "3")]
+    pub shards: u32,
+    #[prost(uint32, tag = "4")]
+    pub complete_shards: u32,
+    #[prost(uint64, tag = "5")]
+    pub backfilled_rows: u64,
 }
 /// The state of a node's files, for a peer that wants to give up damaged shards and recover them from this node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6714,6 +7107,28 @@ pub mod cluster_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Selects one page of an index on the receiving node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerVerifyIndexRequest {
+    /// The number of the keyspace.
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// The number of the index.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    /// The `next` of the previous page, or empty for the first page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub from: ::prost::bytes::Bytes,
+}
+/// The result of checking one page of an index.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerVerifyIndexReply {
+    #[prost(message, optional, tag = "1")]
+    pub verification: ::core::option::Option<IndexVerification>,
+    /// The storage key at which the next page starts. Empty after the last page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next: ::prost::bytes::Bytes,
+}
 /// Announces the purge of some keyspaces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerQuiesceRequest {
@@ -7011,7 +7426,7 @@ pub struct Envelope {
     pub configuration: u64,
     #[prost(
         oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
     )]
     pub message: ::core::option::Option<envelope::Message>,
 }
@@ -7097,6 +7512,12 @@ pub mod envelope {
         /// From stored format 4 on.
         #[prost(message, tag = "53")]
         Progress(super::PeerProgress),
+        /// The encoded request of a strong scan to a voter. From stored format 4 on.
+        #[prost(bytes, tag = "54")]
+        ReadRange(::prost::bytes::Bytes),
+        /// The encoded response to `read_range`.
+        #[prost(bytes, tag = "55")]
+        RangeReport(::prost::bytes::Bytes),
     }
 }
 /// A version of the cluster configuration, or a message in the protocol that agrees on the next version.
@@ -7887,7 +8308,7 @@ pub struct ForwardedRequest {
     pub max_staleness_us: ::core::option::Option<u64>,
     #[prost(
         oneof = "forwarded_request::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41, 42"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41, 42, 43"
     )]
     pub command: ::core::option::Option<forwarded_request::Command>,
 }
@@ -7934,6 +8355,9 @@ pub mod forwarded_request {
         /// Requires format 4.
         #[prost(message, tag = "42")]
         Intent(super::ForwardedIntent),
+        /// The encoded part of an index query. Requires format 4.
+        #[prost(bytes, tag = "43")]
+        IndexQuery(::prost::bytes::Bytes),
     }
 }
 /// Writes a register.
@@ -8113,7 +8537,7 @@ pub struct ForwardedReply {
     pub hlc: u64,
     #[prost(message, optional, tag = "7")]
     pub receipt: ::core::option::Option<ForwardedReceipt>,
-    #[prost(oneof = "forwarded_reply::Answer", tags = "1, 2, 3, 8")]
+    #[prost(oneof = "forwarded_reply::Answer", tags = "1, 2, 3, 8, 9")]
     pub answer: ::core::option::Option<forwarded_reply::Answer>,
 }
 /// Nested message and enum types in `ForwardedReply`.
@@ -8129,6 +8553,9 @@ pub mod forwarded_reply {
         /// The encoded answer to a ForwardedIntent.
         #[prost(bytes, tag = "8")]
         Intent(::prost::bytes::Bytes),
+        /// The encoded answer to an `index_query`.
+        #[prost(bytes, tag = "9")]
+        IndexPage(::prost::bytes::Bytes),
     }
 }
 /// The result of reading one row.
@@ -8449,6 +8876,30 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Quiesce"));
             self.inner.unary(req, path, codec).await
         }
+        /// Compares one page of the node's index entries with its rows, for another node that serves `Kv.Indexes`.
+        pub async fn verify_index(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerVerifyIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerVerifyIndexReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Peer/VerifyIndex",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "VerifyIndex"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8504,6 +8955,16 @@ pub mod peer_server {
             request: tonic::Request<super::PeerQuiesceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PeerQuiesceReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Compares one page of the node's index entries with its rows, for another node that serves `Kv.Indexes`.
+        async fn verify_index(
+            &self,
+            request: tonic::Request<super::PeerVerifyIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerVerifyIndexReply>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -8744,6 +9205,51 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = QuiesceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Peer/VerifyIndex" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifyIndexSvc<T: Peer>(pub Arc<T>);
+                    impl<
+                        T: Peer,
+                    > tonic::server::UnaryService<super::PeerVerifyIndexRequest>
+                    for VerifyIndexSvc<T> {
+                        type Response = super::PeerVerifyIndexReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerVerifyIndexRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::verify_index(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifyIndexSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -97,6 +97,7 @@ fn is_change(command: &Command) -> bool {
         | Command::GetState(_)
         | Command::Intent(..)
         | Command::Scan(_)
+        | Command::QueryIndex(_)
         | Command::CompareAndSet(..)
         | Command::Alter(..)
         | Command::Replace(..)

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, Row};
 use crate::mutants::Mutant;
-use crate::port::Family;
 use crate::quorum::{Tally, Voters};
 use crate::record::{Change, Entry, Record};
 use crate::register::strong_value::Place;

@@ -307,6 +307,7 @@ proptest! {
     #[test]
     fn parsing_fragments_of_json_never_panics(text in r#"(\{|\}|\[|\]|"a"|"|:|,|\\u|\\|d83d|1|e|-| ){0,12}"#) {
         let found = extract(text.as_bytes(), "/a", FieldKind::String);
-        prop_assert!(found.is_none() || text.trim_start().starts_with('{'));
+        let is_object = text.trim_start().starts_with('{');
+        prop_assert!(found.is_none() || is_object);
     }
 }
