@@ -114,7 +114,8 @@ pub use crate::legacy::client;
 /// How long after healing all replicas must be equal, virtual microseconds.
 const CONVERGED_WITHIN_US: u64 = 60_000_000;
 
-/// The time in which a node that has just crashed restarts and reaches its peers, in virtual microseconds.
+/// The time in which a node reaches its peers again after a crash or a partition, in virtual microseconds. After a partition, this takes
+/// up to two heartbeat intervals and a round trip: the node sends a heartbeat, and the peer's next heartbeat echoes it.
 const RECONNECTED_WITHIN_US: u64 = 3_000_000;
 
 /// The outcome of one seed.
@@ -272,6 +273,9 @@ fn simulate_with_report(
     converge(&mut world, deadline);
     if setup.interrupts {
         world.end_interruptions();
+    }
+    // Replicas can be equal while they still count each other as unreachable, and would then reject the final transactions.
+    if setup.interrupts || setup.transactions.is_some() {
         world.run_until(world.now_us + RECONNECTED_WITHIN_US);
         converge(&mut world, deadline);
     }
