@@ -46,14 +46,9 @@ impl Replica {
         shard: ShardId,
         request: &HistoryRequest,
     ) -> Vec<HistoryRun> {
-        let Some(held) = self.shards.get(&shard).filter(|_| self.keeps_history()) else {
-            return Vec::new();
-        };
         let mut room = self.history_page_bytes();
         let (mut runs, mut damage) = (Vec::new(), None);
-        // Send only applied entries. An entry that is not applied may never be committed, and its position may be reused.
-        let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
-        for mut next in request.logs.iter().filter(is_applied).copied() {
+        for mut next in self.sendable_history(shard, request) {
             while room > 0
                 && let Some(run) =
                     self.read_history_run(turn, shard, next, request.since, room, &mut damage)
@@ -78,18 +73,33 @@ impl Replica {
         reads: &mut dyn Prefetcher,
     ) {
         let mut room = self.history_page_bytes();
-        for newest in &request.logs {
-            let (from, to) = self.history_keys(shard, *newest);
+        for newest in self.sendable_history(shard, request) {
+            let (from, to) = self.history_keys(shard, newest);
             let range = ScanRange::new(Family::Log, from, Some(to), usize::MAX, room);
-            let prefetched = reads.scan(range.with_order(Order::Descending), &mut |_, record| {
-                if Entry::from_record(record).is_ok_and(|it| it.hlc > request.since) {
+            let mut seq = newest.seq;
+            let prefetched = reads.scan(range.with_order(Order::Descending), &mut |key, record| {
+                // The entries behind a missing or damaged entry are not sent, so they leave the capacity to the next log.
+                if layout::entry_of(key) == Some((shard, newest.origin, seq))
+                    && Entry::from_record(record).is_ok_and(|it| it.hlc > request.since)
+                {
                     room = room.saturating_sub(record.len());
+                    seq = seq.saturating_sub(1);
                 }
             });
             if room == 0 || prefetched == Prefetched::Missing {
                 return;
             }
         }
+    }
+
+    /// The requested logs whose newest requested entry is applied here. An entry that is not applied may never be committed, and its
+    /// position may be reused.
+    fn sendable_history(&self, shard: ShardId, request: &HistoryRequest) -> Vec<Prefix> {
+        let Some(held) = self.shards.get(&shard).filter(|_| self.keeps_history()) else {
+            return Vec::new();
+        };
+        let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
+        request.logs.iter().filter(is_applied).copied().collect()
     }
 
     fn history_page_bytes(&self) -> usize {
