@@ -19,7 +19,7 @@ use crate::limits::indexes::INDEX_STEP_BYTES;
 use crate::limits::{
     COLLECT_ROW_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES,
 };
-use crate::message::{Fetch, Prefix, Repair, Run, Snapshot, Transfer, Votes};
+use crate::message::{Fetch, Need, Prefix, Repair, Run, Snapshot, Transfer, Votes};
 use crate::mutants::Mutant;
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
@@ -92,11 +92,19 @@ impl Replica {
             } => self.prefetch_logged(*shard, *origin, *seq, reads),
             Message::Acknowledge {
                 shard, origin, seq, ..
-            } => {
-                let held = self.shards.get(shard).into_iter();
-                let seqs = (*origin, 0)..=(*origin, *seq);
-                for (_, entry) in held.flat_map(|it| it.uncommitted.range(seqs.clone())) {
-                    prefetch_changes(entry, reads);
+            } => self.prefetch_uncommitted(*shard, *origin, *seq, reads),
+            // The peer's positions in this node's logs count as acknowledgements.
+            Message::ExchangeReply { vectors } => {
+                for (shard, prefixes) in vectors {
+                    for prefix in prefixes {
+                        self.prefetch_uncommitted(*shard, prefix.origin, prefix.seq, reads);
+                    }
+                }
+            }
+            // The answer that completes the startup check commits the entries of earlier runs.
+            Message::StartAnswer { .. } if !self.votes() => {
+                for (shard, origin) in self.logs.uncommitted().logs() {
+                    self.prefetch_uncommitted(shard, origin, Seq::MAX, reads);
                 }
             }
             Message::Pull {
@@ -117,11 +125,22 @@ impl Replica {
                     _ => self.prefetch_sent_entries(*shard, have, reads),
                 }
             }
-            Message::Snapshot(page) => self.prefetch_received_rows(page, reads),
+            Message::Snapshot(page) => {
+                self.prefetch_received_rows(page, reads);
+                // The last page commits this node's entries that the sender has applied.
+                if let Some(held) = self.shards.get(&page.shard).filter(|_| !page.more) {
+                    for origin in held.logs.keys() {
+                        self.prefetch_uncommitted(page.shard, *origin, Seq::MAX, reads);
+                    }
+                }
+            }
             Message::Transfer(Transfer::Fetch(fetch)) => self.prefetch_fetch(fetch, reads),
             Message::Transfer(Transfer::Page(page)) => {
                 for vote in &page.votes {
                     self.prefetch_register(&vote.row, reads);
+                }
+                if page.remains.is_some() && self.keeps_roster(page.shard) {
+                    self.prefetch_unapplied(reads);
                 }
             }
             Message::History(History::Request(shard, request))
@@ -314,6 +333,30 @@ impl Replica {
         }
     }
 
+    /// The unapplied entries of all shards, and their rows. A new roster (`roster.rs`) can commit any of these entries.
+    fn prefetch_unapplied(&self, reads: &mut dyn Prefetcher) {
+        for (shard, held) in &self.shards {
+            for origin in held.logs.keys() {
+                self.prefetch_logged(*shard, *origin, Seq::MAX, reads);
+            }
+        }
+    }
+
+    /// The rows of this node's uncommitted entries up to `upto`. The entries themselves are in memory.
+    fn prefetch_uncommitted(
+        &self,
+        shard: ShardId,
+        origin: Origin,
+        upto: Seq,
+        reads: &mut dyn Prefetcher,
+    ) {
+        if let Some(held) = self.shards.get(&shard) {
+            for (_, entry) in held.uncommitted.range((origin, 0)..=(origin, upto)) {
+                prefetch_changes(entry, reads);
+            }
+        }
+    }
+
     /// The entries that answer a pull.
     fn prefetch_sent_entries(&self, shard: ShardId, have: &[Prefix], reads: &mut dyn Prefetcher) {
         let (bytes, mut estimate) = (self.batches.pull_bytes, 0);
@@ -376,10 +419,24 @@ impl Replica {
 
     /// A page of votes, for a peer that takes over a shard.
     fn prefetch_fetch(&self, fetch: &Fetch, reads: &mut dyn Prefetcher) {
-        if !self.shards.contains_key(&fetch.shard) {
+        let Some(held) = self.shards.get(&fetch.shard) else {
             return;
-        }
+        };
         let bytes = self.retention.page_bytes.min(TRANSFER_PAGE_BYTES);
+        // In a region that uses rosters, the last page also returns the requester's unapplied entries.
+        if let Need::Votes(rejoin) = &fetch.need
+            && self.keeps_roster(fetch.shard)
+        {
+            for (origin, log) in &held.logs {
+                let has = Prefix::position(&rejoin.logs, *origin);
+                if (log.applied..log.logged).contains(&has) {
+                    let from = layout::entry(fetch.shard, *origin, has + 1);
+                    let to = Some(layout::entry(fetch.shard, *origin, Seq::MAX));
+                    let range = ScanRange::new(Family::Log, from, to, usize::MAX, bytes);
+                    reads.scan(range, &mut |_, _| {});
+                }
+            }
+        }
         let range = shard_range(Family::Slot, fetch.shard, &fetch.after, usize::MAX, bytes);
         if let Some(range) = range.filter(|_| fetch.votes != Votes::None) {
             for (row, record) in accepted_rows(range, reads) {
