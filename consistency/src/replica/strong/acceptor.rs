@@ -405,6 +405,8 @@ impl Replica {
             self.strong
                 .unsettled
                 .accepted(row, ballot, turn.now.monotonic);
+        } else if !self.rules.broken(Mutant::ReplacedValueStaysUnsettled) {
+            self.strong.unsettled.remove(row);
         }
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::MergeAtAccept) {

@@ -258,7 +258,9 @@ impl Replica {
         let record = self.record(turn, &read.row);
         let own = record.as_ref().ok().and_then(Option::as_ref);
         let lacks = own.is_some_and(|own| self.is_reportable(own) && value.lacks(&own.state));
-        if lacks && !self.reads_without_absorbing() {
+        if (lacks && !self.reads_without_absorbing())
+            || self.has_missed_empty_value(read.job, &read.row, ballot, value)
+        {
             self.propose_read(turn, round);
             return;
         }

@@ -4,6 +4,10 @@
 //! stays unsettled for at least [`RECOVERY_AFTER_MS`], the acceptor performs a strong read of it. The read finds the chosen value, and logs
 //! it here if necessary. Every chosen value thus becomes visible to eventual reads on every replica.
 //!
+//! An *empty* value has no state. It results from an operation that leaves an absent row absent, such as a failed compare-and-set. No node
+//! logs an empty value, so no log entry can settle an earlier write that was accepted but never chosen. The acceptor instead settles the
+//! row by accepting the empty value. If a recovery read finds an empty value that this acceptor has missed, the read is proposed.
+//!
 //! The set of unsettled rows exists only in memory. After a restart, a background scan of the *slots*, the acceptor's
 //! stored state for each row, rebuilds it.
 
@@ -19,6 +23,7 @@ use crate::layout;
 use crate::limits::{DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_SLOTS_MS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
+use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::request::Level;
 use crate::unstable::{Command, Request, TaskKind};
@@ -81,6 +86,11 @@ impl Unsettled {
         {
             self.rows.remove(row);
         }
+    }
+
+    /// Marks a row as settled, because an empty value has replaced its accepted value.
+    pub(super) fn remove(&mut self, row: &Row) {
+        self.rows.remove(row);
     }
 
     /// Removes all rows of a shard.
@@ -237,6 +247,22 @@ impl Replica {
             let job = self.open_own_read(turn, &row);
             self.begin_read(turn, job, row);
         }
+    }
+
+    /// Whether a job is a recovery read that has found a chosen empty value, while this acceptor still has an older write in its slot.
+    pub(super) fn has_missed_empty_value(
+        &self,
+        job: JobId,
+        row: &Row,
+        ballot: Ballot,
+        value: &StrongValue,
+    ) -> bool {
+        let requester = self.jobs.get(&job).map(|it| it.requester);
+        let is_older = |(accepted, _): &(Ballot, Duration)| *accepted < ballot;
+        value.state.is_none()
+            && self.strong.unsettled.rows.get(row).is_some_and(is_older)
+            && requester == Some(Requester::Recovery)
+            && !self.rules.broken(Mutant::RecoveryIgnoresEmptyValue)
     }
 
     /// Proposes the quorum's current value of a row again, with a new ballot.
