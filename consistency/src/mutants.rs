@@ -909,6 +909,8 @@ rules! {
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.
     RecoveryIgnoresEmptyValue: Script("recovery_replaces_an_unchosen_write_if_an_empty_value_is_chosen");
+    /// A transaction starts while its node still ignores its wall clock, so a backup dates the transaction before it was sent.
+    TransactionStartsBeforeClock: Script("a_transaction_waits_until_its_node_knows_the_time");
     /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.
     StepsChangeDelegate: Simulator;
     /// A strong scan continues after the first report.

@@ -38,7 +38,7 @@ use crate::clock::{Clock, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{Configuration, Placement};
 use crate::effect::Note;
-use crate::key::{NodeId, ShardId};
+use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{REPLICA_SILENT_MS, START_ANSWERED_MS};
 use crate::message::Seen;
@@ -445,7 +445,8 @@ impl Replica {
     }
 
     /// The time until which a request must wait, if any. A request that may append to a log waits for the startup check. A write also waits
-    /// until this node's clock can give it a timestamp that peers accept.
+    /// until this node's clock can give it a timestamp that peers accept. The read of a transaction's record waits while the clock stands
+    /// still, because its reply gives the transaction's start time.
     pub(crate) fn held_until(&self, now: Duration, request: &Request) -> Option<Duration> {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && self.logs.fresh_origin().is_none()
@@ -455,8 +456,11 @@ impl Replica {
             Level::Eventual | Level::Session => !request.command.is_read(),
         };
         let answered = in_doubt && now < self.membership.held_back.until && logs;
+        let needs_start_time = self.time.is_unsure(now)
+            && request.command.row().is_some_and(Row::is_internal)
+            && !self.rules.broken(Mutant::TransactionStartsBeforeClock);
         let early = self.early_until(now);
-        let early = early.filter(|_| !request.command.is_read());
+        let early = early.filter(|_| needs_start_time || !request.command.is_read());
         early.max(answered.then_some(self.membership.held_back.until))
     }
 
