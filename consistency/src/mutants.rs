@@ -909,6 +909,10 @@ rules! {
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.
     RecoveryIgnoresEmptyValue: Script("recovery_replaces_an_unchosen_write_if_an_empty_value_is_chosen");
+    /// A forwarded batch that was sent before a collection is proposed after it, so its writes take effect again.
+    LateBatchProposed: Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
+    /// A proposal absorbs the state of a collected row from a forwarded batch, so the deleted value returns.
+    CollectedStateAbsorbed: Script("the_eventual_state_in_a_late_batch_does_not_revive_a_collected_row");
     /// A transaction starts while its node still ignores its wall clock, so a backup dates the transaction before it was sent.
     TransactionStartsBeforeClock: Script("a_transaction_waits_until_its_node_knows_the_time");
     /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.

@@ -301,6 +301,8 @@ impl Replica {
                 self.on_received(turn, *envelope);
             }
             Message::Relayed(_) | Message::ClockRefused { .. } => {}
+            Message::Combine { vote, errand }
+                if self.predates_collection(turn, &vote.row, &errand, hlc) => {}
             vote => self.on_vote_message(turn, from, vote),
         }
     }

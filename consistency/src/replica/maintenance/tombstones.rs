@@ -25,12 +25,13 @@
 //! old rows from a peer with a lower watermark, which would block repair. Repair therefore starts a collection without rows, which only
 //! raises the watermark on all replicas.
 //!
-//! Two more rules keep a removed row from returning:
+//! Three more rules keep a removed row from returning:
 //!
 //! - The log entries that all replicas had applied are truncated, so a node that lost its data cannot replay an old
 //!   write without the delete.
 //! - Rows copied from another replica (`membership/transfer/rows.rs`) come with the timestamp up to which that replica
 //!   has retired rows. An older row that is missing from the copy was deleted.
+//! - A replica drops a forwarded batch of strong operations that predates a collection (`strong/combining.rs`).
 //!
 //! The rules for slots follow "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one watermark instead of
 //! a number for each proposer.

@@ -6,7 +6,7 @@
 //! in its own region and replies as if it had proposed the batch. A row that all regions write thus has one proposer,
 //! each ballot serves all waiting batches, and no coordinator starves.
 //!
-//! This file decides only which node proposes, so a wrong decision costs time but not safety. A batch keeps its ID, and
+//! The choice of the proposer costs time if it is wrong, but does not affect safety. A batch keeps its ID, and
 //! takes effect once regardless of its proposer (`register/batches.rs`). If the owner does not respond in time,
 //! the coordinator proposes the batch itself.
 //!
@@ -325,6 +325,33 @@ impl Replica {
         };
         let bytes = bytes_of(&batch);
         (bytes <= COMBINE_BYTES_MAX).then_some((batch, bytes))
+    }
+
+    /// Whether a forwarded batch must be dropped, because its row may have been deleted and collected since. `sent` is the timestamp of
+    /// the message. The batch has no ballot that the shard's watermark could reject, and collection discards the record that the batch has
+    /// taken effect. A coordinator that still waits sends the batch again, or proposes it itself.
+    pub(crate) fn predates_collection(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        batch: &Batch,
+        sent: Hlc,
+    ) -> bool {
+        let retired = self.retired_in(row.shard());
+        if sent <= retired && !self.rules.broken(Mutant::LateBatchProposed) {
+            return true;
+        }
+        // A lagging coordinator can send the deleted value after the collection has begun. This replica has applied every entry up to
+        // `retired`, so its row lacks a state of that age only if the row was collected.
+        let Some(eventual) = &batch.eventual else {
+            return false;
+        };
+        if eventual.context.newest() > retired || self.rules.broken(Mutant::CollectedStateAbsorbed)
+        {
+            return false;
+        }
+        let record = self.read_for_reply(turn, row).ok().flatten();
+        eventual.state.beyond(record.as_ref().map(|it| &it.state))
     }
 
     /// Queues a batch that a peer has forwarded, to be proposed with the next ballot.
