@@ -488,7 +488,7 @@ pub(crate) fn fill(record: &mut Record, answer: &Answer) {
         }
         Answer::Written { etag: version, .. } => record.etag = etag(version),
         // Only a coordinator gets this answer.
-        Answer::Intent(_) => {}
+        Answer::Intent(_) | Answer::IndexPage(_) => {}
         Answer::Page { rows, .. } if record.op == Op::Page => {
             record.value = Some(Datum::Rows(several::page(rows)));
         }
