@@ -27,9 +27,9 @@ class Received:
     def reply(self, session_token=b"", fence=0, projection=None, **fields):
         receipt = pb.Receipt(served_by=self.node.hello.node, projection=projection and {"fields": projection})
         header = pb.ReplyHeader(session_token=session_token, fence=fence, receipt=receipt)
-        self.outbox.put(
-            pb.PipeReply(id=self.message.id, **{self.message.WhichOneof("body"): {"header": header, **fields}})
-        )
+        name = self.message.WhichOneof("body")
+        body = fields if name == "indexes" else {"header": header, **fields}
+        self.outbox.put(pb.PipeReply(id=self.message.id, **{name: body}))
 
     def reject(self, reason, code=grpc.StatusCode.UNAVAILABLE, applied=pb.APPLIED_NO, message="rejected", **fields):
         error = pb.Error(code=code.value[0], reason=reason, applied=applied, message=message, **fields)

@@ -18,7 +18,8 @@ CASES = {
     for case in json.loads(path.read_text())
 }
 assert CASES, "the conformance suite is missing"
-LISTINGS = {"scan": "rows", "query": "rows", "fields": "rows", "members": "elements", "partition_keys": "keys"}
+LISTINGS = dict.fromkeys(("scan", "query", "query_index", "fields"), "rows")
+LISTINGS |= {"members": "elements", "partition_keys": "keys"}
 
 
 class ApplicationError(Exception):
@@ -101,6 +102,22 @@ class Runner:
                 await self.call(lock.__exit__ if self.blocking else lock.__aexit__, None, None, None)
             case "session" if "token_text" in arguments:
                 return target.session(arguments.pop("token_text"), **arguments)
+            case "scan" if "slices" in arguments:
+                count = arguments.pop("slices")
+                indexes = [arguments.pop("slice")] if "slice" in arguments else range(count)
+                scans = [target.scan(slice=(it, count), **arguments) for it in indexes]
+                return {"rows": [row for it in scans for row in await self.collect(it)]}
+            case "create_index":
+                for name in arguments.keys() & {"match", "order"}:
+                    arguments[name] = [hansa.IndexField(**it) for it in arguments[name]]
+                return {"changed": await self.call(target.create_index, **arguments)}
+            case "drop_index":
+                return {"changed": await self.call(target.drop_index, **arguments)}
+            case "list_indexes":
+                return {"indexes": await self.call(target.list_indexes, **arguments)}
+            case "verify_index":
+                nodes = await self.call(target.verify_index, **arguments)
+                return {"nodes": [vars(it) | {"error": it.error or ""} for it in nodes]}
             case _ if operation in LISTINGS:
                 counts, items = arguments.pop("count", False), getattr(target, operation)(**arguments)
                 if counts:
@@ -218,6 +235,8 @@ def python_arguments(arguments):
             name, value = name.removesuffix("_ms"), value / 1000
         elif name == "field":
             value = hansa.Field(**value)
+        elif name == "start_after":
+            value = hansa.StartAfter(**value)
         elif name == "wishes":
             value = [hansa.Wish(**python_arguments(it)) for it in value]
         elif name == "keys":

@@ -9,6 +9,7 @@ CALLS = {
     "batch_get": lambda client, fields: client.batch_get("k", ["a"], fields=fields),
     "query": lambda client, fields: list(client.query("k", "a", fields=fields)),
     "scan": lambda client, fields: list(client.scan("k", fields=fields)),
+    "query_index": lambda client, fields: list(client.query_index("k", "i", fields=fields)),
     "fields": lambda client, fields: list(client.fields("k", "a", fields=fields)),
     "changes": lambda client, fields: next(client.changes("k", fields=fields)),
     "watch": lambda client, fields: next(client.watch("k", fields=fields)),

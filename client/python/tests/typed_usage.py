@@ -14,6 +14,9 @@ def blocking(client: hansa.Client) -> None:
     assert_type(client.scan("k", "a", gte="b", descending=True).count(), int)
     assert_type(next(client.query("k", "a", timeout=timedelta(seconds=1)).pages()).next_token_text, str)
     client.query("k", None)  # type: ignore[arg-type]
+    assert_type(next(client.query_index("k", "i", ["open", 1], gte=2.5, limit=1)), hansa.Row)
+    client.query_index("k", "i", None)  # type: ignore[arg-type]
+    assert_type(client.create_index("k", "i", match=[hansa.IndexField("/status", "string")]), bool)
     assert_type(client.clear("k", "a").deleted, int)
     with client.lock("k", "a") as lock:
         assert_type(lock.fence, int)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Self
 
-from . import _wire
+from . import _indexes, _wire
 from ._arguments import operation, token_bytes
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
@@ -24,6 +24,9 @@ from ._types import (
     Data,
     Duration,
     EndpointInfo,
+    IndexField,
+    IndexInfo,
+    IndexVerification,
     Start,
     StreamLevel,
     to_bytes,
@@ -325,3 +328,68 @@ class AsyncClient(AsyncOperations):
         """Lists all consumers by name, as known to the nearest region."""
         reply, _ = await self._core.read(pb.PipeRequest(consumers=pb.ConsumersRequest()), None)
         return [_wire.consumer_status(it) for it in reply.consumers.consumers]
+
+    @operation()
+    async def create_index(
+        self,
+        keyspace: str,
+        name: str,
+        *,
+        match: Sequence[IndexField] = (),
+        order: Sequence[IndexField] = (),
+        key_prefix: Data = b"",
+        map_field: str | None = None,
+        order_unencrypted: bool = False,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Creates an index, and returns before the existing rows are indexed. `list_indexes` reports the progress.
+
+        Returns false if the index already exists with this definition, perhaps from an earlier attempt of this call.
+        If its definition differs, the error is `INDEX_EXISTS`.
+
+        Args:
+            match: Up to 4 fields that a query compares for equality.
+            order: Up to 4 fields by which the results are sorted.
+            key_prefix: Limits the index to partition keys with this prefix.
+            map_field: In a map keyspace, the name of the indexed register field.
+            order_unencrypted: With encryption at rest, confirms that `order` fields from values are stored unencrypted.
+        """
+        spec = pb.IndexSpec(
+            match=_indexes.encode_fields(match, "match"),
+            order=_indexes.encode_fields(order, "order"),
+            key_prefix=to_bytes(key_prefix),
+            map_field=map_field,
+            order_unencrypted=order_unencrypted,
+        )
+        return await self._core.change_index(pb.IndexesRequest(keyspace=keyspace, name=name, create=spec), timeout)
+
+    @operation()
+    async def list_indexes(self, keyspace: str = "", *, timeout: Duration | None = None) -> list[IndexInfo]:
+        """Lists the indexes of a keyspace, or of all keyspaces, with their progress on each node."""
+        request = pb.PipeRequest(indexes=pb.IndexesRequest(keyspace=keyspace))
+        reply, _ = await self._core.read(request, None, timeout=timeout)
+        return [_indexes.info(it) for it in reply.indexes.indexes]
+
+    @operation()
+    async def verify_index(
+        self, keyspace: str, name: str, *, timeout: Duration | None = None
+    ) -> list[IndexVerification]:
+        """Compares an index's entries with the rows, and returns the result of each node.
+
+        Every node reads all rows under the index's key prefix. The timeout applies to each request.
+        """
+        body = pb.IndexesRequest(keyspace=keyspace, name=name, verify=True)
+        nodes: dict[str, IndexVerification] = {}
+        while True:
+            reply, _ = await self._core.read(pb.PipeRequest(indexes=body), None, timeout=timeout)
+            if reply.indexes.HasField("verification"):
+                page = reply.indexes.verification
+                nodes[page.node] = _indexes.add_page(nodes.get(page.node), page)
+            body.page_token = reply.indexes.next_page_token
+            if not body.page_token:
+                return list(nodes.values())
+
+    @operation()
+    async def drop_index(self, keyspace: str, name: str, *, timeout: Duration | None = None) -> bool:
+        """Drops an index. Returns false if it does not exist, perhaps after an earlier attempt of this call."""
+        return await self._core.change_index(pb.IndexesRequest(keyspace=keyspace, name=name, drop=True), timeout)

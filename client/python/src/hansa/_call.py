@@ -40,11 +40,15 @@ CLOCKS_APART_MAX_MS = 500
 # The bits of a hybrid logical clock value below its milliseconds.
 _HLC_COUNTER_BITS = 16
 # Other reads wait for changes, are expensive, or concern a single node.
-_HEDGED = ("get", "batch_get", "scan", "members")
+_HEDGED = ("get", "batch_get", "scan", "members", "query_index")
 # A stalled node can still return other errors. The empty reason stands for success.
 _WRITE_OUTCOMES = ("", "CONDITION_FAILED", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 _CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
-_CLEAR_AGAIN = "some rows may have been deleted, so call `clear` again"
+# The advice after an unknown outcome, for requests that have no request ID.
+_CALL_AGAIN = {
+    "clear": "some rows may have been deleted, so call `clear` again",
+    "indexes": "the index may have been created or dropped, so make the same call again",
+}
 
 
 class AttemptFailed(Exception):
@@ -108,7 +112,7 @@ class Call:
         self.deadline = time.monotonic() + self.timeout
         self.options: pb.RequestOptions = _wire.body(self.request).options
         self._name = _wire.body_name(self.request)
-        self._advice = _CLEAR_AGAIN if self.effect is Effect.CLEAR else _CHECK_THE_DATA
+        self._advice = _CALL_AGAIN.get(self._name, _CHECK_THE_DATA)
         self._write_class = None if self.effect is Effect.READ else WriteClass.of(self.level, self.options.ack_regions)
         self.identity, self.unknown = self.repeat, self.repeat is not None
 
@@ -167,7 +171,7 @@ class Call:
             return IndeterminateError("DEADLINE_EXCEEDED", message, "maybe")
         if self._no_quorum:
             return self._no_quorum
-        if self._was_sent and self._name == "transact":
+        if self._was_sent and self._name in ("transact", "indexes"):
             why = "before a reply arrived: increase the timeout"
         elif self._was_sent:
             why = "before a reply arrived: increase the timeout or choose another consistency level"

@@ -150,10 +150,18 @@ class Core:
                 idle_lanes.append(lane)
 
     async def change_consumer(self, request: pb.ConsumersRequest) -> None:
+        await self._manage(pb.PipeRequest(consumers=request), None)
+
+    async def change_index(self, request: pb.IndexesRequest, timeout: Duration | None) -> bool:
+        """Returns whether the last attempt changed anything."""
+        return (await self._manage(pb.PipeRequest(indexes=request), timeout)).indexes.changed
+
+    async def _manage(self, request: pb.PipeRequest, timeout: Duration | None) -> pb.PipeReply:
         """Such a request has no level and no request ID, and can be retried anywhere like a strong put."""
         runtime = self.runtime()
-        call = Call(runtime.router, pb.PipeRequest(consumers=request), Effect.IDEMPOTENT, self.timeout, "strong")
-        await self._run(runtime, call, None, "")
+        call = Call(runtime.router, request, Effect.IDEMPOTENT, self._timeout(timeout), "strong")
+        reply, _ = await self._run(runtime, call, None, "")
+        return reply
 
     def _timeout(self, timeout: Duration | None) -> float:
         return self.timeout if timeout is None else check_timeout(timeout)

@@ -29,6 +29,7 @@ _ARGUMENTS = {
 _ARGUMENTS_OF_CALL = {
     "increment": {"change": "by", "increment": "by"},
     "fields": {"sort_prefix": "sort"},
+    "scan": {"slices": "slice"},
     "pull": {"max": "limit"},
     "lock": {"ttl_ms": "lease", "value": "owner"},
 }
@@ -137,8 +138,8 @@ def naming(call: str, keyspace: str = "", lock: bytes | None = None) -> Iterator
 
 def _name_argument(error: HansaError) -> None:
     """Replaces the request field in a node's message with the argument that the application passed."""
-    # The field of a transaction's item contains the item's position, which must stay.
-    last = error.field if error.field.startswith("items") else error.field.rpartition(".")[2]
+    # The field of a transaction's item contains the item's position, which must stay. So must a part of `start_after`.
+    last = error.field if error.field.startswith(("items", "start_after")) else error.field.rpartition(".")[2]
     argument = (_ARGUMENTS | _ARGUMENTS_OF_CALL.get(error.call, {})).get(last, last)
     if error.field and argument != error.field:
         # A field such as `value` is also an ordinary word, which must stay.

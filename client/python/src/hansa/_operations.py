@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import copy
 import inspect
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar, Unpack, cast
 
-from . import _wire
+from . import _indexes, _wire
 from ._arguments import operation, token_bytes
 from ._atomic import Atomic
 from ._core import Core
@@ -27,11 +27,14 @@ from ._types import (
     Duration,
     Field,
     GetResult,
+    IndexRangeOptions,
+    IndexValue,
     OverlapResult,
     Page,
     RangeOptions,
     ReadOptions,
     Row,
+    StartAfter,
     WriteLevel,
     WriteOptions,
     WriteResult,
@@ -63,6 +66,20 @@ def _required_key(key: Data | None) -> bytes:
     if not encoded:
         raise invalid("`key` is missing or empty: pass a partition key of 1 to 4096 bytes", "key")
     return encoded
+
+
+def _check_applied(request: pb.PipeRequest, reply: pb.PipeReply) -> None:
+    """Discards the page of an older node, which ignores the options that it does not know and returns more rows."""
+    if request.HasField("query_index"):
+        return
+    if _wire.body(request).HasField("range") and not _wire.body(reply).range_applied:
+        ignored = "ranges"
+    elif (request.scan.HasField("start_after") or request.scan.slices) and not reply.scan.position_applied:
+        ignored = "`start_after` and `slice`"
+    else:
+        return
+    message = f"this node does not support {ignored}: upgrade it, or connect to an upgraded node"
+    raise InvalidError("NOT_SERVED", message)
 
 
 class AsyncOperations:
@@ -156,6 +173,7 @@ class AsyncOperations:
         key: Data,
         *,
         sort_prefix: Data = b"",
+        start_after: StartAfter | None = None,
         fields: Iterable[str] | None = None,
         keys_only: bool = False,
         page_size: int = 100,
@@ -170,6 +188,7 @@ class AsyncOperations:
             keyspace=keyspace,
             key=_required_key(key),
             sort_prefix=to_bytes(sort_prefix),
+            start_after=_indexes.encode_start(start_after),
             page_size=page_size,
             options=_wire.field_options(fields),
         )
@@ -185,6 +204,8 @@ class AsyncOperations:
         *,
         sort_prefix: Data = b"",
         key_prefix: Data = b"",
+        start_after: StartAfter | None = None,
+        slice: tuple[int, int] = (0, 1),
         fields: Iterable[str] | None = None,
         keys_only: bool = False,
         page_size: int = 100,
@@ -195,16 +216,61 @@ class AsyncOperations:
 
         `sort_prefix`, `descending` and the bounds on the sort key require `key`, and `key_prefix` excludes it. With
         `keys_only`, the rows have no contents. The timeout applies to each page.
+
+        `slice=(index, count)` reads one of `count` slices of the shards, so that readers can share the work.
         """
         body = pb.ScanRequest(
             keyspace=keyspace,
             key=partition_key(key),
             sort_prefix=to_bytes(sort_prefix),
             key_prefix=to_bytes(key_prefix),
+            start_after=_indexes.encode_start(start_after),
             page_size=page_size,
             options=_wire.field_options(fields),
         )
+        _wire.set_slice(body, slice[0], slice[1])
         return self._rows("scan", body, keys_only, page_token, options)
+
+    @operation(IndexRangeOptions, if_none=WITHOUT_FIELDS)
+    def query_index(
+        self,
+        keyspace: str,
+        index: str,
+        match: IndexValue | Sequence[IndexValue] = (),
+        *,
+        order: IndexValue | Sequence[IndexValue] = (),
+        prefix: Data = b"",
+        start_after: StartAfter | None = None,
+        fields: Iterable[str] | None = None,
+        keys_only: bool = False,
+        page_size: int = 100,
+        page_token: bytes | str | None = b"",
+        **options: Unpack[IndexRangeOptions],
+    ) -> AsyncItems[Row]:
+        """Iterates over the rows that an index finds, sorted by its `order` fields. The timeout applies to each page.
+
+        Until the existing rows are indexed, a page fails with the temporary error `INDEX_BUILDING`.
+
+        Args:
+            match: One value for each `match` field. A single value needs no list. Without values, the query lists all
+                indexed rows. If the index has `match` fields, that has the order and the cost of a scan.
+            order: Values for the leading `order` fields. `prefix` and the bounds apply to the next field.
+        """
+        body = pb.QueryIndexRequest(
+            keyspace=keyspace,
+            index=index,
+            match=_indexes.encode_values(match, "match"),
+            order=_indexes.encode_values(order, "order"),
+            prefix=to_bytes(prefix),
+            start_after=_indexes.encode_start(start_after),
+            page_size=page_size,
+            options=_wire.field_options(fields),
+        )
+        encoded = {
+            name: _indexes.encode_value(it, name) if name in ("gte", "gt", "lte", "lt") and it is not None else it
+            for name, it in options.items()
+        }
+        return self._rows("query_index", body, keys_only, page_token, cast(RangeOptions, encoded))
 
     @operation(RangeOptions, if_none=WITHOUT_FIELDS)
     def fields(
@@ -277,13 +343,19 @@ class AsyncOperations:
         return AsyncItems(pages(page_token), count)
 
     def _rows(
-        self, call: str, body: pb.ScanRequest, keys_only: bool, page_token: bytes | str | None, options: RangeOptions
+        self,
+        call: str,
+        body: pb.ScanRequest | pb.QueryIndexRequest,
+        keys_only: bool,
+        page_token: bytes | str | None,
+        options: RangeOptions,
     ) -> AsyncItems[Row]:
-        def rows(reply: pb.ScanReply) -> Iterable[Row]:
-            # Nodes of version 0.1.0 ignore the key prefix.
-            return (_wire.row(it) for it in reply.rows if it.key.startswith(body.key_prefix))
+        request = pb.PipeRequest(scan=body) if isinstance(body, pb.ScanRequest) else pb.PipeRequest(query_index=body)
 
-        request = pb.PipeRequest(scan=body)
+        def rows(reply: pb.ScanReply | pb.QueryIndexReply) -> Iterable[Row]:
+            # Nodes of version 0.1.0 ignore the key prefix of a scan.
+            return (_wire.row(it) for it in reply.rows if it.key.startswith(request.scan.key_prefix))
+
         select = pb.RANGE_SELECT_KEYS if keys_only else pb.RANGE_SELECT_UNSPECIFIED
         pages = self._pages(call, request, select, options, page_token, rows)
         return AsyncItems(pages, lambda: self._count(call, request, options))
@@ -301,7 +373,7 @@ class AsyncOperations:
         page_token: bytes | str | None,
         items: Callable[[Any], Iterable[T]],
     ) -> AsyncPages[T]:
-        """Returns the pages of a scan or a set. `items` extracts the items from the body of a reply."""
+        """Returns the pages of a scan, an index query or a set. `items` extracts the items from the body of a reply."""
         wanted, read_options = _wire.split_range(options, select)
 
         async def fetch(token: bytes) -> Page[T]:
@@ -309,12 +381,12 @@ class AsyncOperations:
             _wire.body(request).page_token = token
             if wanted is not None:
                 _wire.body(request).range.CopyFrom(wanted)
+            # The token replaces the start, whose key may belong to another region than this page.
+            if token and not request.HasField("members"):
+                _wire.body(request).ClearField("start_after")
             reply, receipt = await self._core.read(request, self._session, **read_options)
+            _check_applied(request, reply)
             body = _wire.body(reply)
-            # An older node ignores the range and returns all rows.
-            if wanted is not None and not body.range_applied:
-                message = "this node does not support ranges: upgrade it, or connect to an upgraded node"
-                raise InvalidError("NOT_SERVED", message)
             return Page(items=tuple(items(body)), next_token=body.next_page_token, receipt=receipt)
 
         return AsyncPages(fetch, token_bytes(page_token, "page_token"), call, _wire.body(template).keyspace)

@@ -6,6 +6,8 @@ handshake lists the regions that may serve each restricted keyspace or key prefi
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from . import _wire
 from ._errors import DeniedError, HansaError
 from .generated import kv_pb2 as pb
@@ -13,19 +15,30 @@ from .generated import kv_pb2 as pb
 
 def violation(hello: pb.Hello, request: pb.PipeRequest) -> HansaError | None:
     """Returns the error if the request may not go to the node that sent this handshake."""
-    if not hello.homes or request.HasField("consumers"):
+    if not hello.homes or _wire.body_name(request) in ("consumers", "indexes"):
         return None
+    if request.HasField("query_index") and not request.query_index.HasField("start_after"):
+        # Only the nodes know which parts an index covers, so any region that serves a part may get the query.
+        keyspace = request.query_index.keyspace
+        homes = [it for it in hello.homes if it.keyspace == keyspace]
+        if all(it.prefix for it in homes) or not all(it.regions for it in homes):
+            return None
+        return _check(hello, keyspace, dict.fromkeys(region for it in homes for region in it.regions))
     for keyspace, key in _rows(hello, request):
         homes = [it for it in hello.homes if it.keyspace == keyspace]
         home = max((it for it in homes if key.startswith(it.prefix)), key=lambda it: len(it.prefix), default=None)
-        if home is not None and home.regions and hello.region not in home.regions:
-            message = (
-                f"these keys of `{keyspace}` are served only in {', '.join(home.regions)}: connect to a node there"
-            )
-            error = DeniedError("RESIDENCY", message)
-            error.regions = tuple(home.regions)
+        if home is not None and (error := _check(hello, keyspace, home.regions)):
             return error
     return None
+
+
+def _check(hello: pb.Hello, keyspace: str, regions: Collection[str]) -> HansaError | None:
+    if not regions or hello.region in regions:
+        return None
+    message = f"these keys of `{keyspace}` are served only in {', '.join(regions)}: connect to a node there"
+    error = DeniedError("RESIDENCY", message)
+    error.regions = tuple(regions)
+    return error
 
 
 def _rows(hello: pb.Hello, request: pb.PipeRequest) -> list[tuple[str, bytes]]:
@@ -46,6 +59,10 @@ def _keys(request: pb.PipeRequest, homes: list[pb.Home]) -> list[bytes]:
             return [b""]
         case "overlap":
             return [request.overlap.key, request.overlap.other_key]
+        case "query_index":
+            return [request.query_index.start_after.key]
+        case "scan" if request.scan.HasField("start_after"):
+            return [it for it in (request.scan.key, request.scan.start_after.key) if it]
         case "scan" if not request.scan.key:
             prefix = request.scan.key_prefix
             # Only the nodes know which part a later page belongs to.

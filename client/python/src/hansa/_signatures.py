@@ -6,6 +6,7 @@ import functools
 import inspect
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from types import NoneType, UnionType
 from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
@@ -50,6 +51,7 @@ _SIMPLE: dict[object, _Type] = {
     bytearray: _Type("", lambda it: isinstance(it, bytearray)),
     memoryview: _Type("", lambda it: isinstance(it, memoryview)),
 }
+_FLOAT = _Type("float", lambda it: isinstance(it, float))
 
 
 def _type_of(hint: Any) -> _Type:
@@ -60,7 +62,8 @@ def _type_of(hint: Any) -> _Type:
         # The call checks the value, and lists the valid ones.
         return _Type("str", lambda it: isinstance(it, Hashable))
     if origin in (Union, UnionType):
-        choices = [_type_of(it) for it in arguments]
+        # A float is a duration, except among the values of an index.
+        choices = [_FLOAT if it is float and Decimal in arguments else _type_of(it) for it in arguments]
         names = " or ".join(dict.fromkeys(it.name for it in choices if it.name))
         return _Type(names, lambda it: any(choice.accepts(it) for choice in choices))
     if origin is tuple:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
+from decimal import Decimal
 from typing import Generic, Literal, TypeAlias, TypedDict, TypeVar, cast
 
 from ._signatures import check_types, checked
@@ -21,6 +22,9 @@ ReadLevel: TypeAlias = Literal["eventual", "session", "strong", "bounded"]
 StreamLevel: TypeAlias = Literal["eventual", "stable", "strong"]
 FieldType: TypeAlias = Literal["register", "counter", "set", "flag"]
 Start: TypeAlias = Literal["now", "rows"] | datetime
+IndexType: TypeAlias = Literal["string", "bytes", "base64", "number"]
+IndexValue: TypeAlias = Data | int | float | Decimal
+"""The value of an indexed field, as the rows have it. A number is sent as decimal text, and must be finite."""
 
 
 def to_bytes(data: Data) -> bytes:
@@ -66,6 +70,32 @@ class Wish:
 
     def __post_init__(self) -> None:
         check_types("Wish", Wish, vars(self))
+
+
+@dataclass(frozen=True)
+class IndexField:
+    """One field of an index. A row is indexed only if it has all fields, with the right types."""
+
+    source: str
+    """A JSON pointer into the value, such as `/status`, or one of the words `value`, `key` and `sort`."""
+    type: IndexType
+
+    def __post_init__(self) -> None:
+        check_types("IndexField", IndexField, vars(self))
+
+
+@dataclass(frozen=True)
+class StartAfter:
+    """The row after which a scan or an index query starts. The row does not have to exist."""
+
+    key: Data
+    _: KW_ONLY
+    sort: Data = b""
+    order: IndexValue | Sequence[IndexValue] = ()
+    """For an index query, the row's values of all `order` fields. A listing of a whole index with `match` fields has none."""
+
+    def __post_init__(self) -> None:
+        check_types("StartAfter", StartAfter, vars(self))
 
 
 @dataclass(frozen=True)
@@ -121,6 +151,17 @@ class RangeOptions(ReadOptions, total=False):
     gt: Data | None
     lte: Data | None
     lt: Data | None
+    descending: bool
+    limit: int | None
+
+
+class IndexRangeOptions(ReadOptions, total=False):
+    """The keyword arguments of `query_index`. Bounds compare values by the type of their field."""
+
+    gte: IndexValue | None
+    gt: IndexValue | None
+    lte: IndexValue | None
+    lt: IndexValue | None
     descending: bool
     limit: int | None
 
@@ -263,7 +304,7 @@ class ClearResult:
 
 @dataclass(frozen=True, kw_only=True)
 class Row(Content):
-    """A row that a scan returned."""
+    """A row that a scan or an index query returned."""
 
     key: bytes
     sort: bytes
@@ -381,6 +422,56 @@ class ConsumerStatus:
     tries: int
     dead_letters: str | None
     slices: tuple[ConsumerSlice, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class IndexNode:
+    """The progress of an index on one node."""
+
+    node: str
+    region: str
+    shards: int
+    """The number of the keyspace's shards on the node."""
+    complete_shards: int
+    """The number of shards whose existing rows are all indexed."""
+    backfilled_rows: int
+    """The existing rows that the node has read for this index since it started."""
+    error: str | None
+    """The reason why the node has not answered, such as `UNREACHABLE`. The counts are then 0."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class IndexInfo:
+    """The definition of an index, and its progress."""
+
+    keyspace: str
+    name: str
+    match: tuple[IndexField, ...]
+    order: tuple[IndexField, ...]
+    key_prefix: bytes
+    map_field: str | None
+    order_unencrypted: bool
+    ready: bool
+    """Whether the index is complete on every node that holds the keyspace and has answered."""
+    nodes: tuple[IndexNode, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class IndexVerification:
+    """The result of comparing one node's index entries with its rows."""
+
+    node: str
+    region: str
+    rows: int
+    """The checked rows that belong in the index."""
+    missing: int
+    """The rows that lack their entry. Queries on this node omit them."""
+    entries: int
+    """The checked entries."""
+    stale: int
+    """The entries that belong to no row. Queries skip them."""
+    error: str | None
+    """The reason why the node was not checked completely, such as `UNREACHABLE` or `INDEX_BUILDING`."""
 
 
 @dataclass(frozen=True, kw_only=True)

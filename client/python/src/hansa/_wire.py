@@ -134,6 +134,14 @@ def split_range(options: RangeOptions, select: pb.RangeSelect) -> tuple[pb.Range
     return message if message.ByteSize() else None, cast(ReadOptions, rest)
 
 
+def set_slice(request: pb.ScanRequest, index: int, count: int) -> None:
+    # The protocol would read a count of 0 as all shards.
+    if not 0 <= index < count:
+        raise invalid("`slice` is invalid: pass `(index, count)` with an index from 0 to `count - 1`", "slice")
+    if count > 1:
+        request.slice, request.slices = index, count
+
+
 def set_start(request: pb.ChangesRequest | pb.ConsumersRequest, start: Start) -> None:
     if isinstance(start, datetime):
         request.time_ms = max(0, math.floor(start.timestamp() * 1000))
@@ -150,7 +158,7 @@ def header(reply: pb.PipeReply) -> pb.ReplyHeader:
             return pb.ReplyHeader(server_hlc=reply.hello.server_hlc, epoch=reply.hello.epoch)
         case "error":
             return pb.ReplyHeader(server_hlc=reply.error.server_hlc, session_token=reply.error.session_token)
-        case "":
+        case "" | "indexes":
             return pb.ReplyHeader()
         case _:
             found: pb.ReplyHeader = body(reply).header

@@ -427,7 +427,7 @@ class AtomicReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "sort_prefix", "page_size", "page_token", "options", "whole_sort", "key_prefix", "range")
+    __slots__ = ("keyspace", "key", "sort_prefix", "page_size", "page_token", "options", "whole_sort", "key_prefix", "range", "start_after", "slice", "slices")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_PREFIX_FIELD_NUMBER: _ClassVar[int]
@@ -437,6 +437,9 @@ class ScanRequest(_message.Message):
     WHOLE_SORT_FIELD_NUMBER: _ClassVar[int]
     KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    SLICE_FIELD_NUMBER: _ClassVar[int]
+    SLICES_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort_prefix: bytes
@@ -446,7 +449,20 @@ class ScanRequest(_message.Message):
     whole_sort: bool
     key_prefix: bytes
     range: Range
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., whole_sort: bool = ..., key_prefix: _Optional[bytes] = ..., range: _Optional[_Union[Range, _Mapping]] = ...) -> None: ...
+    start_after: StartAfter
+    slice: int
+    slices: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., whole_sort: bool = ..., key_prefix: _Optional[bytes] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., start_after: _Optional[_Union[StartAfter, _Mapping]] = ..., slice: _Optional[int] = ..., slices: _Optional[int] = ...) -> None: ...
+
+class StartAfter(_message.Message):
+    __slots__ = ("key", "sort", "order")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ORDER_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort: bytes
+    order: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., order: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Range(_message.Message):
     __slots__ = ("gte", "gt", "lte", "lt", "descending", "limit", "select")
@@ -467,20 +483,158 @@ class Range(_message.Message):
     def __init__(self, gte: _Optional[bytes] = ..., gt: _Optional[bytes] = ..., lte: _Optional[bytes] = ..., lt: _Optional[bytes] = ..., descending: bool = ..., limit: _Optional[int] = ..., select: _Optional[_Union[RangeSelect, str]] = ...) -> None: ...
 
 class ScanReply(_message.Message):
-    __slots__ = ("header", "rows", "next_page_token", "read_permille", "range_applied", "count")
+    __slots__ = ("header", "rows", "next_page_token", "read_permille", "range_applied", "count", "position_applied")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     READ_PERMILLE_FIELD_NUMBER: _ClassVar[int]
     RANGE_APPLIED_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    POSITION_APPLIED_FIELD_NUMBER: _ClassVar[int]
     header: ReplyHeader
     rows: _containers.RepeatedCompositeFieldContainer[ScanRow]
     next_page_token: bytes
     read_permille: int
     range_applied: bool
     count: int
-    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ..., range_applied: bool = ..., count: _Optional[int] = ...) -> None: ...
+    position_applied: bool
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ..., range_applied: bool = ..., count: _Optional[int] = ..., position_applied: bool = ...) -> None: ...
+
+class QueryIndexRequest(_message.Message):
+    __slots__ = ("keyspace", "index", "match", "order", "prefix", "range", "page_size", "page_token", "start_after", "options")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    MATCH_FIELD_NUMBER: _ClassVar[int]
+    ORDER_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    index: str
+    match: _containers.RepeatedScalarFieldContainer[bytes]
+    order: _containers.RepeatedScalarFieldContainer[bytes]
+    prefix: bytes
+    range: Range
+    page_size: int
+    page_token: bytes
+    start_after: StartAfter
+    options: RequestOptions
+    def __init__(self, keyspace: _Optional[str] = ..., index: _Optional[str] = ..., match: _Optional[_Iterable[bytes]] = ..., order: _Optional[_Iterable[bytes]] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., start_after: _Optional[_Union[StartAfter, _Mapping]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class QueryIndexReply(_message.Message):
+    __slots__ = ("header", "rows", "next_page_token", "count")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    rows: _containers.RepeatedCompositeFieldContainer[ScanRow]
+    next_page_token: bytes
+    count: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., count: _Optional[int] = ...) -> None: ...
+
+class IndexesRequest(_message.Message):
+    __slots__ = ("keyspace", "name", "create", "drop", "verify", "page_token", "options")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CREATE_FIELD_NUMBER: _ClassVar[int]
+    DROP_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    name: str
+    create: IndexSpec
+    drop: bool
+    verify: bool
+    page_token: bytes
+    options: RequestOptions
+    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., create: _Optional[_Union[IndexSpec, _Mapping]] = ..., drop: bool = ..., verify: bool = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class IndexSpec(_message.Message):
+    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted")
+    MATCH_FIELD_NUMBER: _ClassVar[int]
+    ORDER_FIELD_NUMBER: _ClassVar[int]
+    KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    MAP_FIELD_FIELD_NUMBER: _ClassVar[int]
+    ORDER_UNENCRYPTED_FIELD_NUMBER: _ClassVar[int]
+    match: _containers.RepeatedCompositeFieldContainer[IndexField]
+    order: _containers.RepeatedCompositeFieldContainer[IndexField]
+    key_prefix: bytes
+    map_field: str
+    order_unencrypted: bool
+    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ...) -> None: ...
+
+class IndexField(_message.Message):
+    __slots__ = ("source", "type")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    source: str
+    type: str
+    def __init__(self, source: _Optional[str] = ..., type: _Optional[str] = ...) -> None: ...
+
+class IndexesReply(_message.Message):
+    __slots__ = ("indexes", "changed", "verification", "next_page_token")
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    VERIFICATION_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    indexes: _containers.RepeatedCompositeFieldContainer[IndexInfo]
+    changed: bool
+    verification: IndexVerification
+    next_page_token: bytes
+    def __init__(self, indexes: _Optional[_Iterable[_Union[IndexInfo, _Mapping]]] = ..., changed: bool = ..., verification: _Optional[_Union[IndexVerification, _Mapping]] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
+
+class IndexInfo(_message.Message):
+    __slots__ = ("keyspace", "name", "spec", "ready", "nodes")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SPEC_FIELD_NUMBER: _ClassVar[int]
+    READY_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    name: str
+    spec: IndexSpec
+    ready: bool
+    nodes: _containers.RepeatedCompositeFieldContainer[IndexNode]
+    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., spec: _Optional[_Union[IndexSpec, _Mapping]] = ..., ready: bool = ..., nodes: _Optional[_Iterable[_Union[IndexNode, _Mapping]]] = ...) -> None: ...
+
+class IndexNode(_message.Message):
+    __slots__ = ("node", "region", "shards", "complete_shards", "backfilled_rows", "error")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    BACKFILLED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    region: str
+    shards: int
+    complete_shards: int
+    backfilled_rows: int
+    error: str
+    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., shards: _Optional[int] = ..., complete_shards: _Optional[int] = ..., backfilled_rows: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+
+class IndexVerification(_message.Message):
+    __slots__ = ("node", "region", "rows", "missing", "entries", "stale", "error")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    STALE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    region: str
+    rows: int
+    missing: int
+    entries: int
+    stale: int
+    error: str
+    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., rows: _Optional[int] = ..., missing: _Optional[int] = ..., entries: _Optional[int] = ..., stale: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class ScanRow(_message.Message):
     __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field", "withheld")
@@ -951,7 +1105,7 @@ class OverlapReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., common: _Optional[int] = ...) -> None: ...
 
 class PipeRequest(_message.Message):
-    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "cancel", "ping")
+    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "query_index", "indexes", "cancel", "ping")
     ID_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
@@ -969,6 +1123,8 @@ class PipeRequest(_message.Message):
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
     CLEAR_FIELD_NUMBER: _ClassVar[int]
     TRANSACT_FIELD_NUMBER: _ClassVar[int]
+    QUERY_INDEX_FIELD_NUMBER: _ClassVar[int]
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     id: int
@@ -988,12 +1144,14 @@ class PipeRequest(_message.Message):
     atomic: AtomicRequest
     clear: ClearRequest
     transact: TransactRequest
+    query_index: QueryIndexRequest
+    indexes: IndexesRequest
     cancel: bool
     ping: bool
-    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., transact: _Optional[_Union[TransactRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., transact: _Optional[_Union[TransactRequest, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexRequest, _Mapping]] = ..., indexes: _Optional[_Union[IndexesRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
 
 class PipeReply(_message.Message):
-    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact")
+    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "query_index", "indexes")
     ID_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -1013,6 +1171,8 @@ class PipeReply(_message.Message):
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
     CLEAR_FIELD_NUMBER: _ClassVar[int]
     TRANSACT_FIELD_NUMBER: _ClassVar[int]
+    QUERY_INDEX_FIELD_NUMBER: _ClassVar[int]
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
     id: int
     hello: Hello
     error: Error
@@ -1032,7 +1192,9 @@ class PipeReply(_message.Message):
     atomic: AtomicReply
     clear: ClearReply
     transact: TransactReply
-    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ...) -> None: ...
+    query_index: QueryIndexReply
+    indexes: IndexesReply
+    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexReply, _Mapping]] = ..., indexes: _Optional[_Union[IndexesReply, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel")

@@ -1,0 +1,123 @@
+"""Indexes and the positions of scans, against nodes whose replies the tests control."""
+
+from decimal import Decimal
+
+import pytest
+
+import hansa
+
+STATUS = hansa.IndexField("/status", "string")
+
+
+def test_values_are_sent_exactly(fakes, connect, background):
+    fakes.add("eu-1")
+    client = connect()
+    for value, text in (
+        ("open", b"open"),
+        ("", b""),
+        (b"\xff\x00", b"\xff\x00"),
+        (0, b"0"),
+        (10**37 + 1, b"1" + b"0" * 36 + b"1"),
+        (-0.1, b"-0.1"),
+        (Decimal("0.1000000000000000000000000000000001"), b"0.1000000000000000000000000000000001"),
+    ):
+        start = hansa.StartAfter("a", order=value)
+        call = background(list, client.query_index("k", "i", value, order=[value, value], gt=value, start_after=start))
+        request = fakes.next()
+        assert request.body.match == request.body.start_after.order == [text]
+        assert request.body.order == [text, text]
+        assert (request.body.range.WhichOneof("lower"), request.body.range.gt) == ("gt", text)
+        request.reply()
+        assert call.result() == []
+
+
+def test_invalid_arguments_are_not_sent(fakes, connect):
+    fakes.add("eu-1")
+    client = connect()
+    for error, values in (
+        (TypeError, [True, [False], [None], {"a"}, {"a": 1}, iter(["a"]), [["a"]]]),
+        (hansa.InvalidError, [float("nan"), float("inf"), Decimal("-Infinity"), Decimal("sNaN")]),
+    ):
+        for value in values:
+            for name in ("match", "order", "lte"):
+                with pytest.raises(error, match=f"`{name}`"):
+                    client.query_index("k", "i", **{name: value})
+    with pytest.raises(TypeError, match="`match`"):
+        client.query_index("k", "i", None)
+    for fields in ("", "/status:string", ["/status"], STATUS, {STATUS}):
+        with pytest.raises(TypeError, match="`match` must be a list of IndexField"):
+            client.create_index("k", "i", match=fields)
+    for wrong in ({"slice": (0, 0)}, {"slice": (1, 1)}, {"slice": (-1, 2)}, {"start_after": hansa.StartAfter("")}):
+        with pytest.raises(hansa.InvalidError):
+            client.scan("k", **wrong)
+    assert fakes.inbox.empty()
+
+
+def test_scan_discards_a_page_that_ignores_its_position(fakes, connect, background):
+    fakes.add("eu-1")
+    client = connect()
+    for position in ({"start_after": hansa.StartAfter("a", sort="1")}, {"slice": (0, 2)}):
+        call = background(list, client.scan("k", **position))
+        fakes.next().reply(rows=[{"key": b"a"}])
+        assert call.exception().reason == "NOT_SERVED"
+
+
+def test_query_leaves_a_building_node_and_advances_its_session(fakes, connect, background):
+    eu, us = fakes.add("eu-1"), fakes.add("us-1")
+    session = connect().session()
+    call = background(list, session.query_index("k", "i", "open", start_after=hansa.StartAfter("a")))
+    first = fakes.next()
+    first.reject("INDEX_BUILDING")
+    second = fakes.next()
+    second.reply(session_token=b"seen", rows=[{"key": b"b"}], next_page_token=b"next")
+    third = fakes.next()
+    third.reply(rows=[{"key": b"c"}])
+    assert (first.node, second.node) == (eu, us)
+    assert (third.body.page_token, third.body.options.session_token) == (b"next", b"seen")
+    assert second.body.HasField("start_after") and not third.body.HasField("start_after")
+    assert [it.key for it in call.result()] == [b"b", b"c"]
+
+
+def test_query_goes_only_to_regions_that_serve_the_keyspace(fakes, connect, background):
+    homes = [
+        {"keyspace": "whole", "regions": ["us"]},
+        {"keyspace": "parts", "regions": ["us"]},
+        {"keyspace": "parts", "prefix": b"eu/", "regions": ["eu"]},
+    ]
+    eu, us = fakes.add("eu-1", homes=homes), fakes.add("us-1", homes=homes)
+    client = connect()
+    for items, node in (
+        (client.query_index("whole", "i", "ada"), us),
+        (client.query_index("parts", "i", "ada"), eu),
+        (client.query_index("parts", "i", "ada", start_after=hansa.StartAfter("us/ada")), us),
+        (client.scan("parts", start_after=hansa.StartAfter("eu/ada")), eu),
+    ):
+        call, request = background(list, items), fakes.next()
+        request.reply(**{"position_applied": True} if request.message.HasField("scan") else {})
+        assert (request.node, call.result()) == (node, [])
+
+
+def test_create_is_repeated_elsewhere_after_a_broken_connection(fakes, connect, background):
+    fakes.add("eu-1")
+    us = fakes.add("us-1")
+    call = background(connect().create_index, "k", "i", match=[STATUS])
+    fakes.next().break_stream()
+    request = fakes.next()
+    request.reply(changed=True)
+    assert call.result() is True and request.node is us
+    assert not request.body.options.level and not request.body.options.HasField("request_id")
+
+
+def test_verify_adds_up_the_pages_of_each_node(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().verify_index, "k", "i")
+    for token, next_token, page in (
+        (b"", b"1", {"node": "eu-1", "rows": 2, "missing": 1}),
+        (b"1", b"2", {"node": "eu-1", "rows": 1, "entries": 3, "stale": 1}),
+        (b"2", b"", {"node": "us-1", "error": "UNREACHABLE"}),
+    ):
+        request = fakes.next()
+        assert request.body.page_token == token
+        request.reply(verification=page, next_page_token=next_token)
+    totals = [(it.node, it.rows, it.missing, it.entries, it.stale, it.error) for it in call.result()]
+    assert totals == [("eu-1", 3, 1, 3, 1, None), ("us-1", 0, 0, 0, 0, "UNREACHABLE")]
