@@ -64,7 +64,8 @@ export function attribute(error: unknown, origin: Origin): unknown {
 
 function checkArguments(name: ShapeName, args: unknown[]): void {
   const { at = 0 }: Shape = SHAPES[name];
-  if (!WITHOUT_KEYSPACE.test(name) && typeof args[0] !== "string") {
+  const listsAll = name === "listIndexes" && args[0] === undefined;
+  if (!WITHOUT_KEYSPACE.test(name) && !listsAll && typeof args[0] !== "string") {
     throw invalid("the first argument must be the name of a keyspace", "keyspace");
   }
   if (args[at] !== undefined || name === "connect") checkOptions(name, args[at]);
@@ -98,6 +99,7 @@ const ARGUMENTS = new Map([
   ["remove.remove", "element"],
   ["turn.turn", "enabled"],
   ["fields.sort_prefix", "sort"],
+  ["scan.slices", "slice"],
   ["lock.ttl_ms", "leaseMs"],
   ["lock.value", "owner"],
   ["withLock.ttl_ms", "leaseMs"],
@@ -107,7 +109,8 @@ const ARGUMENTS = new Map([
 ]);
 
 /** The request fields that a node's advice mentions. */
-const ADVISED = /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag)$/;
+const ADVISED =
+  /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag|start_after|map_field|order_unencrypted)$/;
 
 /** Replaces the request fields that a node names with the arguments from which they came. */
 function respell({ description, field = "" }: HansaError, { call, keyspace }: Origin): string {

@@ -1,7 +1,7 @@
 // Change streams. A stream is a series of calls, each of which passes the cursor from the previous reply.
 
 import { asPartOf } from "./calls.js";
-import { HansaError, invalid, isTemporary, type Origin } from "./errors.js";
+import { HansaError, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";
 import { checkOptions } from "./options.js";
@@ -99,13 +99,6 @@ export class Changes implements AsyncIterable<ChangePage> {
   constructor(router: Router, call: "changes" | "watch", keyspace: string, options: ChangesOptions) {
     this.#router = router;
     this.#origin = { call, keyspace };
-    if (options.slice !== undefined && options.slice !== null) {
-      checkOptions("`slice`", options.slice);
-      // The wire format would read 0 as the whole stream.
-      if (options.slice.index === undefined || !options.slice.of) {
-        throw invalid("`slice` needs `index`, and an `of` of at least 1", "slice");
-      }
-    }
     this.#filter = {
       keyspace,
       key: wire.optionalPartitionKey(options.key),
@@ -114,8 +107,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       currentOnly: options.currentOnly,
       ends: options.ends,
       keysOnly: options.keysOnly,
-      slice: wire.count(options.slice?.index, "slice"),
-      slices: wire.count(options.slice?.of, "slice"),
+      ...wire.slice(options.slice),
       withoutParts: options.withoutParts,
     };
     this.#level = wire.level(options.level ?? "eventual");

@@ -6,8 +6,9 @@ import type { ConnectOptions, EndpointInfo } from "./config.js";
 import { Consumer, type ConsumerOptions, type ConsumerSpec, type ConsumerStatus } from "./consumer.js";
 import { Discovery } from "./discovery.js";
 import { invalid } from "./errors.js";
-import { execute } from "./execute.js";
-import type { ConsumersRequestSchema } from "./generated/hansa/v1/kv_pb.js";
+import { execute, type Plan } from "./execute.js";
+import type { ConsumersRequestSchema, IndexesRequestSchema } from "./generated/hansa/v1/kv_pb.js";
+import * as indexes from "./indexes.js";
 import { serializable } from "./json.js";
 import { Lock, type LockOptions } from "./lock.js";
 import { callOptions, Operations } from "./operations.js";
@@ -18,6 +19,8 @@ import { SessionState, TOKEN_BYTES_MAX } from "./session-state.js";
 import { Session } from "./session.js";
 import type { Bytes, CallOptions } from "./types.js";
 import * as wire from "./wire.js";
+
+type IndexAction = Exclude<MessageInitShape<typeof IndexesRequestSchema>, { $typeName: string }>["action"];
 
 /**
  * A client for one Hansa cluster. Create one, share it, and close it when the process is done.
@@ -225,9 +228,66 @@ export class Client extends Operations {
     });
   }
 
-  async #changeConsumer(value: MessageInitShape<typeof ConsumersRequestSchema>, options: CallOptions): Promise<void> {
-    // Like a strong write, the request can be retried at any node. It does not name the level, which would need a grant.
-    const plan = { ...callOptions(options), effect: "write", level: "strong" } as const;
-    await execute(this.#router, { case: "consumers", value }, plan);
+  /**
+   * Creates an index, and returns before the existing rows are indexed. `listIndexes` reports the progress.
+   *
+   * Returns false if the index already exists with this definition, perhaps from an earlier attempt of this call. If its
+   * definition differs, the error is `INDEX_EXISTS`.
+   */
+  @asyncCall
+  async createIndex(
+    keyspace: string,
+    name: string,
+    spec: indexes.IndexSpec,
+    options: CallOptions = {},
+  ): Promise<boolean> {
+    return this.#changeIndex(keyspace, name, { case: "create", value: indexes.spec(spec) }, options);
   }
+
+  /** Lists the indexes of a keyspace, or of all keyspaces, with their progress on each node. */
+  @asyncCall
+  async listIndexes(keyspace?: string, options: CallOptions = {}): Promise<indexes.IndexInfo[]> {
+    const plan = { ...callOptions(options), effect: "read" } as const;
+    const { reply } = await execute(this.#router, { case: "indexes", value: { keyspace } }, plan);
+    return reply.indexes.map(indexes.info);
+  }
+
+  /**
+   * Compares an index's entries with the rows, and returns the result of each node. Every node reads all rows under the
+   * index's key prefix. The deadline applies to each request.
+   */
+  @asyncCall
+  async verifyIndex(keyspace: string, name: string, options: CallOptions = {}): Promise<indexes.IndexVerification[]> {
+    const request = { keyspace, name: indexes.text(name, "name"), action: { case: "verify", value: true } } as const;
+    const plan = { ...callOptions(options), effect: "read" } as const;
+    const nodes = new Map<string, indexes.IndexVerification>();
+    let pageToken: Uint8Array = wire.EMPTY;
+    do {
+      const { reply } = await execute(this.#router, { case: "indexes", value: { ...request, pageToken } }, plan);
+      const page = reply.verification;
+      if (page) nodes.set(page.node, indexes.addPage(nodes.get(page.node), page));
+      pageToken = reply.nextPageToken;
+    } while (pageToken.length > 0);
+    return [...nodes.values()];
+  }
+
+  /** Drops an index. Returns false if it does not exist, perhaps after an earlier attempt of this call. */
+  @asyncCall
+  async dropIndex(keyspace: string, name: string, options: CallOptions = {}): Promise<boolean> {
+    return this.#changeIndex(keyspace, name, { case: "drop", value: true }, options);
+  }
+
+  async #changeConsumer(value: MessageInitShape<typeof ConsumersRequestSchema>, options: CallOptions): Promise<void> {
+    await execute(this.#router, { case: "consumers", value }, changePlan(options));
+  }
+
+  async #changeIndex(keyspace: string, name: string, action: IndexAction, options: CallOptions): Promise<boolean> {
+    const value = { keyspace, name: indexes.text(name, "name"), action };
+    return (await execute(this.#router, { case: "indexes", value }, changePlan(options))).reply.changed;
+  }
+}
+
+/** Like a strong write, the request can be retried at any node. It does not name the level, which would need a grant. */
+function changePlan(options: CallOptions): Plan {
+  return { ...callOptions(options), effect: "write", level: "strong" };
 }

@@ -25,7 +25,7 @@ const PAUSE_MAX_MS = 500;
 const REPLY_MARGIN_MS = 10;
 const TRACEPARENT_LENGTH_MAX = 512;
 /** Other reads wait for changes, concern one node or are expensive. */
-const HEDGED = new Set(["get", "batchGet", "scan", "members"]);
+const HEDGED = new Set(["get", "batchGet", "scan", "members", "queryIndex"]);
 /** These errors show that a node completes writes. A stalled node can still return the others. */
 const WRITE_OUTCOMES = new Set(["CONDITION_FAILED", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"]);
 
@@ -140,10 +140,10 @@ class Call {
     return this.#startedAt + this.#totalMs - performance.now();
   }
 
-  /** A clear and the changes to a consumer have no request ID. */
+  /** A clear and the changes to a consumer or an index have no request ID. */
   get #needsNumber(): boolean {
     const { effect, repeats } = this.plan;
-    return effect !== "read" && effect !== "clear" && !repeats && this.body.case !== "consumers";
+    return effect !== "read" && effect !== "clear" && !repeats && !["consumers", "indexes"].includes(this.body.case);
   }
 
   /** Whether the call may be at level strong, and asks for nothing that depends on the serving region. */
@@ -547,7 +547,9 @@ class Call {
       case "confirmation":
         return unreachable("the request was not sent, because the node did not answer a ping before the deadline");
       case "reply": {
-        const advice = this.body.case === "transact" ? "increase it" : "increase it or choose another level";
+        const advice = ["transact", "indexes"].includes(this.body.case)
+          ? "increase it"
+          : "increase it or choose another level";
         return deadlineExceeded(`the deadline passed before a reply arrived: ${advice}`);
       }
       case "session":

@@ -6,6 +6,7 @@ import { asPartOf, asyncCall, syncCall } from "./calls.js";
 import { amend, HansaError, invalid } from "./errors.js";
 import { execute, type BodyInit, type Plan, type ReplyOf } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
+import * as indexes from "./indexes.js";
 import { isBufferJson, serializable } from "./json.js";
 import { checkOptions } from "./options.js";
 import { Pages, type Fetch } from "./pages.js";
@@ -19,9 +20,11 @@ import { runTransaction, type Transaction } from "./transaction.js";
 import type * as t from "./types.js";
 import * as wire from "./wire.js";
 
-type ListBody = BodyInit & { case: "scan" | "members" };
+type ListBody = BodyInit & { case: "scan" | "members" | "queryIndex" };
 type ScanFilter = Pick<pb.ScanRequest, "keyspace"> &
-  Partial<Pick<pb.ScanRequest, "key" | "sortPrefix" | "keyPrefix" | "wholeSort">>;
+  Partial<Pick<pb.ScanRequest, "key" | "sortPrefix" | "keyPrefix" | "wholeSort" | "slice" | "slices">> & {
+    startAfter?: ReturnType<typeof indexes.startAfter>;
+  };
 type WriteBody = BodyInit & { case: "put" | "delete" | "compareAndSet" | "update" | "atomic" };
 
 /** The reads and writes that a client and a session have in common. */
@@ -112,7 +115,8 @@ export abstract class Operations {
   @syncCall
   query(keyspace: string, key: t.Bytes, options: t.QueryOptions = {}): Pages<t.Row> {
     const sortPrefix = wire.optionalBytes(options.sortPrefix, "sortPrefix");
-    return this.#scan("query", { keyspace, key: wire.partitionKey(key), sortPrefix }, options);
+    const startAfter = indexes.startAfter(options.startAfter);
+    return this.#scan("query", { keyspace, key: wire.partitionKey(key), sortPrefix, startAfter }, options);
   }
 
   /** Lists the rows of a keyspace, a key prefix or a partition key. The rows of one partition key are in order. */
@@ -121,7 +125,31 @@ export abstract class Operations {
     const key = wire.optionalPartitionKey(options.key);
     const sortPrefix = wire.optionalBytes(options.sortPrefix, "sortPrefix");
     const keyPrefix = wire.optionalBytes(options.keyPrefix, "keyPrefix");
-    return this.#scan("scan", { keyspace, key, sortPrefix, keyPrefix }, options);
+    const position = { startAfter: indexes.startAfter(options.startAfter), ...wire.slice(options.slice) };
+    return this.#scan("scan", { keyspace, key, sortPrefix, keyPrefix, ...position }, options);
+  }
+
+  /**
+   * Lists the rows that an index finds, sorted by its `order` fields. Until the existing rows are indexed, a page fails with
+   * the temporary error `INDEX_BUILDING`.
+   *
+   * `match` has one value for each `match` field. With an empty array, the query lists all indexed rows. If the index has
+   * `match` fields, that has the order and the cost of a scan.
+   */
+  @syncCall
+  queryIndex(keyspace: string, index: string, match: t.IndexValues, options: t.IndexQueryOptions = {}): Pages<t.Row> {
+    const value = {
+      keyspace,
+      index: indexes.text(index, "index"),
+      match: indexes.values(match, "match"),
+      order: indexes.optionalValues(options.order, "order"),
+      prefix: wire.optionalBytes(options.prefix, "prefix"),
+      startAfter: indexes.startAfter(options.startAfter),
+    };
+    const [body, ranged] = [{ case: "queryIndex", value } as const, indexes.withEncodedBounds(options)];
+    const select = options.keysOnly ? pb.RangeSelect.KEYS : pb.RangeSelect.UNSPECIFIED;
+    const fetch = this.#fetcher("queryIndex", body, select, ranged, ({ rows }) => rows.map(wire.row));
+    return new Pages(firstToken(options), fetch, this.#counter("queryIndex", body, ranged));
   }
 
   /** Lists the fields of a map. A set field has one row for each element. */
@@ -324,7 +352,7 @@ export abstract class Operations {
     return this.#fetcher(call, body, pb.RangeSelect.COUNT, options, (it) => [Number(it.count ?? 0n)]);
   }
 
-  /** Returns a function that fetches one page of a scan or a set. */
+  /** Returns a function that fetches one page of a scan, an index query or a set. */
   #fetcher<O extends ListBody["case"], Item>(
     call: string,
     body: ListBody & { case: O },
@@ -335,16 +363,11 @@ export abstract class Operations {
     const [range, pageSize] = [wire.range(options, select), wire.count(options.pageSize, "pageSize")];
     const plan = this.#readPlan(options);
     const fetch: Fetch<Item> = async (pageToken) => {
-      const request = { case: body.case, value: { ...body.value, range, pageSize, pageToken } } as ListBody;
+      // The token replaces the start, whose key may belong to another region than this page.
+      const start = pageToken?.length ? { startAfter: undefined } : {};
+      const request = { case: body.case, value: { ...body.value, ...start, range, pageSize, pageToken } } as ListBody;
       const { reply, receipt } = await execute(this.#router, request, plan);
-      // An older node ignores the range and returns all rows.
-      if (range && !reply.rangeApplied) {
-        throw invalid(
-          "this node does not support ranges: upgrade it, or connect to an upgraded node",
-          undefined,
-          "NOT_SERVED",
-        );
-      }
+      checkApplied(request, reply);
       const nextPageToken = nextToken(reply);
       const nextPageTokenText = nextPageToken && wire.tokenText(nextPageToken);
       return { items: items(reply as ReplyOf<O>), nextPageToken, nextPageTokenText, receipt };
@@ -426,6 +449,20 @@ function wish(it: t.Wish): pb.Wish {
 
 function firstToken(options: t.PageOptions): Uint8Array | undefined {
   return wire.token(options.pageToken, "pageToken");
+}
+
+/** Discards the page of an older node, which ignores the options that it does not know and returns more rows. */
+function checkApplied(request: ListBody, reply: ReplyOf<ListBody["case"]>): void {
+  const unsupported = (options: string) =>
+    invalid(
+      `this node does not support ${options}: upgrade it, or connect to an upgraded node`,
+      undefined,
+      "NOT_SERVED",
+    );
+  if ("rangeApplied" in reply && request.value.range && !reply.rangeApplied) throw unsupported("ranges");
+  if (request.case !== "scan" || !("positionApplied" in reply) || reply.positionApplied) return;
+  const { startAfter, slice, slices = 1 } = request.value;
+  if (startAfter || slice || slices > 1) throw unsupported("`startAfter` and `slice`");
 }
 
 function nextToken(reply: { nextPageToken: Uint8Array }): Buffer | undefined {

@@ -100,6 +100,13 @@ const IN_SPEC = every(["key", "keyPrefix", "prefix", "level", "from"], "set it i
 const IN_WORKER = "set `fields` in the options of `consumer`";
 const PER_CALL = ["level", "maxStalenessMs", "wishes", "ackRegions", "ttlMs", "leaseMs", "keyPrefix", "prefix"];
 const MANAGE = { has: CALL, advice: IN_SPEC, harmless: [...OF_READS, "ttlMs", "leaseMs", "context"] };
+const MANAGE_INDEX = {
+  ...MANAGE,
+  advice: every(
+    ["filter", "descending", "keyPrefix", "prefix", "field"],
+    "only the spec of `createIndex` defines an index",
+  ),
+};
 
 /** Calls have their method's name. The other entries are objects within a call's arguments. */
 export const SHAPES = {
@@ -133,7 +140,7 @@ export const SHAPES = {
   scan: {
     ...LIST,
     at: 1,
-    has: [...RANGE, ...FILTER],
+    has: [...RANGE, ...FILTER, "startAfter", "slice"],
     advice: { sort: BY_SORT, field: BY_FIELD },
     narrowing: {
       ...ALL_FIELDS,
@@ -144,9 +151,22 @@ export const SHAPES = {
   query: {
     ...KEYED_LIST,
     at: 2,
-    has: [...RANGE, "sortPrefix", "keysOnly", "fields"],
+    has: [...RANGE, "sortPrefix", "keysOnly", "fields", "startAfter"],
     narrowing: ALL_FIELDS,
     advice: { sort: BY_SORT, field: BY_FIELD, prefix: "use `sortPrefix`" },
+  },
+  queryIndex: {
+    ...LIST,
+    at: 3,
+    has: [...RANGE, "order", "prefix", "keysOnly", "fields", "startAfter"],
+    narrowing: ALL_FIELDS,
+    advice: {
+      ...every(
+        ["filter", "key", "keyPrefix", "sort", "sortPrefix"],
+        "pass the `match` values as the third argument, and narrow the result with `order`, `prefix` or bounds",
+      ),
+      field: "use `fields`",
+    },
   },
   fields: {
     ...KEYED_LIST,
@@ -237,6 +257,10 @@ export const SHAPES = {
   retryConsumer: { at: 1, ...MANAGE, harmless: [...MANAGE.harmless, "level"] },
   deleteConsumer: { at: 1, ...MANAGE, harmless: [...MANAGE.harmless, "level"] },
   consumers: { at: 0, has: CALL, harmless: OF_WRITES, advice: every(["keyspace", "prefix"], "filter the result") },
+  createIndex: { at: 3, ...MANAGE_INDEX },
+  listIndexes: { at: 1, ...MANAGE_INDEX },
+  verifyIndex: { at: 2, ...MANAGE_INDEX },
+  dropIndex: { at: 2, ...MANAGE_INDEX },
   export: { ...NO_ROWS, at: 0, has: ["ahead"] },
 
   "the consumer's spec": {
@@ -273,7 +297,7 @@ export const SHAPES = {
 export type ShapeName = keyof typeof SHAPES;
 
 const USE_CAS = "use `cas` for a conditional write";
-const USE_RANGE = "bounds apply to `query`, `scan`, `members` and `fields`";
+const USE_RANGE = "bounds apply to `query`, `queryIndex`, `scan`, `members` and `fields`";
 const USE_LEVEL = "reads and writes take `level`, and only reads take `maxStalenessMs` or `wishes`";
 
 /**
@@ -315,7 +339,7 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
   ["sort", /^(sort(key)?|sk|rangekey)$/, "calls for one row, such as `get` and `put`, take `sort`"],
   ["field", /^fields?$/, "calls for one row, such as `get` and `put`, take `field`"],
   ["element", /^(element|member)s?$/, "use `contains`, `add` or `remove` for one element"],
-  ["slice", /^slices?$/, "`changes` and `watch` take `slice: { index, of }`"],
+  ["slice", /^slices?$/, "`scan`, `changes` and `watch` take `slice: { index, of }`"],
   ["currentOnly", /^currentonly$/, "`changes` takes `currentOnly`"],
   ["withoutParts", /^withoutparts$/],
   ["level", /^((read|write|default|consistency)?level|consisten(cy|t|tread)|strong|quorum)$/, USE_LEVEL],
@@ -372,7 +396,7 @@ export function checkOptions(name: ShapeName, options: unknown): void {
   }
 }
 
-/** The objects of transactions, in which every unknown property is an error. */
+/** The objects of transactions and indexes, in which every unknown property is an error. */
 const EXACT = {
   "an item": [
     ...["keyspace", "key", ...ROW, "ifFound", "ifAbsent", "ifEtag", "ifValue", "ifAtLeast"],
@@ -382,6 +406,9 @@ const EXACT = {
   "a write in a transaction": [...ROW, "ttlMs"],
   "`commit`": [...CALL, "repeat"],
   "`transaction`": CALL,
+  "the index's spec": ["match", "order", "keyPrefix", "mapField", "orderUnencrypted"],
+  "an index field": ["source", "type"],
+  "`startAfter`": ["key", "sort", "order"],
 };
 
 /** Checks the last arguments of a call, which must be at most one object. Returns a plain copy of that object. */
@@ -393,7 +420,8 @@ export function exactOptions<T extends object>(subject: keyof typeof EXACT, args
   const values = options as Record<string, unknown>;
   for (const option in values) {
     if (names.includes(option)) continue;
-    const advice = EXACT["an item"].includes(option) ? "set it in `transact().item(...)`" : `use ${names.join(", ")}`;
+    const isOfItem = /transaction|commit/.test(subject) && EXACT["an item"].includes(option);
+    const advice = isOfItem ? "set it in `transact().item(...)`" : `use ${names.join(", ")}`;
     throw invalid(`${subject} does not have the option \`${option}\`: ${advice}`, option);
   }
   return Object.fromEntries(names.filter((it) => it in values).map((it) => [it, values[it]])) as Partial<T>;

@@ -7,8 +7,9 @@ import { EMPTY, type RequestBody } from "./wire.js";
 
 /** Returns an error if the request must not go to the node that sent this handshake. */
 export function checkResidency(hello: Hello, body: RequestBody): HansaError | undefined {
-  if (body.case === "consumers") return undefined;
-  if (body.case !== "transact") return checkKeys(hello, body.value.keyspace, (homes) => keysOf(body, homes));
+  if (body.case === "consumers" || body.case === "indexes") return undefined;
+  if (body.case !== "transact")
+    return checkKeys(hello, body.value.keyspace, (homes) => keysOf(body, homes, hello.region));
   for (const { keyspace, key } of body.value.items) {
     const error = checkKeys(hello, keyspace, () => [key]);
     if (error) return error;
@@ -30,7 +31,11 @@ function checkKeys(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint
   return undefined;
 }
 
-function keysOf(body: Exclude<RequestBody, { case: "consumers" | "transact" }>, homes: Home[]): Uint8Array[] {
+function keysOf(
+  body: Exclude<RequestBody, { case: "consumers" | "indexes" | "transact" }>,
+  homes: Home[],
+  region: string,
+): Uint8Array[] {
   switch (body.case) {
     case "batchGet":
       return body.value.keys.map((it) => it.key);
@@ -41,8 +46,14 @@ function keysOf(body: Exclude<RequestBody, { case: "consumers" | "transact" }>, 
       return [EMPTY];
     case "changes":
       return [body.value.key.length > 0 ? body.value.key : body.value.keyPrefix];
+    case "queryIndex": {
+      if (body.value.startAfter) return [body.value.startAfter.key];
+      // Only a node knows which parts an index covers, so any region that serves a part may get the query.
+      return homes.some((it) => it.regions.length === 0 || it.regions.includes(region)) ? [] : [EMPTY];
+    }
     case "scan": {
-      const { key, keyPrefix, pageToken } = body.value;
+      const { key, keyPrefix, pageToken, startAfter } = body.value;
+      if (startAfter) return [key, startAfter.key].filter((it) => it.length > 0);
       if (key.length > 0) return [key];
       const hasParts = homes.some((it) => it.prefix.length > keyPrefix.length && startsWith(it.prefix, keyPrefix));
       // Only a node knows which part a later page belongs to.

@@ -6,6 +6,15 @@ export type Bytes = string | Uint8Array;
 /** A signed 64-bit integer. A `number` must be a safe integer. */
 export type Integer = bigint | number;
 
+/**
+ * The value of an indexed field, as the rows have it. A number or bigint is sent as decimal text. A `number` must be finite,
+ * and safe if it is an integer. Pass a decimal with more digits as a string.
+ */
+export type IndexValue = Bytes | number | bigint;
+
+/** The values of several indexed fields. A single value needs no array. */
+export type IndexValues = IndexValue | readonly IndexValue[];
+
 /** A consistency level. Level `bounded` is for reads, and requires `maxStalenessMs`. */
 export type Level = "eventual" | "bounded" | "session" | "strong";
 
@@ -151,7 +160,43 @@ export interface PartitionKeysOptions extends PageOptions {
   limit?: number;
 }
 
-export interface QueryOptions extends RangeOptions, ProjectionOptions {
+/** The row after which a scan or an index query starts. The row does not have to exist. */
+export interface StartAfter {
+  key: Bytes;
+  /** The default is empty. */
+  sort?: Bytes;
+  /** For an index query, the row's values of all `order` fields. A listing of a whole index with `match` fields has none. */
+  order?: IndexValues;
+}
+
+export interface StartOptions {
+  /** Starts after this row, in the order of the result. `pageToken` takes precedence, and `null` means no row. */
+  startAfter?: StartAfter | null;
+}
+
+/** Bounds and `prefix` apply to the first `order` field that has no value in `order`, and compare by that field's type. */
+export interface IndexQueryOptions extends PageOptions, ProjectionOptions, StartOptions {
+  /** Values for the leading `order` fields. */
+  order?: IndexValues;
+  /** Does not apply to numbers. */
+  prefix?: Bytes;
+  /** The inclusive lower bound. */
+  gte?: IndexValue;
+  /** The exclusive lower bound. */
+  gt?: IndexValue;
+  /** The inclusive upper bound. */
+  lte?: IndexValue;
+  /** The exclusive upper bound. */
+  lt?: IndexValue;
+  /** Starts at the upper bound. */
+  descending?: boolean;
+  /** The largest number of rows in all pages together. At least 1. */
+  limit?: number;
+  /** Omits the contents, etags and expiration times of the rows. */
+  keysOnly?: boolean;
+}
+
+export interface QueryOptions extends RangeOptions, ProjectionOptions, StartOptions {
   /** Omits the contents, etags and expiration times of the rows. */
   keysOnly?: boolean;
   /** Limits the query to sort keys with this prefix. */
@@ -159,7 +204,7 @@ export interface QueryOptions extends RangeOptions, ProjectionOptions {
 }
 
 /** Bounds and `descending` require `key`. */
-export interface ScanOptions extends RangeOptions, ProjectionOptions {
+export interface ScanOptions extends RangeOptions, ProjectionOptions, StartOptions {
   /** Omits the contents, etags and expiration times of the rows. */
   keysOnly?: boolean;
   /** Limits the scan to one partition key. Prefer `query`, which fails if the key is undefined. */
@@ -168,6 +213,8 @@ export interface ScanOptions extends RangeOptions, ProjectionOptions {
   sortPrefix?: Bytes;
   /** Limits the scan to partition keys with this prefix. Cannot be combined with `key`. */
   keyPrefix?: Bytes;
+  /** Limits the scan to one of several slices of the shards, which are numbered from 0. Cannot be combined with `key`. */
+  slice?: { index: number; of: number };
 }
 
 /** The guarantees of a reply and the cost of producing it. */

@@ -143,6 +143,14 @@ export function fields(names: readonly string[] | undefined): string[] | undefin
   return copy;
 }
 
+export function slice(it: { index: number; of: number } | null | undefined): { slice?: number; slices?: number } {
+  if (it === undefined || it === null) return {};
+  checkOptions("`slice`", it);
+  // The wire format would read a missing or zero count as all shards.
+  if (it.index === undefined || !it.of) throw invalid("`slice` needs `index`, and an `of` of at least 1", "slice");
+  return { slice: count(it.index, "slice"), slices: count(it.of, "slice") };
+}
+
 /** Returns undefined for an empty range, so that older nodes can also serve the request. */
 export function range(options: RangeOptions, select: pb.RangeSelect): pb.Range | undefined {
   const bound = <Name extends "gte" | "gt" | "lte" | "lt">(inclusive: Name, exclusive: Name) => {
@@ -166,6 +174,8 @@ export function buffer(value: Uint8Array): Buffer {
 }
 
 export function header(body: ReplyBody): pb.ReplyHeader | undefined {
+  // This reply has no header, and needs none.
+  if (body.case === "indexes") return create(pb.ReplyHeaderSchema);
   return body.case === "hello" || body.case === "error" ? undefined : body.value?.header;
 }
 

@@ -218,6 +218,7 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
   const at = () => [keyspace(), args.get("key")] as const;
   const row = ["sort", "field"];
   const range = ["page_size", "gte", "gt", "lte", "lt", "descending", "limit"];
+  const rows = [...range, "keys_only", "start_after"];
   const list = async (name: string, pages: () => hansa.Pages<unknown>) =>
     args.get("count") ? { count: await pages().count() } : { [name]: await pages().toArray() };
   const lock = () => (target as { lock: hansa.Lock }).lock;
@@ -254,12 +255,32 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return transaction(on, args.get("calls"));
     case "overlap":
       return on.overlap(...at(), args.get("other_key"), args.read("at_least"));
-    case "scan":
-      return list("rows", () =>
-        on.scan(keyspace(), args.read("key", "sort_prefix", "key_prefix", "keys_only", ...range)),
-      );
+    case "scan": {
+      const options = args.read<hansa.ScanOptions>("key", "sort_prefix", "key_prefix", ...rows);
+      const [index, of] = [args.get<number | undefined>("slice"), args.get<number | undefined>("slices")];
+      if (of === undefined) return list("rows", () => on.scan(keyspace(), options));
+      const indexes = index === undefined ? [...Array(of).keys()] : [index];
+      const slices = indexes.map((index) => on.scan(keyspace(), { ...options, slice: { index, of } }).toArray());
+      return { rows: (await Promise.all(slices)).flat() };
+    }
     case "query":
-      return list("rows", () => on.query(...at(), args.read("sort_prefix", "keys_only", ...range)));
+      return list("rows", () => on.query(...at(), args.read("sort_prefix", ...rows)));
+    case "query_index":
+      return list("rows", () =>
+        on.queryIndex(keyspace(), args.get("index"), args.get("match") ?? [], args.read("order", "prefix", ...rows)),
+      );
+    case "create_index": {
+      const spec = args.options<hansa.IndexSpec>("match", "order", "key_prefix", "map_field");
+      return { changed: await client.createIndex(keyspace(), args.get("name"), spec) };
+    }
+    case "list_indexes":
+      return { indexes: (await client.listIndexes(keyspace())).map((it) => ({ ...it, ...it.spec })) };
+    case "verify_index": {
+      const nodes = await client.verifyIndex(keyspace(), args.get("name"));
+      return { nodes: nodes.map((it) => ({ ...it, error: it.error ?? "" })) };
+    }
+    case "drop_index":
+      return { changed: await client.dropIndex(keyspace(), args.get("name")) };
     case "page": {
       const { value } = await on
         .query(...at(), args.read("page_size", "page_token"))

@@ -14,6 +14,7 @@ const CALLS: Record<string, (client: Client, options: ProjectionOptions) => Prom
   batchGet: (client, options) => client.batchGet("k", ["a"], options),
   query: async (client, options) => client.query("k", "a", options).toArray(),
   scan: async (client, options) => client.scan("k", options).toArray(),
+  queryIndex: async (client, options) => client.queryIndex("k", "i", [], options).toArray(),
   fields: async (client, options) => client.fields("k", "a", options).toArray(),
   changes: async (client, options) => client.changes("k", options).next(),
   watch: async (client, options) => client.watch("k", options).next(),

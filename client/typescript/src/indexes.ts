@@ -1,0 +1,185 @@
+// Secondary indexes: the arguments and results of their calls, and the conversions from and to messages.
+
+import { isUint8Array } from "node:util/types";
+
+import { invalid } from "./errors.js";
+import type * as pb from "./generated/hansa/v1/kv_pb.js";
+import { isBufferJson } from "./json.js";
+import { exactOptions } from "./options.js";
+import type { Bytes, IndexQueryOptions, IndexValue, IndexValues, RangeOptions, StartAfter } from "./types.js";
+import * as wire from "./wire.js";
+
+/** One field of an index. A row is indexed only if it has all fields, with the right types. */
+export interface IndexField {
+  /** A JSON pointer into the value, such as `/status`, or one of the words `value`, `key` and `sort`. */
+  source: string;
+  type: "string" | "bytes" | "base64" | "number";
+}
+
+/** The definition of an index, which needs at least one field. It cannot be changed after the index is created. */
+export interface IndexSpec {
+  /** Up to 4 fields that a query compares for equality. */
+  match?: readonly IndexField[];
+  /** Up to 4 fields by which the results are sorted. */
+  order?: readonly IndexField[];
+  /** Limits the index to partition keys with this prefix. */
+  keyPrefix?: Bytes;
+  /** In a map keyspace, the name of the indexed register field. */
+  mapField?: string;
+  /** With encryption at rest, confirms that `order` fields from values are stored unencrypted. */
+  orderUnencrypted?: boolean;
+}
+
+/** An index and its progress. */
+export interface IndexInfo {
+  keyspace: string;
+  name: string;
+  spec: {
+    match: IndexField[];
+    order: IndexField[];
+    keyPrefix: Buffer;
+    mapField: string | undefined;
+    orderUnencrypted: boolean;
+  };
+  /** Whether the index is complete on every node that holds the keyspace and has answered. */
+  ready: boolean;
+  nodes: IndexNode[];
+}
+
+/** The progress of an index on one node. */
+export interface IndexNode {
+  node: string;
+  region: string;
+  /** The number of the keyspace's shards on the node. */
+  shards: number;
+  /** The number of shards whose existing rows are all indexed. */
+  completeShards: number;
+  /** The existing rows that the node has read for this index since it started. */
+  backfilledRows: number;
+  /** The reason why the node has not answered, such as `UNREACHABLE`. The counts are then 0. */
+  error: string | undefined;
+}
+
+/** The result of comparing one node's index entries with its rows. */
+export interface IndexVerification {
+  node: string;
+  region: string;
+  /** The checked rows that belong in the index. */
+  rows: number;
+  /** The rows that lack their entry. Queries on this node omit them. */
+  missing: number;
+  /** The checked entries. */
+  entries: number;
+  /** The entries that belong to no row. Queries skip them. */
+  stale: number;
+  /** The reason why the node was not checked completely, such as `UNREACHABLE` or `INDEX_BUILDING`. */
+  error: string | undefined;
+}
+
+/** @internal */
+export function text(value: unknown, name: string): string {
+  if (typeof value === "string") return value;
+  throw invalid(`\`${name}\` must be a string`, name);
+}
+
+/** Encodes a number as decimal text, with the digits that `JSON.stringify` writes. */
+function value(it: IndexValue, name: string): Uint8Array {
+  if (typeof it === "string" || isUint8Array(it) || isBufferJson(it)) return wire.bytes(it, name);
+  if (typeof it !== "bigint" && !Number.isFinite(it)) {
+    throw invalid(`a value in \`${name}\` must be a string, a Uint8Array, a finite number or a bigint`, name);
+  }
+  if (Number.isInteger(it) && !Number.isSafeInteger(it)) {
+    throw invalid(`a number in \`${name}\` is too large to be exact: pass a bigint or a decimal string`, name);
+  }
+  return Buffer.from(String(it));
+}
+
+/** @internal Encodes an array of values. Anything else, including a string, is one value. */
+export function values(given: IndexValues, name: string): Uint8Array[] {
+  return Array.from(Array.isArray(given) ? given : [given], (it: IndexValue) => value(it, name));
+}
+
+/** @internal */
+export function optionalValues(given: IndexValues | undefined, name: string): Uint8Array[] {
+  return given === undefined ? [] : values(given, name);
+}
+
+/** @internal Returns the options with their bounds as bytes. */
+export function withEncodedBounds(options: IndexQueryOptions): RangeOptions {
+  const bounds = (["gte", "gt", "lte", "lt"] as const).map((name) => {
+    const bound = options[name];
+    return [name, { value: bound === undefined ? undefined : value(bound, name) }];
+  });
+  // A copy would lose inherited options.
+  return Object.create(options, Object.fromEntries(bounds)) as RangeOptions;
+}
+
+/** @internal */
+export function startAfter(given: StartAfter | null | undefined) {
+  if (given === undefined || given === null) return undefined;
+  const { key, sort, order } = exactOptions("`startAfter`", [given]);
+  const start = {
+    key: wire.bytes(key, "startAfter.key"),
+    sort: wire.optionalBytes(sort, "startAfter.sort"),
+    order: optionalValues(order, "startAfter.order"),
+  };
+  if (start.key.length > 0) return start;
+  throw invalid("`startAfter.key` is empty: pass the partition key of a row", "startAfter.key");
+}
+
+/** @internal */
+export function spec(given: IndexSpec) {
+  const { match = [], order = [], keyPrefix, mapField, orderUnencrypted } = exactOptions("the index's spec", [given]);
+  const fields = (list: readonly IndexField[], name: string) =>
+    Array.from(wire.list(list, name), (it) => {
+      const { source, type } = exactOptions("an index field", [it]);
+      return { source: text(source, "source"), type: text(type, "type") };
+    });
+  return {
+    match: fields(match, "match"),
+    order: fields(order, "order"),
+    keyPrefix: wire.optionalBytes(keyPrefix, "keyPrefix"),
+    mapField: mapField === undefined ? undefined : text(mapField, "mapField"),
+    orderUnencrypted: wire.flag(orderUnencrypted, "orderUnencrypted"),
+  };
+}
+
+/** @internal */
+export function info({ keyspace, name, spec, ready, nodes }: pb.IndexInfo): IndexInfo {
+  if (!spec) throw wire.badReply(false);
+  const field = ({ source, type }: pb.IndexField) => ({ source, type }) as IndexField;
+  return {
+    keyspace,
+    name,
+    spec: {
+      match: spec.match.map(field),
+      order: spec.order.map(field),
+      keyPrefix: wire.buffer(spec.keyPrefix),
+      mapField: spec.mapField,
+      orderUnencrypted: spec.orderUnencrypted,
+    },
+    ready,
+    nodes: nodes.map(({ node, region, shards, completeShards, backfilledRows, error }) => ({
+      node,
+      region,
+      shards,
+      completeShards,
+      backfilledRows: Number(backfilledRows),
+      error: error || undefined,
+    })),
+  };
+}
+
+/** @internal Adds one page of a node's verification to its earlier pages. */
+export function addPage(total: IndexVerification | undefined, page: pb.IndexVerification): IndexVerification {
+  const sum = (name: "rows" | "missing" | "entries" | "stale") => (total?.[name] ?? 0) + Number(page[name]);
+  return {
+    node: page.node,
+    region: page.region,
+    rows: sum("rows"),
+    missing: sum("missing"),
+    entries: sum("entries"),
+    stale: sum("stale"),
+    error: page.error || total?.error,
+  };
+}
