@@ -1,5 +1,6 @@
-"""A small shop: unique e-mail addresses, carts, a checkout transaction, an order history and a change listener."""
+"""A small shop: unique e-mail addresses, carts, a checkout transaction, an order history, an index and a change listener."""
 
+import json
 import os
 import queue
 import secrets
@@ -46,7 +47,7 @@ def check_out(session: hansa.Session, customer: str, date: str) -> None:
         if balance < 0:
             raise Declined("the balance is too low")
         tx.put("shop-accounts", customer, str(balance))
-        tx.put("shop-orders", customer, ", ".join(cart), sort=order)
+        tx.put("shop-orders", customer, json.dumps({"shop": RUN, "status": "open", "items": cart}), sort=order)
 
     try:
         session.transaction(place_order)
@@ -54,9 +55,22 @@ def check_out(session: hansa.Session, customer: str, date: str) -> None:
         session.transaction(place_order)
 
 
+def ship_oldest(session: hansa.Session) -> None:
+    """The index finds the open orders of all customers, oldest first."""
+    for order in session.query_index("shop-orders", "by-status", [RUN, "open"], level="strong"):
+        shipped = json.dumps(json.loads(order.value or b"{}") | {"status": "shipped"})
+        try:
+            session.cas("shop-orders", order.key, shipped, sort=order.sort, if_etag=order.etag)
+        except hansa.ConflictError:
+            # Another worker has taken this order.
+            continue
+        print("shipped", describe(order))
+        return
+
+
 def describe(order: hansa.Row) -> str:
     date = order.sort.decode().partition("/")[0]
-    return f"{date}: {(order.value or b'').decode()}"
+    return f"{date}: {', '.join(json.loads(order.value or b'{}')['items'])}"
 
 
 def listen(orders: hansa.Changes, mails: queue.Queue[str]) -> None:
@@ -101,6 +115,11 @@ def main(client: hansa.Client) -> None:
     for order in session.query("shop-orders", ada, descending=True, limit=2):
         print(" ", describe(order))
     print("orders from March to May:", session.query("shop-orders", ada, gte="2026-03", lt="2026-06").count())
+
+    ship_oldest(session)
+    print("open orders:")
+    for order in session.query_index("shop-orders", "by-status", [RUN, "open"]):
+        print(" ", describe(order))
 
 
 if __name__ == "__main__":
