@@ -206,6 +206,60 @@ async function browsesKeysAndRanges(page: Page): Promise<void> {
   await page.fill("#lower", "B");
   await page.click("#apply");
   await hasCells(page, "SALT", "TEA");
+
+  await call(b, "kv/update", { keyspace: "set", key: "cart", add: "WAX", options: { level: "strong" } });
+  const strongScan = page.waitForResponse((it) => it.url().endsWith("/kv/scan") && it.request().postDataJSON().key === "cart");
+  await page.selectOption("#read-level", "strong");
+  assert.equal((await (await strongScan).json()).header?.level, "strong");
+  await hasCells(page, "SALT", "TEA", "WAX");
+  await page.selectOption("#read-level", "session");
+}
+
+async function managesAnIndex(page: Page): Promise<void> {
+  const pointer = "/<b>status";
+  // A double cannot tell these numbers apart.
+  const value = (at: number): string => `{"<b>status":${JSON.stringify(at === 3 ? "paid" : MARKUP)},"placed":1000000000000000000${at}}`;
+  const changes = [0, 1, 2, 3].map((at) => ({ sort: String(at), put: value(at) }));
+  await call(a, "kv/atomic", { keyspace: "register", key: `indexed/${MARKUP}`, changes });
+  const act = (label: string): Promise<void> => page.locator("#index-list button", { hasText: label }).click();
+  const finds = async (...rows: number[]): Promise<void> => {
+    await page.click("#run-search");
+    await lists(page, "#found td", rows.flatMap((at) => [`indexed/${MARKUP}`, String(at), value(at)]));
+  };
+
+  await page.click("#to-indexes");
+  await page.selectOption("#indexed", "register");
+  await shows(page, "#index-list", "No indexes");
+  await page.fill("#index-name", "by-status");
+  await page.fill("#index-key-prefix", "indexed/");
+  await page.click("#create-index");
+  await shows(page, "#create-told", "Nothing was changed");
+  await page.fill("#match-fields input", pointer);
+  await page.fill("#order-fields input", "/placed");
+  await page.selectOption("#order-fields select", "number");
+  await page.click("#create-index");
+  await shows(page, "#create-told", "Created by-status");
+  await shows(page, "#index-list tr", /^by-statusmatch \/<b>status \(string\)order \/placed \(number\)key prefix indexed\/ready/);
+
+  await act("Query");
+  await page.fill("#search-match input", MARKUP);
+  await finds(0, 1, 2);
+  await page.fill("#search-lower", "10000000000000000001");
+  await page.selectOption("#search-order", "descending");
+  await page.selectOption("#search-level", "strong");
+  await finds(2, 1);
+  await page.check("#search-all");
+  await finds(0, 1, 2, 3);
+  assert.equal(await page.locator("main img, main b").count(), 0);
+
+  await act("Verify");
+  await shows(page, "#verification-note", "The entries match the rows on every node");
+  assert.equal(await page.locator("#verified tr").count(), nodes.length);
+  await shows(page, "#verified tr", new RegExp(`^${a.name}${a.region}4040$`));
+
+  await Promise.all([page.waitForEvent("dialog").then((it) => it.accept()), act("Drop")]);
+  await shows(page, "#index-told", "Dropped by-status");
+  await shows(page, "#index-list", "No indexes");
 }
 
 async function editsAndDeletes(page: Page): Promise<void> {
@@ -457,6 +511,7 @@ try {
   await step("console: every type", () => browsesEveryType(page));
   await step("console: keys and ranges", () => browsesKeysAndRanges(page));
   await step("console: edit and delete", () => editsAndDeletes(page));
+  await step("console: indexes", () => managesAnIndex(page));
   await page.close();
   await step("events: behind nginx, across a restart", eventsResumeBehindNginx);
   await step("events: probes on a full node", probesPassWhileStreamsFillTheNode);

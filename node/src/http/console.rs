@@ -1,4 +1,4 @@
-//! The web console: the cluster's health and nodes, a data browser, and recent activity.
+//! The web console: the cluster's health and nodes, a data browser, indexes, and recent activity.
 //!
 //! The files in `http/console/` are compiled into the binary, starting with `index.html`. The page loads nothing from
 //! other servers.
@@ -9,7 +9,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 
 /// The URL path, content type and contents of each file.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 15] = [
     (
         "/ui",
         "text/html; charset=utf-8",
@@ -29,6 +29,9 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/ui/map.js", SCRIPT, include_str!("console/map.js")),
     ("/ui/figures.js", SCRIPT, include_str!("console/figures.js")),
     ("/ui/query.js", SCRIPT, include_str!("console/query.js")),
+    ("/ui/pages.js", SCRIPT, include_str!("console/pages.js")),
+    ("/ui/indexes.js", SCRIPT, include_str!("console/indexes.js")),
+    ("/ui/search.js", SCRIPT, include_str!("console/search.js")),
     ("/ui/sites.js", SCRIPT, include_str!("console/sites.js")),
 ];
 const SCRIPT: &str = "text/javascript";

@@ -2,13 +2,14 @@
 import { TOKEN, call, samples } from "./api.js";
 import { browse, offerKeyspaces } from "./data.js";
 import { figures } from "./figures.js";
+import { listIndexes, offerIndexed } from "./indexes.js";
 import { consumers, live } from "./live.js";
 import { map } from "./map.js";
 import { nodes, verdict } from "./nodes.js";
 import { sites } from "./sites.js";
 import { addressParts, byId, element, fill, link, preview, row, say, text, time } from "./view.js";
 
-const PAGES = ["cluster", "data", "activity"];
+const PAGES = ["cluster", "data", "indexes", "activity"];
 /** Milliseconds between two looks at the node. */
 const EVERY = 2000;
 /** Conflicts are shown that were found so many milliseconds ago at most. */
@@ -100,6 +101,7 @@ function route() {
     byId(`to-${it}`).ariaCurrent = it === page ? "page" : null;
   }
   if (page === "data") browse(keyspace || undefined, ...rest);
+  listIndexes();
 }
 
 let isRouting = false;
@@ -107,6 +109,7 @@ let isRouting = false;
 async function refresh() {
   const topology = await call("admin", "topology");
   offerKeyspaces(topology.keyspaces);
+  offerIndexed(topology.keyspaces);
   live(topology.keyspaces);
   if (!isRouting) {
     // The data browser needs the keyspaces.
@@ -125,8 +128,9 @@ async function refresh() {
   keyspaces(topology, status, metrics);
   repair(progress);
   hot(hottest.keys);
-  // A hub without a quorum may answer slowly, which must not delay the next poll.
+  // These calls may wait for other nodes, which must not delay the next poll.
   sites();
+  listIndexes();
   await Promise.all([newest(metrics).then(conflicts, (error) => fill("conflicts", [], error.message)), consumers(metrics)]);
 }
 

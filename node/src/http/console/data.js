@@ -1,12 +1,9 @@
 // The data browser: the partition keys of a keyspace, and a range of one key's rows. Both lists come from `Kv.Scan`.
 import { kv } from "./api.js";
+import { describeRows, load, newList, offerMore, typedRange } from "./pages.js";
 import { change, changesOf, closeComparison, compare, offerWrites } from "./query.js";
-import { address, byId, content, count, element, fill, link, offer, preview, projection, row, say, tag, text, time } from "./view.js";
+import { address, byId, content, count, element, fill, link, linkButton, offer, onSubmit, preview, row, say, tag, text, time } from "./view.js";
 
-/** The number of keys or rows that one click loads. */
-const PAGE = 100;
-/** Pages can be empty. One click makes at most this many calls, so that a rare prefix does not scan a whole keyspace. */
-const CALLS_MAX = 20;
 /** The pause in typing after which the key list is filtered, in milliseconds. */
 const TYPING_PAUSE = 250;
 
@@ -23,30 +20,7 @@ let key;
 /** The scans behind the two lists. The replies of a scan that has been replaced are ignored. */
 let keyScan, rowScan;
 
-const newScan = (request) => ({ request: { keyspace: keyspace.name, ...request }, level: byId("read-level").value, rows: [], token: "" });
-
-/** Adds up to one page of rows to a scan. */
-async function advance(scan) {
-  const wanted = scan.rows.length + PAGE;
-  for (let calls = 0; calls < CALLS_MAX && !scan.isComplete && scan.rows.length < wanted; calls += 1) {
-    const reply = await kv("scan", { ...scan.request, page_size: wanted - scan.rows.length, page_token: scan.token }, scan.level);
-    scan.rows.push(...reply.rows);
-    if (projection(reply)) scan.fields = [...new Set([...(scan.fields ?? []), ...projection(reply)])];
-    scan.token = reply.next_page_token;
-    scan.isComplete = scan.token === "";
-  }
-}
-
-/** Disables the scan's button and advances the scan. Resolves to the error, if any. */
-function load(scan, button) {
-  byId(button).disabled = true;
-  return advance(scan).catch((error) => error);
-}
-
-/** Shows the button that continues a scan, unless the scan is complete. */
-function offerMore(scan, button) {
-  Object.assign(byId(button), { hidden: Boolean(scan.isComplete) || (scan.token === "" && !scan.rows.length), disabled: false });
-}
+const newScan = (request) => newList("scan", { keyspace: keyspace.name, ...request }, byId("read-level").value);
 
 function markOpenKey() {
   const open = key === undefined ? "" : address(keyspace.name, key);
@@ -97,14 +71,13 @@ function columns(rows) {
   const field = (it) => Object.entries(it.field)[0];
   const value = (it) => (it.element === undefined ? (content(it) ?? tag("on")) : preview(it.element));
   const expiry = (it) => (it.expires_at_ms === "0" ? "never" : `in ${time(Math.max(0, it.expires_at_ms - Date.now()))}`);
-  const button = (label, onclick) => Object.assign(element("button", "link", label), { onclick });
   const actions = (it) => {
     const where = { keyspace: name, key: it.key, sort: it.sort, element: it.element, field: it.field };
-    const inspect = button("Inspect", async () => {
+    const inspect = linkButton("Inspect", async () => {
       await compare(where);
       byId("comparison").scrollIntoView({ block: "nearest" });
     });
-    const changes = changesOf(listed, where).map((label) => button(label, () => change(label, listed, where, showChange)));
+    const changes = changesOf(listed, where).map((label) => linkButton(label, () => change(label, listed, where, showChange)));
     return element("span", "", inspect, ...changes);
   };
   return [
@@ -128,9 +101,7 @@ async function loadRows(scan) {
   fill("rows", scan.rows.map((it) => row(shown.map(([, cell, className]) => [cell(it), className]))), error ? "" : "No rows.");
   offerMore(scan, "more-rows");
   Object.assign(byId("count"), { hidden: byId("more-rows").hidden, disabled: false });
-  const limited = scan.fields ? `, limited to the fields ${scan.fields.join(", ")}` : "";
-  const summary = `${count(scan.rows.length, "row")}${scan.isComplete ? "" : " so far"}${limited}`;
-  say("rows-note", error?.message ?? summary, error ? "note bad" : "note");
+  say("rows-note", error?.message ?? describeRows(scan), error ? "note bad" : "note");
 }
 
 /** Counts all rows in the range of the current scan. */
@@ -172,12 +143,8 @@ function relabelSort() {
 }
 
 function listRows() {
-  const range = { descending: byId("order").value === "descending" };
-  for (const bound of ["lower", "upper"]) {
-    if (byId(bound).value !== "") range[byId(`${bound}-kind`).value] = byId(bound).value;
-  }
   say("rows-note", "Loading …", "note");
-  return loadRows(newScan({ key, sort_prefix: getBytes("sort"), whole_sort: isOnMembers(), range }));
+  return loadRows(newScan({ key, sort_prefix: getBytes("sort"), whole_sort: isOnMembers(), range: typedRange("") }));
 }
 
 /**
@@ -256,13 +223,6 @@ export function offerKeyspaces(all) {
   keyspaces = all.filter((it) => it.type !== "keys");
   offer("keyspace", keyspaces.map((it) => [it.name, `${it.name} (${it.type})`]));
   byId("keyspace").value = keyspace?.name ?? "";
-}
-
-function onSubmit(id, action) {
-  byId(id).onsubmit = (event) => {
-    event.preventDefault();
-    action();
-  };
 }
 
 let typing;

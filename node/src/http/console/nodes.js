@@ -37,7 +37,7 @@ function state(report, peer) {
 }
 
 /** A bar that is filled to this fraction, between two lines of text. */
-function gauge(fraction, tone, label, detail) {
+export function gauge(fraction, tone, label, detail) {
   const bar = element("div", "");
   bar.style.width = `${(100 * Math.min(1, fraction)).toFixed(1)}%`;
   return element("div", `gauge ${tone}`, label, element("div", "track", bar), note(detail));

@@ -58,6 +58,17 @@ export function offer(id, options) {
   if (options.some(([value]) => value === selected)) list.value = selected;
 }
 
+/** A button that looks like a link. */
+export const linkButton = (label, onclick) => Object.assign(element("button", "link", label), { onclick });
+
+/** Runs an action instead of submitting a form. */
+export function onSubmit(id, action) {
+  byId(id).onsubmit = (event) => {
+    event.preventDefault();
+    action();
+  };
+}
+
 /** A word of the console that appears in the place of a user's data. */
 export const tag = (words) => element("span", "tag", words);
 
