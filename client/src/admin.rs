@@ -4,6 +4,7 @@
 //! Start with [`Admin`]. Unlike a [`Client`](crate::Client), it does not fail over to other nodes. The source of the
 //! security calls is in `admin/security.rs`, and that of the calls for edge sites is in `admin/sites.rs`.
 
+mod indexes;
 mod restore;
 mod security;
 mod sites;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
+use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::security_client::SecurityClient;
 use hansa_proto::v1::sites_client::SitesClient;
 use tokio::time::{Instant, timeout};
@@ -36,6 +38,8 @@ pub use hansa_proto::v1::{
     ArchivedRow, CompactReply, RestoreProgressReply, RestoreProgressRequest, RestoreRowsReply,
     RestoreRowsRequest, UndoOutcome, UndoRowsReply, UndoRowsRequest,
 };
+
+pub use hansa_proto::v1::{IndexField, IndexInfo, IndexNode, IndexVerification};
 
 pub use hansa_proto::v1::{HubStatus, LinkStatus, ListSitesReply, SiteStatus};
 
@@ -69,6 +73,7 @@ pub struct Admin {
     security: SecurityClient<AdminConnection>,
     cluster: ClusterClient<AdminConnection>,
     sites: SitesClient<AdminConnection>,
+    kv: KvClient<AdminConnection>,
     token: RenewableBearer,
     time: Duration,
 }
@@ -129,6 +134,7 @@ impl Admin {
             security: SecurityClient::new(connection.clone()),
             cluster: ClusterClient::new(connection.clone()),
             sites: SitesClient::new(connection.clone()),
+            kv: KvClient::new(connection.clone()).max_decoding_message_size(REPLY_BYTES_MAX),
             client: AdminClient::new(connection).max_decoding_message_size(REPLY_BYTES_MAX),
             time,
         })

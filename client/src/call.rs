@@ -423,7 +423,8 @@ impl<R> Call<R> {
         reply.map_err(|error| error.of_write(named))
     }
 
-    fn reply(&self, mut body: ReplyBody, about: CallSummary) -> Result<R, Error> {
+    fn reply(&self, body: ReplyBody, about: CallSummary) -> Result<R, Error> {
+        let mut body = wire::indexes::as_scan(body);
         wire::range::check_applied(&self.body, &body)?;
         wire::fields::check_applied(&self.body, &body)?;
         if let (RequestBody::Scan(scan), ReplyBody::Scan(page)) = (&self.body, &mut body) {

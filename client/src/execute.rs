@@ -286,6 +286,9 @@ fn unsupported(body: &RequestBody) -> (AttemptFailure, Error) {
         RequestBody::Transact(_) => {
             "this node does not support transactions: upgrade the cluster to version 0.3.0 or later"
         }
+        RequestBody::QueryIndex(_) | RequestBody::Indexes(_) => {
+            "this node does not support indexes: upgrade the cluster to version 0.3.0 or later"
+        }
         _ => "this node's version does not support the request: upgrade the node",
     };
     let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
@@ -500,9 +503,9 @@ impl<'a> CallExecution<'a> {
     async fn read(&self, index: usize, place: RetryTarget) -> (ReadOutcome, Option<usize>) {
         let mut first = pin!(self.read_at(index, place));
         // These requests are not hedged: they are expected to take long, may lock rows, or concern one node's consumer state.
-        use RequestBody::{Ack, Changes, Consumers, Overlap, Pull, Transact};
-        if let Changes(_) | Pull(_) | Ack(_) | Consumers(_) | Overlap(_) | Transact(_) =
-            self.plan.body
+        use RequestBody::{Ack, Changes, Consumers, Indexes, Overlap, Pull, Transact};
+        if let Changes(_) | Pull(_) | Ack(_) | Consumers(_) | Indexes(_) | Overlap(_)
+        | Transact(_) = self.plan.body
         {
             return (first.await, None);
         }
@@ -638,8 +641,11 @@ impl<'a> CallExecution<'a> {
         let unknown_before = self.progress.unknown.load(Ordering::Relaxed);
         let began = Instant::now();
         let call = stream.call(slot, body, &self.progress.unknown);
-        // A healthy node can take seconds for a clear, so its duration says nothing about other writes.
-        let is_timed = !matches!(self.plan.body, RequestBody::Clear(_));
+        // A healthy node can take seconds for a clear or a change of indexes, so their duration says nothing about other writes.
+        let is_timed = !matches!(
+            self.plan.body,
+            RequestBody::Clear(_) | RequestBody::Indexes(_)
+        );
         let outcome = match is_timed {
             true => endpoint.watch_write(class, call).await,
             false => call.await,

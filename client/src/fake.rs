@@ -12,7 +12,8 @@
 //! * A node remembers request IDs at every level, even after a restart.
 //! * Transactions never lock a row. Use [`Fault::Refuse`] to test `CONTENDED`.
 //! * Only `Kv.Pipe` and `Admin` are served.
-//! * A read with [`fields`](crate::Call::fields) fails with `NOT_SERVED`.
+//! * A read with [`fields`](crate::Call::fields) fails with `NOT_SERVED`. So do the calls for
+//!   indexes, and a scan with [`start_after`](crate::Call::start_after) or several slices.
 //! * Nothing is replicated or stored on disk.
 //!
 //! Like a real node, a fake node rejects a retry that changes the level, or that goes to a

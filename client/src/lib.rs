@@ -32,6 +32,7 @@
 //!   [export](Session::export) a session and [resume](Client::resume) it in another process.
 //! * [`Transact`] reads, checks and writes several keys, all or nothing. [`Client::transaction`]
 //!   runs a function in the same way.
+//! * [`IndexQuery`] finds rows by fields of their values, in an index that [`IndexSpec`] defines.
 //! * [`Changes`] streams the changes to a keyspace and fails over between regions.
 //! * [`Consumer`] pulls changes and acknowledges them. The cluster stores its position.
 //! * [`Lock`] is a lock with a renewed lease and a fencing number.
@@ -50,7 +51,7 @@
 //! * If an endpoint is unreachable, the client tries the next endpoint immediately. It does the
 //!   same when a node returns `NOT_HERE`, `AWAITING_READMISSION`, `BACKLOG_FULL`,
 //!   `CLOCK_OUT_OF_BOUNDS`, `DAMAGED`, `STORE_FAILED`, `SHUTTING_DOWN`, `ACCESS_UNKNOWN`,
-//!   `KEY_UNREACHABLE` or `CURSOR_TOO_OLD`.
+//!   `KEY_UNREACHABLE`, `INDEX_BUILDING` or `CURSOR_TOO_OLD`.
 //! * After `QUORUM_UNREACHABLE`, a strong call tries each other region once.
 //! * After `RESIDENCY`, the client tries the endpoints in the regions that may serve the key.
 //! * After `OVERLOADED`, the client pauses and retries the same node. If the node stays overloaded,
@@ -129,8 +130,8 @@
 //! Four small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
 //! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
 //! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
-//! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs`, `lock.rs` and
-//! `transaction.rs`. `admin.rs` calls one node directly.
+//! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs`, `index.rs`,
+//! `lock.rs` and `transaction.rs`. `admin.rs` calls one node directly.
 
 #![forbid(unsafe_code)]
 
@@ -161,6 +162,7 @@ mod execute;
 pub mod fake;
 mod fence;
 mod hedge;
+mod index;
 mod key;
 mod liveness;
 mod lock;
@@ -201,6 +203,8 @@ pub use dial::Certs;
 pub use error::{Applied, Error, ErrorKind};
 pub use etag::{Etag, InvalidEtag};
 pub use fence::Fenced;
+pub use index::query::{IndexQuery, IndexValue};
+pub use index::{IndexSpec, IndexType};
 pub use key::{Field, Key};
 pub use lock::{Lock, LockBuilder};
 pub use operations::Expect;

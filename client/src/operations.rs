@@ -9,6 +9,7 @@ use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::error::Error;
 use crate::etag::Etag;
+use crate::index::query::IndexQuery;
 use crate::key::Key;
 use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Written};
 use crate::session::Session;
@@ -92,7 +93,8 @@ macro_rules! operations {
             ///
             /// Use [`sort`](Call::sort) to delete only one set or map, and [`field`](Call::field)
             /// to delete only the elements of one set field. The call requires the permissions
-            /// `delete` and `scan`.
+            /// `delete` and `scan`. At level strong, it deletes every row whose strong write was
+            /// acknowledged before the call, in any region.
             ///
             /// A clear is not atomic. For a large collection it sends several requests, and the
             /// [`deadline`](Call::deadline) applies to each of them. After an error that reports
@@ -221,7 +223,7 @@ macro_rules! operations {
                 Call::new(self, "batch_get", Effect::Read, batch(keyspace, keys), wire::batch)
             }
 
-            /// Lists the elements of a set, at level eventual or session.
+            /// Lists the elements of a set.
             ///
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn members(
@@ -255,7 +257,7 @@ macro_rules! operations {
                 Call::new(self, "overlap", Effect::Read, body, wire::overlap)
             }
 
-            /// Lists the fields of one map, at level eventual or session.
+            /// Lists the fields of one map.
             ///
             /// The result has one row per field, except that a set field has one row per element.
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
@@ -266,7 +268,12 @@ macro_rules! operations {
                 rejected_if(lacks_key, Call::new(self, "fields", Effect::Read, body, wire::page))
             }
 
-            /// Scans all rows of a keyspace, shard by shard, at level eventual or session.
+            /// Scans all rows of a keyspace, shard by shard.
+            ///
+            /// A scan runs at any level, but does not accept [`wishes`](Call::wishes). At level
+            /// strong, each page reflects all strong writes that were acknowledged before its
+            /// request. A page is not a snapshot at any level. If the keyspace's default level is
+            /// strong, a scan without a level runs at level session.
             ///
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn scan(&self, keyspace: impl Into<String>) -> Call<Page> {
@@ -287,7 +294,7 @@ macro_rules! operations {
                 Call::new(self, "scan_prefix", Effect::Read, body, wire::page)
             }
 
-            /// Lists the rows of one partition key in sort key order, at level eventual or session.
+            /// Lists the rows of one partition key in sort key order.
             ///
             /// If `key` has a sort key, only rows whose sort key starts with it are returned.
             /// [`gte`](Call::gte), [`lt`](Call::lt) and [`descending`](Call::descending) select a range.
@@ -297,6 +304,17 @@ macro_rules! operations {
                 let lacks_key = key.partition.is_empty();
                 let call = Call::new(self, "query", Effect::Read, scan(keyspace, key, false), wire::page);
                 rejected_if(lacks_key, call)
+            }
+
+            /// Finds rows by fields of their values. See [`IndexQuery`] for an example.
+            ///
+            /// The rows are sorted by the index's `order` fields. Levels, pages, limits and counts
+            /// work as for a [`scan`](Client::scan). The call fails with `UNKNOWN_INDEX` if the
+            /// index does not exist, and with the temporary error `INDEX_BUILDING` while no
+            /// endpoint can give a complete result.
+            pub fn query_index(&self, keyspace: impl Into<String>, query: IndexQuery) -> Call<Page> {
+                let body = query.request(keyspace.into());
+                Call::new(self, "query_index", Effect::Read, body, wire::page)
             }
 
             /// Like [`query`](Client::query), but an empty partition key scans the whole keyspace and
@@ -436,14 +454,10 @@ fn members(keyspace: impl Into<String>, key: impl Into<Key>) -> Body {
 fn scan(keyspace: impl Into<String>, key: impl Into<Key>, whole_sort: bool) -> Body {
     let Key { partition, sort } = key.into();
     Body::Scan(v1::ScanRequest {
-        key_prefix: Bytes::new(),
         keyspace: keyspace.into(),
         key: partition,
         sort_prefix: sort,
-        page_size: 0,
-        page_token: Bytes::new(),
-        options: None,
         whole_sort,
-        range: None,
+        ..v1::ScanRequest::default()
     })
 }

@@ -88,8 +88,8 @@ impl<R> Drop for PageTask<R> {
     }
 }
 
-/// A stream of the pages of a scan or a set, in order. It ends after the last page or the first
-/// error.
+/// A stream of the pages of a scan, an index query or a set, in order. It ends after the last page
+/// or the first error.
 ///
 /// The pages do not form a snapshot. Each page shows its rows as they were at some point while that
 /// page was read.

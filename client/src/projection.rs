@@ -84,8 +84,8 @@ impl Paged for ProjectedPage {
 }
 
 impl<R> Call<R> {
-    /// Limits a get, a batch get or a scan to these fields of a map, or to these top-level members
-    /// of a register that holds a JSON object.
+    /// Limits a get, a batch get, a scan or an index query to these fields of a map, or to these
+    /// top-level members of a register that holds a JSON object.
     ///
     /// ```no_run
     /// # async fn example(client: hansa_client::Client) -> Result<(), hansa_client::Error> {

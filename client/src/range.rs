@@ -1,4 +1,4 @@
-//! Range queries: bounds, order, limits, keys and counts for scans and set listings.
+//! Range queries: bounds, order, limits, positions, keys and counts for scans, index queries and set listings.
 
 use bytes::Bytes;
 use hansa_proto::v1;
@@ -56,11 +56,12 @@ pub struct Count {
     pub receipt: Receipt,
 }
 
-/// Bounds, order and limit.
+/// Bounds, order, limit and position.
 ///
 /// The bounds and the order apply to the sort keys of [`query`](crate::Client::query), the field names of
 /// [`fields`](crate::Client::fields), and the elements of [`members`](crate::Client::members). A scan of a whole keyspace rejects
-/// them. A bound has at most 4096 bytes and compares in byte order. A later lower or upper bound replaces an earlier one.
+/// them. A bound has at most 4096 bytes and compares in byte order. A later lower or upper bound replaces an earlier one. For the
+/// bounds of an index query, see [`IndexQuery`](crate::IndexQuery).
 ///
 /// ```no_run
 /// # async fn example(client: hansa_client::Client) -> Result<(), hansa_client::Error> {
@@ -70,7 +71,7 @@ pub struct Count {
 /// # Ok(()) }
 /// ```
 ///
-/// A call fails with `NOT_SERVED` if the node is too old to support ranges.
+/// A call fails with `NOT_SERVED` if the node is too old to support one of these options.
 impl<R: Paged> Call<R> {
     /// Sets an inclusive lower bound.
     pub fn gte(self, bound: impl AsRef<[u8]>) -> Call<R> {
@@ -104,9 +105,46 @@ impl<R: Paged> Call<R> {
         self.with_range(|range| range.limit = rows)
     }
 
+    /// Starts a scan or an index query after the rows with this key, in the order of the results. The rows need not exist.
+    ///
+    /// Use this to continue from a row that you have stored instead of a page token. In a [`query`](crate::Client::query), the
+    /// partition key must be that of the query. A [page token](Call::page_token) overrides this position. If an index query is sorted
+    /// by `order` fields, use [`IndexQuery::start_after`](crate::IndexQuery::start_after).
+    pub fn start_after(mut self, key: impl Into<Key>) -> Call<R> {
+        let position = Some(wire::range::start_after(key.into(), Vec::new()));
+        match &mut self.body {
+            RequestBody::Scan(request) => request.start_after = position,
+            RequestBody::QueryIndex(request) => request.start_after = position,
+            _ => {
+                let message = "only scans and index queries accept `start_after`: use `gt` for the elements of a set";
+                return self.rejected(Error::invalid(message).with_field("start_after"));
+            }
+        }
+        self
+    }
+
+    /// Limits a [`scan`](crate::Client::scan) or [`scan_prefix`](crate::Client::scan_prefix) to one of `slices` disjoint parts, so
+    /// that several readers can share the work.
+    ///
+    /// `slice` is from 0 to `slices - 1`. A slice consists of whole shards, so `slices` is at most the keyspace's number of shards.
+    pub fn slice(mut self, slice: u32, slices: u32) -> Call<R> {
+        let message = match &mut self.body {
+            RequestBody::Scan(request) if slice < slices => {
+                (request.slice, request.slices) = (slice, slices);
+                return self;
+            }
+            RequestBody::Scan(_) => {
+                "the slice must be less than the number of slices: slices are numbered from 0"
+            }
+            _ => "only a scan of a keyspace can have slices: remove `slice`",
+        };
+        self.rejected(Error::invalid(message).with_field("slice"))
+    }
+
     fn with_range(mut self, change: impl FnOnce(&mut v1::Range)) -> Call<R> {
         match &mut self.body {
             RequestBody::Scan(request) => change(request.range.get_or_insert_default()),
+            RequestBody::QueryIndex(request) => change(request.range.get_or_insert_default()),
             RequestBody::Members(request) => change(request.range.get_or_insert_default()),
             _ => {}
         }

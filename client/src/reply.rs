@@ -304,15 +304,16 @@ pub struct Row {
     pub expires_at: Option<SystemTime>,
 }
 
-/// One page of a scan.
+/// One page of a scan or of an index query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// The rows, in key order within each shard. A page can be empty even if more pages follow.
+    /// The rows, in key order within each shard, or in the order of the index. A page can be empty
+    /// even if more pages follow.
     pub rows: Vec<Row>,
     /// The token for the next page. Empty on the last page.
     pub next: Bytes,
     /// The scan's progress in thousandths. It advances one shard at a time and is 1000 on the last
-    /// page.
+    /// page. An index query reports 0 until then.
     pub read_permille: u32,
     /// How the request was served.
     pub receipt: Receipt,

@@ -5,7 +5,7 @@
 //! restricted keyspace or key prefix.
 
 use hansa_proto::v1::pipe_request::Body;
-use hansa_proto::v1::{Hello, TransactItem};
+use hansa_proto::v1::{Hello, QueryIndexRequest, ScanRequest, TransactItem};
 
 use crate::error::{Applied, Error, ErrorKind};
 use crate::wire;
@@ -28,9 +28,25 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
         Body::Changes(it) if it.key.is_empty() => check_key(&it.key_prefix),
         Body::Changes(it) => check_key(&it.key),
         Body::Pull(_) | Body::Ack(_) => check_key(b""),
-        Body::Consumers(_) => Ok(()),
+        Body::Consumers(_) | Body::Indexes(_) => Ok(()),
         Body::Overlap(it) => check_key(&it.key).and(check_key(&it.other_key)),
         Body::Scan(it) if !it.key.is_empty() => check_key(&it.key),
+        Body::Scan(ScanRequest {
+            start_after: Some(after),
+            ..
+        })
+        | Body::QueryIndex(QueryIndexRequest {
+            start_after: Some(after),
+            ..
+        }) => check_key(&after.key),
+        Body::QueryIndex(_) => {
+            // Only nodes know which parts an index covers, so the region of any part may receive the query.
+            let mut homes = hello.homes.iter();
+            match homes.any(|it| it.keyspace == keyspace && it.regions.contains(&hello.region)) {
+                true => Ok(()),
+                false => check_key(b""),
+            }
+        }
         Body::Scan(it) => {
             let mut parts = hello
                 .homes

@@ -57,6 +57,7 @@ impl AttemptFailure {
             | "CLOCK_OUT_OF_BOUNDS"
             | "CURSOR_TOO_OLD"
             | "DAMAGED"
+            | "INDEX_BUILDING"
             | "STORE_FAILED"
             | "SHUTTING_DOWN" => AttemptFailure::RejectedByNode,
             _ => AttemptFailure::RejectedPermanently,

@@ -9,6 +9,7 @@ mod discovery;
 mod failover;
 mod fields;
 mod health;
+mod indexes;
 mod locks;
 mod naming;
 mod operations;

@@ -6,13 +6,15 @@
 //! * `changes.rs`: pages of a change stream.
 //! * `consumers.rs`: replies about named consumers.
 //! * `fields.rs`: requests that are limited to some fields.
-//! * `range.rs`: the check that a node applied the range of a request.
+//! * `indexes.rs`: replies about indexes.
+//! * `range.rs`: the check that a node applied the range, start and slice of a request.
 //! * `transact.rs`: the outcomes of transactions.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
 pub(crate) mod changes;
 pub(crate) mod consumers;
 pub(crate) mod fields;
+pub(crate) mod indexes;
 pub(crate) mod range;
 pub(crate) mod transact;
 pub(crate) mod unanswered;
@@ -119,13 +121,18 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         RequestBody::Atomic(request) => &mut request.options,
         RequestBody::Transact(request) => &mut request.options,
         RequestBody::Scan(request) => &mut request.options,
+        RequestBody::QueryIndex(request) => &mut request.options,
         RequestBody::BatchGet(request) => &mut request.options,
         RequestBody::Members(request) => &mut request.options,
         RequestBody::Pull(request) => &mut request.options,
         RequestBody::Ack(request) => &mut request.options,
-        // The client treats this request as strong so that it can be retried anywhere. The level is not sent, because
+        // The client treats these requests as strong so that they can be retried anywhere. The level is not sent, because
         // the user does not need a grant for it.
         RequestBody::Consumers(request) => {
+            (options.level, options.request_id) = (0, None);
+            &mut request.options
+        }
+        RequestBody::Indexes(request) => {
             (options.level, options.request_id) = (0, None);
             &mut request.options
         }
@@ -146,6 +153,8 @@ pub(crate) fn keyspace(body: &RequestBody) -> &str {
         RequestBody::Update(request) => &request.keyspace,
         RequestBody::Atomic(request) => &request.keyspace,
         RequestBody::Scan(request) => &request.keyspace,
+        RequestBody::QueryIndex(request) => &request.keyspace,
+        RequestBody::Indexes(request) => &request.keyspace,
         RequestBody::BatchGet(request) => &request.keyspace,
         RequestBody::Members(request) => &request.keyspace,
         RequestBody::Changes(request) => &request.keyspace,
@@ -192,6 +201,12 @@ pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
             );
             return Err(Error::invalid(message).with_field("items"));
         }
+        RequestBody::QueryIndex(_) | RequestBody::Indexes(_) => {
+            return Err(Error::invalid(format!(
+                "the request is too large ({bytes} bytes) and was not sent: an indexed value can \
+                 have at most 2048 bytes"
+            )));
+        }
         RequestBody::BatchGet(_) => "keys",
         RequestBody::Pull(_) | RequestBody::Consumers(_) => "name",
         RequestBody::Ack(_) => "failed",
@@ -209,10 +224,18 @@ pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
     Err(Error::invalid(message).with_field(field))
 }
 
-/// Sets the page token of a paged request.
+/// Sets the page token of a paged request. A token replaces `start_after`, whose key may be barred from the region of a later page.
 pub(crate) fn set_page_token(body: &mut RequestBody, token: Bytes) {
     match body {
-        RequestBody::Scan(request) => request.page_token = token,
+        RequestBody::Scan(request) => {
+            request.start_after.take_if(|_| !token.is_empty());
+            request.page_token = token;
+        }
+        RequestBody::QueryIndex(request) => {
+            request.start_after.take_if(|_| !token.is_empty());
+            request.page_token = token;
+        }
+        RequestBody::Indexes(request) => request.page_token = token,
         RequestBody::Members(request) => request.page_token = token,
         RequestBody::Clear(request) => request.page_token = token,
         _ => {}
@@ -223,6 +246,7 @@ pub(crate) fn set_page_token(body: &mut RequestBody, token: Bytes) {
 pub(crate) fn set_page_size(body: &mut RequestBody, size: u32) {
     match body {
         RequestBody::Scan(request) => request.page_size = size,
+        RequestBody::QueryIndex(request) => request.page_size = size,
         RequestBody::Members(request) => request.page_size = size,
         _ => {}
     }
@@ -304,6 +328,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::Atomic(reply) => reply.header.as_ref(),
         ReplyBody::Transact(reply) => reply.header.as_ref(),
         ReplyBody::Scan(reply) => reply.header.as_ref(),
+        ReplyBody::QueryIndex(reply) => reply.header.as_ref(),
         ReplyBody::BatchGet(reply) => reply.header.as_ref(),
         ReplyBody::Members(reply) => reply.header.as_ref(),
         ReplyBody::Changes(reply) => reply.header.as_ref(),
@@ -311,7 +336,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::Ack(reply) => reply.header.as_ref(),
         ReplyBody::Consumers(reply) => reply.header.as_ref(),
         ReplyBody::Overlap(reply) => reply.header.as_ref(),
-        ReplyBody::Hello(_) | ReplyBody::Error(_) => None,
+        ReplyBody::Hello(_) | ReplyBody::Error(_) | ReplyBody::Indexes(_) => None,
     }
 }
 

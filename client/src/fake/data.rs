@@ -13,6 +13,8 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Request;
 
+use crate::wire::range::has_position;
+
 /// Keyspace, partition key, sort key, element.
 type RowKey = (String, Bytes, Bytes, Option<Bytes>);
 
@@ -158,14 +160,8 @@ impl FakeStore {
         if let Some(known) = id.and_then(|id| self.answered.get(&id)) {
             return transact::recorded(known.clone());
         }
-        let several = |request: &_| {
-            matches!(
-                request,
-                Request::Scan(_) | Request::Members(_) | Request::Atomic(_)
-            )
-        };
-        if strong && several(request) {
-            let message = "scan, members and atomic support only levels eventual and session";
+        if strong && matches!(request, Request::Atomic(_)) {
+            let message = "atomic supports only levels eventual and session";
             return Err(refused(3, "LEVEL_NOT_SUPPORTED", message));
         }
         let now = now_ms();
@@ -233,7 +229,17 @@ impl FakeStore {
             Request::Atomic(r) => self.atomic(r),
             Request::Transact(r) => self.transact(r),
             Request::Clear(r) => self.clear(r),
+            Request::Scan(r) if has_position(r) => Err(refused(
+                12,
+                "NOT_SERVED",
+                "the fake cluster does not support `start_after` or slices: test with a real node",
+            )),
             Request::Scan(r) => self.scan(r),
+            Request::QueryIndex(_) | Request::Indexes(_) => Err(refused(
+                12,
+                "NOT_SERVED",
+                "the fake cluster does not support indexes: test with a real node",
+            )),
             Request::BatchGet(r) => self.batch_get(r),
             Request::Members(r) => self.members(r),
             Request::Changes(_) | Request::Pull(_) | Request::Ack(_) | Request::Consumers(_) => {
@@ -473,6 +479,7 @@ impl FakeStore {
         let (rows, next_page_token) = page(rows.into_iter(), r.page_size, &r.page_token)?;
         Ok(Reply::Scan(v1::ScanReply {
             range_applied: r.range.is_some(),
+            position_applied: false,
             count,
             header: None,
             rows,
@@ -582,6 +589,7 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::Atomic(reply) => &mut reply.header,
         Reply::Transact(reply) => &mut reply.header,
         Reply::Scan(reply) => &mut reply.header,
+        Reply::QueryIndex(reply) => &mut reply.header,
         Reply::BatchGet(reply) => &mut reply.header,
         Reply::Members(reply) => &mut reply.header,
         Reply::Changes(reply) => &mut reply.header,
@@ -589,7 +597,7 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::Ack(reply) => &mut reply.header,
         Reply::Consumers(reply) => &mut reply.header,
         Reply::Overlap(reply) => &mut reply.header,
-        Reply::Hello(_) | Reply::Error(_) => return,
+        Reply::Hello(_) | Reply::Error(_) | Reply::Indexes(_) => return,
     };
     *place = Some(header);
 }

@@ -163,8 +163,7 @@ async fn pages_come_in_order_and_end() {
     assert_eq!(page.rows.len(), 10);
     assert_eq!(page.rows[0].key.sort, "10");
     let strong = client.scan("profiles").level(Consistency::Strong);
-    let refused = strong.pages().next().await.unwrap().unwrap_err();
-    assert_eq!(refused.reason(), "LEVEL_NOT_SUPPORTED");
+    assert_eq!(strong.await.unwrap().receipt.level, Consistency::Strong);
 }
 
 #[tokio::test]

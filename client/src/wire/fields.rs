@@ -22,8 +22,10 @@ pub(crate) fn set(body: &mut RequestBody, names: Vec<String>) -> Result<(), Erro
         RequestBody::Get(request) => &mut request.options,
         RequestBody::BatchGet(request) => &mut request.options,
         RequestBody::Scan(request) => &mut request.options,
+        RequestBody::QueryIndex(request) => &mut request.options,
         _ => {
-            let message = "only gets, batch gets and scans accept `fields`: remove it";
+            let message =
+                "only gets, batch gets, scans and index queries accept `fields`: remove it";
             return Err(Error::invalid(message).with_field("options.fields"));
         }
     };
@@ -43,6 +45,7 @@ pub(crate) fn check_applied(request: &RequestBody, reply: &ReplyBody) -> Result<
         RequestBody::Get(it) => it.options.as_ref(),
         RequestBody::BatchGet(it) => it.options.as_ref(),
         RequestBody::Scan(it) => it.options.as_ref(),
+        RequestBody::QueryIndex(it) => it.options.as_ref(),
         RequestBody::Changes(it) => it.options.as_ref(),
         RequestBody::Pull(it) => it.options.as_ref(),
         _ => None,

@@ -1,39 +1,78 @@
-//! Detects a node that is too old for ranges. Such a node ignores the range, and would return the wrong rows.
+//! Detects a node that is too old for ranges, `start_after` or slices. Such a node ignores them, and would return the wrong rows.
 
+use bytes::Bytes;
+use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::error::{Applied, Error, ErrorKind};
+use crate::key::Key;
 
-/// Rejects a reply that does not confirm the range of its request.
-pub(crate) fn check_applied(request: &RequestBody, reply: &ReplyBody) -> Result<(), Error> {
-    let is_ignored = match (request, reply) {
-        (RequestBody::Scan(sent), ReplyBody::Scan(page)) => {
-            sent.range.is_some() && !page.range_applied
-        }
-        (RequestBody::Members(sent), ReplyBody::Members(page)) => {
-            sent.range.is_some() && !page.range_applied
-        }
-        _ => false,
-    };
-    if is_ignored {
-        let message =
-            "this node does not support ranges; upgrade it, or connect to an upgraded node";
-        return Err(Error::new(
-            ErrorKind::Invalid,
-            Applied::No,
-            "NOT_SERVED",
-            message,
-        ));
+/// The position after a row whose `order` fields have these values.
+pub(crate) fn start_after(key: Key, order: Vec<Bytes>) -> v1::StartAfter {
+    v1::StartAfter {
+        key: key.partition,
+        sort: key.sort,
+        order,
     }
-    Ok(())
+}
+
+/// Whether a scan has `start_after` or covers only some shards.
+pub(crate) fn has_position(scan: &v1::ScanRequest) -> bool {
+    scan.start_after.is_some() || scan.slices > 1
+}
+
+/// Rejects a reply that does not confirm the range and the position of its request.
+pub(crate) fn check_applied(request: &RequestBody, reply: &ReplyBody) -> Result<(), Error> {
+    let ignored = match (request, reply) {
+        (RequestBody::Scan(sent), ReplyBody::Scan(page))
+            if has_position(sent) && !page.position_applied =>
+        {
+            "`start_after` or slices"
+        }
+        (RequestBody::Scan(sent), ReplyBody::Scan(page))
+            if sent.range.is_some() && !page.range_applied =>
+        {
+            "ranges"
+        }
+        (RequestBody::Members(sent), ReplyBody::Members(page))
+            if sent.range.is_some() && !page.range_applied =>
+        {
+            "ranges"
+        }
+        _ => return Ok(()),
+    };
+    let message =
+        format!("this node does not support {ignored}; upgrade it, or connect to an upgraded node");
+    Err(Error::new(
+        ErrorKind::Invalid,
+        Applied::No,
+        "NOT_SERVED",
+        message,
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use hansa_proto::v1;
-
     use super::*;
+
+    #[test]
+    fn the_reply_of_a_node_that_ignored_the_position_is_rejected() {
+        for (start_after, slices) in [(Some(v1::StartAfter::default()), 0), (None, 2)] {
+            let request = RequestBody::Scan(v1::ScanRequest {
+                start_after,
+                slices,
+                ..Default::default()
+            });
+            for position_applied in [false, true] {
+                let reply = ReplyBody::Scan(v1::ScanReply {
+                    position_applied,
+                    ..Default::default()
+                });
+                assert_eq!(check_applied(&request, &reply).is_ok(), position_applied);
+            }
+        }
+    }
 
     #[test]
     fn the_reply_of_a_node_that_ignored_the_range_is_rejected() {

@@ -1,0 +1,265 @@
+//! Secondary indexes, which find rows by fields of their values. See `docs/build/indexes.md`.
+//!
+//! This file creates, lists, verifies and drops indexes. `query.rs` builds their queries.
+
+pub(crate) mod query;
+
+use bytes::Bytes;
+use hansa_proto::v1;
+use hansa_proto::v1::indexes_request::Action;
+use hansa_proto::v1::pipe_request::Body;
+
+use crate::admin::{IndexInfo, IndexVerification};
+use crate::call::{Call, Effect};
+use crate::client::Client;
+use crate::consistency::Consistency;
+use crate::error::Error;
+use crate::wire;
+
+/// The type of an indexed field. A row whose field has another type is not indexed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum IndexType {
+    /// UTF-8 text, compared byte by byte.
+    String,
+    /// Any bytes.
+    Bytes,
+    /// Base64 text with padding, compared by its decoded bytes.
+    Base64,
+    /// A JSON number or a decimal string with up to 38 significant digits, compared exactly.
+    Number,
+}
+
+impl IndexType {
+    /// All types.
+    pub const ALL: &'static [IndexType] = &[
+        IndexType::String,
+        IndexType::Bytes,
+        IndexType::Base64,
+        IndexType::Number,
+    ];
+
+    /// Returns the lowercase name that definitions use.
+    pub fn name(self) -> &'static str {
+        match self {
+            IndexType::String => "string",
+            IndexType::Bytes => "bytes",
+            IndexType::Base64 => "base64",
+            IndexType::Number => "number",
+        }
+    }
+
+    fn field(self, source: impl Into<String>) -> v1::IndexField {
+        v1::IndexField {
+            source: source.into(),
+            r#type: self.name().to_owned(),
+        }
+    }
+}
+
+/// The definition of an index. It cannot be changed after the index is created.
+///
+/// An index needs at least one field. The *source* of a field is a JSON pointer into the value, such
+/// as `/status`, or one of the words `value`, `key` and `sort`. A row is indexed only if it has all
+/// fields.
+#[derive(Clone, PartialEq, Debug, Default)]
+#[must_use]
+pub struct IndexSpec(v1::IndexSpec);
+
+impl IndexSpec {
+    /// Creates a definition without fields.
+    pub fn new() -> IndexSpec {
+        IndexSpec::default()
+    }
+
+    /// Adds a `match` field, which queries compare for equality. An index can have four.
+    pub fn match_field(mut self, source: impl Into<String>, of: IndexType) -> IndexSpec {
+        self.0.r#match.push(of.field(source));
+        self
+    }
+
+    /// Adds an `order` field, by which the results are sorted. An index can have four.
+    pub fn order_field(mut self, source: impl Into<String>, of: IndexType) -> IndexSpec {
+        self.0.order.push(of.field(source));
+        self
+    }
+
+    /// Limits the index to partition keys that start with `prefix`.
+    pub fn key_prefix(mut self, prefix: impl Into<String>) -> IndexSpec {
+        self.0.key_prefix = Bytes::from(prefix.into());
+        self
+    }
+
+    /// Selects the register field that holds the indexed value. Required in a map keyspace.
+    pub fn map_field(mut self, name: impl Into<String>) -> IndexSpec {
+        self.0.map_field = Some(name.into());
+        self
+    }
+
+    /// Confirms that `order` fields from values may be stored unencrypted. A cluster with encryption
+    /// at rest requires this for such fields.
+    pub fn order_unencrypted(mut self) -> IndexSpec {
+        self.0.order_unencrypted = true;
+        self
+    }
+}
+
+/// Converts the definition in an [`IndexInfo`], for example to create the index in another cluster.
+impl From<v1::IndexSpec> for IndexSpec {
+    fn from(spec: v1::IndexSpec) -> IndexSpec {
+        IndexSpec(spec)
+    }
+}
+
+/// Managing indexes. All of these methods are safe to cancel and to repeat.
+impl Client {
+    /// Creates an index. Returns false if it already exists with the same definition, which can
+    /// also be the result of this call's own earlier attempt.
+    ///
+    /// The name can have up to 64 letters, digits, `-`, `_` and `.`. The nodes index the existing
+    /// rows in the background. Until [`list_indexes`](Client::list_indexes) reports the index as
+    /// ready, a query can fail with `INDEX_BUILDING`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `INDEX_EXISTS` if the index exists with a different definition. The call needs a
+    /// majority of the regions.
+    pub async fn create_index(
+        &self,
+        keyspace: &str,
+        name: &str,
+        spec: &IndexSpec,
+    ) -> Result<bool, Error> {
+        let action = Action::Create(spec.0.clone());
+        self.change_index("create_index", keyspace, name, action)
+            .await
+    }
+
+    /// Drops an index. Returns false if it does not exist. The rows are kept.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no majority of the regions is reachable.
+    pub async fn drop_index(&self, keyspace: &str, name: &str) -> Result<bool, Error> {
+        self.change_index("drop_index", keyspace, name, Action::Drop(true))
+            .await
+    }
+
+    /// Lists the indexes of a keyspace, with their progress on each node. An empty `keyspace`
+    /// selects all keyspaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails like any other read.
+    pub async fn list_indexes(&self, keyspace: &str) -> Result<Vec<IndexInfo>, Error> {
+        let body = request(keyspace, "", None);
+        let call = Call::new(
+            self,
+            "list_indexes",
+            Effect::Read,
+            body,
+            wire::indexes::reply,
+        );
+        Ok(call.await?.indexes)
+    }
+
+    /// Compares the entries of an index with the rows on every node, and returns one result per node.
+    ///
+    /// The index is correct if no result has `missing` entries or an `error`. The comparison reads
+    /// all indexed rows. It takes many requests, each with its own deadline.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UNKNOWN_INDEX` if the index does not exist. A node that cannot be checked does
+    /// not fail the call, but has an `error` in its result.
+    pub async fn verify_index(
+        &self,
+        keyspace: &str,
+        name: &str,
+    ) -> Result<Vec<IndexVerification>, Error> {
+        let body = request(keyspace, name, Some(Action::Verify(true)));
+        let mut call = Call::new(
+            self,
+            "verify_index",
+            Effect::Read,
+            body,
+            wire::indexes::reply,
+        );
+        let mut nodes = Vec::new();
+        loop {
+            let reply = call.clone().await?;
+            if let Some(page) = reply.verification {
+                add_page(&mut nodes, page);
+            }
+            if reply.next_page_token.is_empty() {
+                return Ok(nodes);
+            }
+            wire::set_page_token(&mut call.body, reply.next_page_token);
+        }
+    }
+
+    async fn change_index(
+        &self,
+        method: &'static str,
+        keyspace: &str,
+        name: &str,
+        action: Action,
+    ) -> Result<bool, Error> {
+        let body = request(keyspace, name, Some(action));
+        let call = Call::new(self, method, Effect::Write, body, wire::indexes::reply);
+        let reply = call.level(Consistency::Strong).await;
+        // The request ID is not sent, so the error must not offer it for a retry.
+        Ok(reply.map_err(|error| error.of_write(None))?.changed)
+    }
+}
+
+fn request(keyspace: &str, name: &str, action: Option<Action>) -> Body {
+    Body::Indexes(v1::IndexesRequest {
+        keyspace: keyspace.to_owned(),
+        name: name.to_owned(),
+        action,
+        ..v1::IndexesRequest::default()
+    })
+}
+
+/// Adds one page of a verification to the result of its node.
+fn add_page(nodes: &mut Vec<IndexVerification>, page: IndexVerification) {
+    let Some(sum) = nodes.iter_mut().find(|it| it.node == page.node) else {
+        nodes.push(page);
+        return;
+    };
+    sum.rows += page.rows;
+    sum.missing += page.missing;
+    sum.entries += page.entries;
+    sum.stale += page.stale;
+    if sum.error.is_empty() {
+        sum.error = page.error;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verification_adds_the_pages_of_each_node_and_keeps_a_late_error() {
+        let page = |node: &str, count, error: &str| IndexVerification {
+            node: node.to_owned(),
+            rows: 4 * count,
+            missing: 3 * count,
+            entries: 2 * count,
+            stale: count,
+            error: error.to_owned(),
+            ..IndexVerification::default()
+        };
+        let mut nodes = Vec::new();
+        for it in [
+            page("a", 1, ""),
+            page("a", 2, "UNREACHABLE"),
+            page("b", 5, ""),
+        ] {
+            add_page(&mut nodes, it);
+        }
+        assert_eq!(nodes, [page("a", 3, "UNREACHABLE"), page("b", 5, "")]);
+    }
+}
