@@ -25,6 +25,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use crate::indexes::SavedIndex;
+
 /// The version of every file in a backup.
 const FORMAT: u32 = 1;
 
@@ -71,6 +73,12 @@ pub struct Plan {
     /// If the pages are encrypted, their key as the provider wrapped it, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// The secondary indexes of the keyspaces. Only the manifest has them. Earlier releases ignore this field, and restore only the rows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<SavedIndex>,
+    /// The reason of the error, if the cluster did not list its indexes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indexes_error: Option<String>,
 }
 
 /// One keyspace of a backup.
@@ -202,6 +210,8 @@ impl Plan {
             keyspaces,
             recovered: false,
             key: None,
+            indexes: Vec::new(),
+            indexes_error: None,
         }
     }
 

@@ -14,10 +14,12 @@
 //! 7. [`selection`]: the keyspaces that a backup contains.
 //! 8. [`subjects`]: copying the encryption keys of data subjects (partition keys that are each encrypted with their own key).
 //!    No backup contains these keys.
+//! 9. [`indexes`]: the definitions of secondary indexes.
 
 pub mod cipher;
 pub mod encryption;
 pub mod format;
+pub mod indexes;
 pub mod log;
 pub mod page;
 pub mod provider;
