@@ -28,6 +28,7 @@ use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, WatchArgs};
 use crate::commands::data::conflicts::ConflictsCommand;
 use crate::commands::data::consumer::ConsumerCommand;
+use crate::commands::data::index::args::IndexCommand;
 use crate::commands::data::kv::args::{KvCommand, KvOptions};
 use crate::commands::local::config::ConfigCommand;
 use crate::commands::local::demo::DemoArgs;
@@ -127,6 +128,19 @@ Examples:
         options: KvOptions,
         #[command(subcommand)]
         command: KvCommand,
+    },
+    /// Find rows by fields of their values, and manage indexes
+    #[command(after_help = "\
+The options --level, --session, --hex, --base64 and --explain apply only to `query`.
+
+Examples:
+  hansa index create orders by-status --match /status:string --order /placed:number --wait
+  hansa index query orders by-status open --descending --limit 10")]
+    Index {
+        #[command(flatten)]
+        options: KvOptions,
+        #[command(subcommand)]
+        command: IndexCommand,
     },
     /// Print the current rows of a keyspace, then follow its changes
     #[command(
@@ -325,7 +339,7 @@ impl Command {
     /// The requested output format.
     pub(crate) fn format(&self) -> Option<Format> {
         match self {
-            Command::Kv { options, .. } => options.printing.format,
+            Command::Kv { options, .. } | Command::Index { options, .. } => options.printing.format,
             Command::Watch(WatchArgs { following, .. })
             | Command::Changes(ChangesArgs { following, .. }) => following.printing.format,
             Command::Status(args) => args.printing.format,
@@ -365,7 +379,9 @@ impl Command {
     /// The connection options, if the command contacts nodes.
     pub(crate) fn reach(&mut self) -> Option<&mut ConnectionOptions> {
         match self {
-            Command::Kv { options, .. } => Some(&mut options.reach),
+            Command::Kv { options, .. } | Command::Index { options, .. } => {
+                Some(&mut options.reach)
+            }
             Command::Watch(WatchArgs { following, .. })
             | Command::Changes(ChangesArgs { following, .. }) => Some(&mut following.reach),
             Command::Status(args) => Some(&mut args.reach),

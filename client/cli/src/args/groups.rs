@@ -11,6 +11,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         "Data",
         &[
             "kv",
+            "index",
             "watch",
             "changes",
             "consumer",

@@ -11,7 +11,8 @@
 //! 4. `conflicts.rs`: register values that were overwritten by concurrent writes.
 //! 5. `audience.rs`: the size of the overlap between two sets.
 //! 6. `backup/`: creating, verifying and restoring backups.
-//! 7. `fields.rs`: the option `--fields`, which reads and streams share.
+//! 7. `index/`: secondary indexes, which find rows by fields of their values.
+//! 8. `fields.rs`: the option `--fields`, which reads and streams share.
 
 pub(crate) mod audience;
 pub(crate) mod backup;
@@ -19,4 +20,5 @@ pub(crate) mod changes;
 pub(crate) mod conflicts;
 pub(crate) mod consumer;
 mod fields;
+pub(crate) mod index;
 pub(crate) mod kv;

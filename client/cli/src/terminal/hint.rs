@@ -128,6 +128,41 @@ fn of_transaction(error: &Error) -> Option<String> {
     Some(next.to_owned())
 }
 
+/// The next step after a call for an index, where it differs from that of other requests.
+fn of_index(error: &Error, hansa: &str) -> Option<String> {
+    let is_change = matches!(error.call(), "create_index" | "drop_index");
+    if !is_change
+        && !matches!(
+            error.call(),
+            "query_index" | "list_indexes" | "verify_index"
+        )
+    {
+        return None;
+    }
+    if error.applied() == Applied::Maybe {
+        return Some(
+            "repeat the command; creating or dropping an index twice is harmless".to_owned(),
+        );
+    }
+    Some(match (error.reason(), error.field()) {
+        ("UNKNOWN_INDEX", _) => format!("list the existing indexes with `{hansa} index list`"),
+        ("INDEX_BUILDING", _) => {
+            format!("retry when `{hansa} index list` shows the index as ready")
+        }
+        ("INDEX_EXISTS", _) => format!(
+            "choose another name, or first remove the existing index with `{hansa} index drop`"
+        ),
+        ("QUORUM_UNREACHABLE", _) if is_change => {
+            "retry when a majority of the regions is reachable".to_owned()
+        }
+        ("NOT_SERVED", _) => "finish upgrading all nodes, then repeat the command".to_owned(),
+        ("INVALID", "match" | "order" | "prefix" | "range") if !is_change => {
+            format!("compare the values with the index's fields in `{hansa} index list`")
+        }
+        _ => return None,
+    })
+}
+
 /// The next step when a certificate, rather than the network or the node, prevented a connection.
 fn of_certificate(error: &Error, hansa: &str) -> Option<String> {
     // The SDK combines the failures of all endpoints into one message, so the causes are available only as text.
@@ -243,7 +278,7 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
     if let Some(next) = of_certificate(error, &hansa) {
         return next;
     }
-    if let Some(next) = of_transaction(error) {
+    if let Some(next) = of_transaction(error).or_else(|| of_index(error, &hansa)) {
         return next;
     }
     if let Some(again) = of_security(error, doing, &hansa).or_else(|| again(error, doing)) {
@@ -411,6 +446,10 @@ fn option_of(field: &str, doing: &str) -> Option<&'static str> {
         "change" => "the BY argument",
         "sort_prefix" => "--prefix",
         "page_size" => "--limit",
+        "slice" | "slices" => "--slice",
+        "start_after" | "start_after.key" => "--start-after",
+        "start_after.sort" => "--start-after-sort",
+        "start_after.order" => "--start-after-order",
         "expect" | "expect_etag" => "the condition (--if-etag, --if-value or --if-absent)",
         "options.level"
         | "options.max_staleness_ms"

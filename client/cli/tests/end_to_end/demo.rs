@@ -717,6 +717,7 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
     ("kv clear", 0, "kv clear carts a"),
     ("kv atomic", 0, "kv atomic profiles z --put x 1 --put y 2"),
     ("kv scan", 0, "kv scan profiles z"),
+    ("index list", 0, "index list profiles"),
     ("error", 3, "kv get nowhere a"),
     ("error", 2, "kv get profiles"),
     (

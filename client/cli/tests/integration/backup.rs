@@ -97,6 +97,15 @@ const KEYSPACES: &[(&str, &str, &str)] = &[
     ("remote", "register", "strong_wins"),
 ];
 
+const CREATE_INDEX: [&str; 6] = [
+    "index",
+    "create",
+    "profiles",
+    "by-town",
+    "--match",
+    "value:string",
+];
+
 const HOME: Shape = Shape {
     id: "home",
     regions: 1,
@@ -115,6 +124,7 @@ const AWAY: Shape = Shape {
 fn a_backup_merges_into_a_cluster_with_a_different_topology() {
     let (home, away) = (Cluster::start(HOME), Cluster::start(AWAY));
     fill(&home);
+    home.until(&CREATE_INDEX, 0);
     let (_folder, backup) = place();
     let saved = home.json(&["backup", "create", &backup]);
     assert_eq!((&saved["shards"], &saved["kept"]), (&20.into(), &0.into()));
@@ -124,8 +134,16 @@ fn a_backup_merges_into_a_cluster_with_a_different_topology() {
 
     // Strong writes from before the restore are preserved.
     away.ok(&["kv", "incr", "stock", "tea", "100", "--level", "strong"]);
+    // This scan succeeds once the nodes have agreed on the stored format that the index also needs.
+    away.until(&["kv", "scan", "locks", "--level", "strong"], 0);
     let restored = away.json(&["backup", "restore", &backup]);
     assert_eq!(restored["rows"], saved["rows"]);
+    assert_eq!(restored["created_indexes"], 1);
+    let query = [
+        "index", "query", "profiles", "by-town", "Rome", "--level", "strong",
+    ];
+    away.ok(&[&CREATE_INDEX[..], &["--wait"]].concat());
+    assert!(away.ok(&query).starts_with("ben\t"));
     let mut expected = contents(&home);
     let tea = expected.iter_mut().find(|row| row.contains("tea\"] 0 11"));
     let tea = tea.unwrap();
@@ -156,14 +174,21 @@ fn a_restore_into_the_same_cluster_does_not_resurrect_deleted_rows() {
     let home = Cluster::start(HOME);
     fill(&home);
     let (_folder, backup) = place();
+    home.until(&CREATE_INDEX, 0);
     home.ok(&["backup", "create", &backup]);
+    home.ok(&["index", "drop", "profiles", "by-town"]);
     home.ok(&["kv", "delete", "profiles", "ada"]);
     home.ok(&["kv", "delete", "locks", "door", "--level", "strong"]);
     home.ok(&["kv", "remove", "carts", "ada", "tea"]);
     home.ok(&["kv", "incr", "stock", "tea", "1", "--level", "strong"]);
     let before = contents(&home);
-    home.ok(&["backup", "restore", &backup]);
+    let restored = home.ok(&["backup", "restore", &backup]);
     assert_eq!(contents(&home), before);
+    assert!(restored.contains(&CREATE_INDEX.join(" ")), "{restored}");
+    assert_eq!(
+        home.json(&["index", "list"])["indexes"],
+        serde_json::json!([])
+    );
 }
 
 #[test]

@@ -162,7 +162,6 @@ fn the_fields_of_a_map_have_types_of_their_own() {
         "cas users ada whole --if-absent",
         "each field is a separate row",
     );
-    refused("fields users ada --level strong", "LEVEL_NOT_SUPPORTED");
     refused(
         "put drafts letter x --field town",
         "only in keyspaces of type map",

@@ -92,7 +92,7 @@ impl Database {
                 let strong_scan = mix.kinds.has(Kind::Scan) && levels.has(Level::Strong);
                 ensure!(
                     !strong_scan,
-                    "hansa supports scans only at level eventual or session: change --levels"
+                    "the benchmark runs scans only at level eventual or session: change --levels"
                 );
             }
             Database::Etcd => {

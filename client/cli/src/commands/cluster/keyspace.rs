@@ -41,7 +41,7 @@ Examples:
     /// List keyspaces with their type, default level and placement
     #[command(after_help = "\
 The default level applies to requests that do not specify a level. Change it with `hansa tune apply`. Change the \
-other properties with `hansa topology apply`.
+other properties with `hansa topology apply`. `hansa index list` shows the indexes of each keyspace.
 
 Example:
   hansa keyspace list -o json")]

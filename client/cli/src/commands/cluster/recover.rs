@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use crate::commands::data::backup::args::SaveOptions;
 use crate::commands::data::backup::create::{begin, save_all, wanted};
 use crate::commands::data::backup::files::Manifest;
-use crate::commands::data::backup::size;
+use crate::commands::data::backup::{indexes, size};
 use crate::connect::described::{keyspace_settings, region_settings, zones};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
@@ -440,7 +440,8 @@ fn print(
          next:\n\
          1. {first}\n\
          2. {second}\n\
-         3. {third}\n"
+         3. {third}\n{}",
+        indexes::warning(&manifest.plan)
     );
     output.value(text.as_bytes())
 }

@@ -21,10 +21,12 @@
 //! 3. `shards.rs`: processing several shards concurrently.
 //! 4. `create.rs`, `verify.rs` and `restore.rs`: the three subcommands.
 //! 5. `subjects.rs`: copying the keys of data subjects from another running cluster.
+//! 6. `indexes.rs`: saving and restoring the definitions of secondary indexes.
 
 pub(crate) mod args;
 pub(crate) mod create;
 pub(crate) mod files;
+pub(crate) mod indexes;
 mod restore;
 mod shards;
 mod subjects;

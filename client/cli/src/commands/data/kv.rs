@@ -16,12 +16,14 @@
 //! 8. `types.rs`: looks up a keyspace's type, to explain why a command does not apply to it.
 //! 9. `clear.rs`: deleting a whole partition key, set or map.
 //! 10. `transact.rs`: transactions across keys.
+//! 11. `index_query.rs`: `hansa index query`.
 
 pub(crate) mod args;
 mod atomic;
 mod clear;
 mod export;
 mod import;
+pub(crate) mod index_query;
 mod level;
 mod line;
 mod list;
@@ -155,6 +157,7 @@ impl KvCommand {
                 | KvCommand::Fields { .. }
                 | KvCommand::Scan(_)
                 | KvCommand::Query(_)
+                | KvCommand::QueryIndex(_)
                 | KvCommand::Export { .. }
         )
     }
@@ -222,6 +225,7 @@ impl KvContext<'_> {
             } => list::members(self, key.or_sort(sort_too), &range).await,
             KvCommand::Scan(args) => list::scan(self, args).await,
             KvCommand::Query(args) => list::scan(self, args.into_scan()?).await,
+            KvCommand::QueryIndex(args) => index_query::run(self, &args).await,
             KvCommand::Import(args) => import::run(self, &args).await,
             KvCommand::Export { keyspaces, fields } => export::run(self, keyspaces, &fields).await,
         }

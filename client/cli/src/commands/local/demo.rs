@@ -245,6 +245,9 @@ async fn play(cluster: &mut Cluster, args: &DemoArgs) -> anyhow::Result<Code> {
     if args.smoke {
         return Ok(code(smoke::run(cluster, args.history.as_deref()).await));
     }
+    if let Err(error) = dataset::create_index(&cluster.clients[0]).await {
+        eprintln!("warning: cannot create the sample index `by-country`: {error}");
+    }
     live::run(cluster, &args.cut).await.map(|()| Code::Ok)
 }
 

@@ -1,9 +1,10 @@
 //! Runs the SDK conformance suite through the Rust SDK. `client/conformance/README.md` defines the
 //! format of the cases.
 //!
-//! This file starts the cluster and runs the steps. `operations.rs` and `transactions.rs` make the
-//! calls, and `values.rs` reads arguments and compares results.
+//! This file starts the cluster and runs the steps. `operations.rs`, `indexes.rs` and `transactions.rs`
+//! make the calls, and `values.rs` reads arguments and compares results.
 
+mod indexes;
 mod operations;
 mod transactions;
 mod values;

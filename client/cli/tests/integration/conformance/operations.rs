@@ -11,8 +11,8 @@ use hansa_client::{
 use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 
-use super::transactions;
 use super::values::{Arguments, from_bytes};
+use super::{indexes, transactions};
 
 /// The SDK object on which a step of a test case calls its operation.
 #[derive(Clone)]
@@ -165,7 +165,11 @@ pub(super) async fn perform(
         ("get" | "get_unless" | "contains" | "batch_get" | "overlap", _) => {
             read(operation, target, arguments).await?
         }
-        ("scan" | "query" | "fields" | "members" | "partition_keys", _) => {
+        (
+            "create_index" | "list_indexes" | "verify_index" | "drop_index",
+            Target::Client(client),
+        ) => indexes::manage(operation, client, arguments).await?,
+        ("scan" | "query" | "query_index" | "fields" | "members" | "partition_keys", _) => {
             list(operation, target, arguments).await?
         }
         ("transact", _) => transactions::transact(target, arguments).await?,
@@ -292,6 +296,7 @@ async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
             return Ok(json!({"elements": elements}));
         }
         "fields" => call!(target, fields(keyspace, key(arguments))),
+        "query_index" => call!(target, query_index(keyspace, indexes::query(arguments))),
         "query" => {
             let sort = arguments.optional_bytes("sort_prefix").unwrap_or_default();
             call!(target, query(keyspace, (arguments.bytes("key"), sort)))
@@ -307,7 +312,18 @@ async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
             }
         },
     };
-    let call = range(call, arguments);
+    let mut call = range(call, arguments);
+    if let Some(mut after) = arguments.take("start_after").map(Arguments::of) {
+        call = call.start_after(key(&mut after));
+    }
+    let projected = |page: ProjectedPage| -> Vec<Json> { page.rows.iter().map(scanned).collect() };
+    if let Some(slices) = arguments.number("slices") {
+        let (one, mut rows) = (arguments.number("slice"), Vec::new());
+        for slice in one.map_or(0..slices, |it| it..it + 1) {
+            rows.extend(collect(call.clone().slice(slice, slices).projected(), projected).await?);
+        }
+        return Ok(json!({"rows": rows}));
+    }
     if counts {
         let counted = call.count().await?;
         return Ok(json!({"count": counted.count}));
@@ -328,8 +344,7 @@ async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
         };
         collect(call.keys_only(), rows).await?
     } else {
-        let rows = |page: ProjectedPage| page.rows.iter().map(scanned).collect();
-        collect(call.projected(), rows).await?
+        collect(call.projected(), projected).await?
     };
     Ok(json!({"rows": rows}))
 }

@@ -514,7 +514,7 @@ fn lists_are_printed_completely_or_up_to_the_limit() {
     );
     assert_eq!(
         code(&world.run(&["kv", "scan", "profiles", "--level", "strong"])),
-        3
+        0
     );
 }
 

@@ -10,7 +10,8 @@ pub(crate) enum BackupCommand {
     /// Back up all or selected keyspaces to a directory
     #[command(after_help = "\
 Each shard is saved as a snapshot of one of its replicas, including tombstones. Different shards are saved at \
-different moments. If the command is interrupted, run it again to continue with the missing shards.
+different moments. The backup also has the definitions of the keyspaces' indexes. If the command is interrupted, run it \
+again to continue with the missing shards.
 
 Examples:
   hansa backup create backups/2026-01-01
@@ -31,6 +32,9 @@ Exits with code 0 if the backup is complete and intact, and 2 otherwise.")]
 The target cluster can have different regions, nodes and shard counts. Restored rows keep their original versions. In \
 the cluster that the backup came from, a restore therefore does not undo later writes or deletes. To recover deleted \
 data, restore into a new cluster. If the command is interrupted, run it again.
+
+After the rows, the command creates the backup's indexes that the cluster lacks. In the cluster that the backup came \
+from, it only prints the commands that create them, because they may have been dropped on purpose.
 
 Examples:
   hansa backup restore backups/2026-01-01 --endpoint http://new-1:7101

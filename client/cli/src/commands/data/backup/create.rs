@@ -22,7 +22,7 @@ use tokio::task::block_in_place;
 use super::args::CreateArgs;
 use super::files::{self, Keyspace, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard, Writer};
 use super::shards::{Progress, each};
-use super::size;
+use super::{indexes, size};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{BACKUP, Code, Failure, code_after_printing};
@@ -76,10 +76,11 @@ pub(crate) async fn save_all(
     backup: OpenBackup,
 ) -> Result<(Manifest, u64), Failure> {
     let OpenBackup {
-        plan,
+        mut plan,
         key,
         lock: _lock,
     } = backup;
+    indexes::save(&nodes, &mut plan).await;
     let shards = plan.shards();
     let work = Arc::new(BackupJob {
         nodes,
@@ -380,6 +381,8 @@ fn print(output: Output, directory: &Path, manifest: &Manifest, kept: u64) -> Re
             "rows": rows,
             "bytes": bytes,
             "staleness_ms": staleness,
+            "indexes": manifest.plan.indexes.len(),
+            "indexes_error": manifest.plan.indexes_error,
         }));
     }
     let earlier = match kept {
@@ -401,12 +404,13 @@ fn print(output: Output, directory: &Path, manifest: &Manifest, kept: u64) -> Re
              determine how far behind it was"
             .to_owned(),
     };
-    let size = size(bytes);
+    let (size, warning) = (size(bytes), indexes::warning(&manifest.plan));
     output.value(
         format!(
             "saved cluster {id} to {directory}: {shards} shards{earlier}, {rows} rows, {size}\n\
              {holds}\n\
-             the backup is not a snapshot, so transactions that ran during it may be partial\n"
+             the backup is not a snapshot, so transactions that ran during it may be partial\n\
+             {warning}"
         )
         .as_bytes(),
     )

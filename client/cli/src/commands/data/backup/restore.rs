@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use hansa_backup::encryption::Key;
+use hansa_backup::indexes::SavedIndex;
 use hansa_client::admin::KeyspaceInfo;
 use serde_json::json;
 
@@ -13,7 +14,7 @@ use super::args::RestoreArgs;
 use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
 use super::shards::{Progress, each, merge};
 use super::subjects::copy_keys;
-use super::{size, verify};
+use super::{indexes, size, verify};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, RESTORE, code_after_printing};
@@ -72,7 +73,14 @@ pub(super) async fn run(
         0 => failure,
         _ => Failure::Partly(Box::new(failure)),
     })?;
-    let printed = print(output, &work, &cluster.id, shards.len());
+    let missing = indexes::missing(&work.nodes, &plan).await;
+    // A restore into the original cluster does not undo later changes, and dropping an index is such a change.
+    let (created, skipped) = match plan.cluster_id == cluster.id {
+        true => (Vec::new(), missing),
+        false => (missing, Vec::new()),
+    };
+    indexes::create(reach, &created).await?;
+    let printed = print(output, &work, &cluster.id, &plan, &created, &skipped);
     code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
@@ -195,7 +203,15 @@ async fn restore(work: Arc<RestoreJob>, shard: Shard) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print(output: Output, work: &RestoreJob, cluster: &str, shards: usize) -> Result<(), Failure> {
+fn print(
+    output: Output,
+    work: &RestoreJob,
+    cluster: &str,
+    plan: &Plan,
+    created: &[SavedIndex],
+    skipped: &[SavedIndex],
+) -> Result<(), Failure> {
+    let shards = plan.shards().len();
     let rows = work.progress.rows.load(Ordering::Relaxed);
     let bytes = work.progress.bytes.load(Ordering::Relaxed);
     if output.is_json() {
@@ -204,11 +220,25 @@ fn print(output: Output, work: &RestoreJob, cluster: &str, shards: usize) -> Res
             "shards": shards,
             "rows": rows,
             "bytes": bytes,
+            "created_indexes": created.len(),
+            "skipped_indexes": skipped.iter().map(SavedIndex::command).collect::<Vec<_>>(),
+            "indexes_error": plan.indexes_error,
         }));
     }
     let size = size(bytes);
-    output.value(
-        format!("restored into cluster {cluster}: {shards} shards, {rows} rows, {size}\n")
-            .as_bytes(),
-    )
+    let mut text =
+        format!("restored into cluster {cluster}: {shards} shards, {rows} rows, {size}\n");
+    for SavedIndex { keyspace, name, .. } in created {
+        text += &format!(
+            "created index {name} of {keyspace}; `hansa index list` shows whether it is ready\n"
+        );
+    }
+    if !skipped.is_empty() {
+        let commands = indexes::commands(skipped);
+        text += &format!(
+            "indexes that were dropped after the backup are not restored; to create them again, run:{commands}\n"
+        );
+    }
+    text += &indexes::warning(plan);
+    output.value(text.as_bytes())
 }

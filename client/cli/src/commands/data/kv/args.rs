@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use hansa_client::{Etag, Unfinished};
 
 use super::import::args::ImportArgs;
+use super::index_query::IndexQueryArgs;
 use super::level::{RequestedLevel, wanted};
 use super::range::{QueryArgs, RangeArgs, ScanArgs};
 use crate::commands::data::fields::FieldsOption;
@@ -15,7 +16,7 @@ use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{ttl, word};
 use crate::terminal::text::Encoding;
 
-/// Options of every `kv` command.
+/// Options of every `kv` and `index` command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KvOptions {
     /// Consistency level: eventual, session or strong. Reads also accept a staleness bound, such as bounded=2s, or a
@@ -186,7 +187,8 @@ Example:
     /// Delete a whole partition key, set or map, and print the number of deleted rows
     #[command(after_help = "\
 Without --sort and --field, the command deletes the rows of all sort keys. With --sort, it deletes one set or map. \
-With --field, it deletes the elements of one set field of a map. Rows that are added concurrently are kept.
+With --field, it deletes the elements of one set field of a map. Rows that are added concurrently are kept. With \
+--level strong, it deletes every row whose strong write was acknowledged before the command, in any region.
 
 The command is not atomic. If it fails, some rows may have been deleted; run it again to delete the remaining rows.
 
@@ -284,7 +286,7 @@ from the error message. The retry applies the increment only if the first attemp
         #[command(flatten)]
         again: RetryOption,
     },
-    /// List the fields of a map (levels eventual and session)
+    /// List the fields of a map
     #[command(after_help = "\
 The bounds and the order apply to the field names.
 
@@ -330,7 +332,7 @@ the same keyspace and partition key.")]
         #[command(flatten)]
         again: RetryOption,
     },
-    /// List the elements of a set (levels eventual and session)
+    /// List the elements of a set
     #[command(after_help = "\
 The bounds and the order apply to the elements.
 
@@ -349,12 +351,18 @@ The output escapes backslashes, control characters, format characters and invali
         #[command(flatten)]
         range: RangeArgs,
     },
-    /// List rows of a keyspace or of one partition key (levels eventual and session)
+    /// List rows of a keyspace or of one partition key
     #[command(after_help = "\
 The bounds and the order apply to the sort keys, and require a partition key.
 
+With --level strong, the rows reflect all strong writes that were acknowledged before the command, in any region. A \
+scan is not a snapshot at any level. If the keyspace's default level is strong, a scan without --level runs at level \
+session. The same applies to `query`, `members`, `fields` and `export`.
+
 Examples:
   hansa kv scan profiles --limit 20
+  hansa kv scan profiles --limit 20 --start-after alice
+  hansa kv scan profiles --slice 0/4 --level strong
   hansa kv scan profiles --partition-keys
   hansa kv scan drafts --conflicts
 
@@ -367,13 +375,16 @@ Examples:
   hansa kv query counters views/DE --gte 2026-03 --lt 2026-06 --descending
   hansa kv query counters views/DE --prefix 2026-01 -o jsonl")]
     Query(QueryArgs),
+    // `hansa index query` runs as this command.
+    #[command(skip)]
+    QueryIndex(Box<IndexQueryArgs>),
     /// Import writes from a JSON, CSV or TSV file
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Export keyspaces as JSON lines that `import` can read
     #[command(after_help = "\
-An export is not a snapshot: each row appears as it was when it was read. Keyspaces of type distinct cannot be exported; \
-use `hansa backup create` for them.
+An export is not a snapshot: each row appears as it was when it was read. With --level strong, it reflects all strong \
+writes that were acknowledged before the command. Keyspaces of type distinct cannot be exported; use `hansa backup create` for them.
 
 Example:
   hansa kv export profiles carts > backup.jsonl")]

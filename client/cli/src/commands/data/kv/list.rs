@@ -1,8 +1,8 @@
-//! `members`, `fields` and `scan`: print results page by page, until the end or the limit is reached.
+//! `members`, `fields`, `scan` and index queries: print results page by page, until the end or the limit is reached.
 
 use hansa_client::{
-    Bytes, Count, Field, Key, Keys, Members, Paged, Pages, ProjectedPage, ProjectedRow, Receipt,
-    RowKey, Value,
+    Bytes, Call, Count, Field, Key, Keys, Members, Page, Paged, Pages, ProjectedPage, ProjectedRow,
+    Receipt, RowKey, Value,
 };
 use serde_json::{Map, Value as Json};
 
@@ -50,10 +50,9 @@ pub(super) async fn members(
     .await
 }
 
-/// Lists the rows of a keyspace, or the rows of one partition key whose sort keys have a prefix. With `--conflicts`, lists only the
-/// rows that have several concurrent values.
+/// Lists the rows of a keyspace, or the rows of one partition key whose sort keys have a prefix.
 pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, Failure> {
-    let (encoding, conflicts, limit) = (work.encoding, args.conflicts, args.range.limit);
+    let (encoding, limit) = (work.encoding, args.range.limit);
     let decode = |text: Option<String>| encoding.decode(&text.unwrap_or_default());
     if args.key.as_deref() == Some("") {
         work.output.remark("warning: the key is empty, so the scan lists all rows; use `kv query` to require a key");
@@ -64,15 +63,34 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
         None if key.partition.is_empty() && key.sort.is_empty() => call!(work, scan(args.keyspace)),
         None => call!(work, scan_key(args.keyspace, key)),
     };
-    let call = args.range.apply(encoding, args.fields.apply(call))?;
-    if args.range.count {
-        return print_count(work, &args.range, &call.count().await?);
+    let mut call = args.range.apply(encoding, args.fields.apply(call))?;
+    if let Some(key) = args.start.key(encoding)? {
+        call = call.start_after(key);
+    }
+    if let Some(slice) = args.slice {
+        call = call.slice(slice.number, slice.count);
     }
     if args.partition_keys {
         let show = |row: &RowKey| vec![encoding.show(&row.key.partition)];
         return list_keys(work, call.partition_keys().pages(), limit, &["key"], &show).await;
     }
-    if args.keys_only {
+    rows(work, call, &args.range, args.keys_only, args.conflicts).await
+}
+
+/// Prints or counts the rows of a call to which `range` has been applied. With `conflicts`, prints only the rows that have several
+/// concurrent values.
+pub(super) async fn rows(
+    work: &KvContext<'_>,
+    call: Call<Page>,
+    range: &RangeArgs,
+    keys_only: bool,
+    conflicts: bool,
+) -> Result<Code, Failure> {
+    let (encoding, limit) = (work.encoding, range.limit);
+    if range.count {
+        return print_count(work, range, &call.count().await?);
+    }
+    if keys_only {
         let show =
             |row: &RowKey| key_cells(encoding, &row.key, row.field.as_ref(), row.element.as_ref());
         let head = ["key", "sort", "element"];

@@ -1,7 +1,7 @@
 //! The options that select a range of rows, fields or elements.
 
 use clap::Args;
-use hansa_client::{Call, Paged};
+use hansa_client::{Call, Key, Paged};
 
 use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::Failure;
@@ -72,6 +72,44 @@ pub(super) fn page_size(limit: Option<usize>) -> u32 {
     limit.unwrap_or(PAGE_SIZE).clamp(1, PAGE_SIZE) as u32
 }
 
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct StartAfterArgs {
+    /// Start after the row with this partition key, in the order of the listing; the row need not exist
+    #[arg(long, value_name = "KEY")]
+    start_after: Option<String>,
+    /// Sort key of the --start-after row
+    #[arg(long, value_name = "SORT", requires = "start_after")]
+    start_after_sort: Option<String>,
+}
+
+impl StartAfterArgs {
+    pub(super) fn key(&self, encoding: Encoding) -> Result<Option<Key>, Failure> {
+        let Some(partition) = &self.start_after else {
+            return Ok(None);
+        };
+        let sort = self.start_after_sort.as_deref().unwrap_or_default();
+        Ok(Some(Key::from((
+            encoding.decode(partition)?,
+            encoding.decode(sort)?,
+        ))))
+    }
+}
+
+/// One of several disjoint parts of a scan.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slice {
+    pub(super) number: u32,
+    pub(super) count: u32,
+}
+
+fn slice(text: &str) -> Result<Slice, String> {
+    let parsed = text.split_once('/').and_then(|(number, count)| {
+        let (number, count): (u32, u32) = (number.parse().ok()?, count.parse().ok()?);
+        (number < count).then_some(Slice { number, count })
+    });
+    parsed.ok_or_else(|| "expected I/N, such as 0/4, where I is from 0 to N - 1".to_owned())
+}
+
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ScanArgs {
     /// Name of the keyspace
@@ -89,6 +127,12 @@ pub(crate) struct ScanArgs {
     pub(super) conflicts: bool,
     #[command(flatten)]
     pub(super) range: RangeArgs,
+    #[command(flatten)]
+    pub(super) start: StartAfterArgs,
+    /// Scan only part I of N disjoint parts, numbered from 0, so that several commands can share the work; N is at most the
+    /// keyspace's number of shards
+    #[arg(long, value_name = "I/N", value_parser = slice, conflicts_with = "key")]
+    pub(super) slice: Option<Slice>,
     /// Print the keys of the rows without their values
     #[arg(long, conflicts_with = "count")]
     pub(super) keys_only: bool,
@@ -132,6 +176,8 @@ impl QueryArgs {
             key_prefix: None,
             conflicts: false,
             range: self.range,
+            start: StartAfterArgs::default(),
+            slice: None,
             keys_only: self.keys_only,
             partition_keys: false,
             fields: self.fields,

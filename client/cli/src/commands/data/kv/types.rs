@@ -31,6 +31,7 @@ impl KvCommand {
             | KvCommand::Contains(ElementArgs { key, .. }) => Some(&key.keyspace),
             KvCommand::Scan(args) => Some(&args.keyspace),
             KvCommand::Query(args) => Some(&args.keyspace),
+            KvCommand::QueryIndex(args) => Some(&args.keyspace),
             KvCommand::Atomic(args) => args.keyspace.as_deref(),
             KvCommand::Transact { .. } | KvCommand::Import(_) | KvCommand::Export { .. } => None,
         }

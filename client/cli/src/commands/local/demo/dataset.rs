@@ -3,20 +3,25 @@
 
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use hansa_client::{Client, Consistency, Key};
+use hansa_client::{Changes, Client, Consistency, Error, IndexSpec, IndexType, Key};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::shape::region_index;
+use crate::connect::poll_until;
 
 /// The data set itself.
 const LINES: &str = include_str!("../../../../data/demo.jsonl");
 
 /// The number of writes in flight per region, which is enough to fill the nodes' group commits.
 const IN_FLIGHT: usize = 64;
+
+/// How long the creation of the index is retried after temporary errors.
+const INDEX_WITHIN: Duration = Duration::from_secs(10);
 
 /// One write of the data set.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -113,6 +118,19 @@ pub(crate) async fn load(clients: &[Client], resumed: bool) -> Result<usize> {
         done.context("a task that loads the sample data failed")??;
     }
     Ok(count)
+}
+
+/// Creates the index `by-country` on the sample profiles, unless it exists.
+pub(crate) async fn create_index(client: &Client) -> Result<(), Error> {
+    // The prefix excludes the restricted part of a secure demo, whose encryption at rest also requires `order_unencrypted`.
+    let spec = IndexSpec::new()
+        .match_field("/country", IndexType::String)
+        .order_field("/points", IndexType::Number)
+        .key_prefix("profile/")
+        .order_unencrypted();
+    let is_final = |it: &Result<bool, Error>| !it.as_ref().is_err_and(Changes::goes_on_after);
+    let create = || client.create_index("profiles", "by-country", &spec);
+    poll_until(INDEX_WITHIN, is_final, create).await.map(drop)
 }
 
 async fn write(client: &Client, record: Record, resumed: bool) -> Result<()> {

@@ -200,6 +200,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
   {hansa} kv incr counters views/demo 1 --region eu-central --session {session}
   {hansa} kv get counters views/demo --level session --region us-east --session {session}
   {hansa} kv members carts cart/DE/0001 --region eu-central
+  {hansa} index query profiles by-country DE --descending --limit 3
   {hansa} admin cut ap-northeast{admin}
   {hansa} kv get profiles alice --level strong --region ap-northeast --stay
   {hansa} kv put profiles alice Kyoto --level eventual --region ap-northeast --stay

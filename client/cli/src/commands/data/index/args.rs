@@ -1,0 +1,135 @@
+//! The arguments of `hansa index`.
+
+use clap::{ArgGroup, Args, Subcommand};
+use hansa_client::{IndexSpec, IndexType};
+
+use crate::commands::data::kv::index_query::IndexQueryArgs;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum IndexCommand {
+    /// Create an index; does nothing if it already exists with the same definition
+    #[command(
+        group(ArgGroup::new("indexed").args(["matched", "ordered"]).required(true).multiple(true)),
+        after_help = "\
+A field is written as SOURCE:TYPE. The source is a JSON pointer into the value, such as /address/town, or one of the \
+words value, key and sort. The type is string, bytes, base64 or number. A row is indexed only if it has all fields with \
+these types. Other rows are stored as usual.
+
+The nodes index the existing rows in the background while they serve requests. Until then, queries can fail with \
+INDEX_BUILDING. Interrupting --wait does not stop the indexing. The command needs a majority of the regions.
+
+Examples:
+  hansa index create orders by-status --match /status:string --order /placed:number --wait
+  hansa index create users by-town --map-field town --match value:string"
+    )]
+    Create(NewIndex),
+    /// List indexes with their fields, and their progress in each region
+    #[command(after_help = "\
+The progress is the number of shard replicas whose existing rows are indexed. An index is ready when it is complete on \
+every node that responds.
+
+Example:
+  hansa index list orders")]
+    List {
+        /// Name of the keyspace [default: all keyspaces]
+        keyspace: Option<String>,
+    },
+    /// Find rows by fields of their values
+    #[command(after_help = "\
+The rows are sorted by the index's order fields. The bounds and --prefix apply to the first order field that has no \
+value from --order. Write values without JSON's quotes. --hex and --base64 apply to all values, including the decimal \
+text of a number.
+
+If the index has match fields and you give no values, the command lists all indexed rows, which costs as much as a scan.
+
+Examples:
+  hansa index query orders by-status open --gte 1700000000 --limit 10
+  hansa index query orders by-status open --count --level strong
+  hansa index query orders by-status open --start-after 1001 --start-after-order 1700000000")]
+    Query(Box<IndexQueryArgs>),
+    /// Compare the entries of an index with the rows on every node
+    #[command(after_help = "\
+Exits with code 1 if a row is missing from the index on any node, or if a node was not checked completely. Stale \
+entries belong to no row. Queries skip them, so they are not a failure.
+
+Example:
+  hansa index verify orders by-status")]
+    Verify(IndexName),
+    /// Drop an index and keep the rows; does nothing if the index does not exist
+    #[command(after_help = "\
+The nodes delete the index's entries in the background. The command needs a majority of the regions.
+
+Example:
+  hansa index drop orders by-status")]
+    Drop(IndexName),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct IndexName {
+    /// Name of the keyspace
+    pub(crate) keyspace: String,
+    /// Name of the index; may contain letters, digits, `-`, `_` and `.`
+    pub(crate) name: String,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct NewIndex {
+    #[command(flatten)]
+    pub(super) index: IndexName,
+    /// Field that queries compare for equality; may be given up to four times
+    #[arg(long = "match", value_name = "SOURCE:TYPE", value_parser = field)]
+    matched: Vec<FieldArg>,
+    /// Field by which the results are sorted; may be given up to four times
+    #[arg(long = "order", value_name = "SOURCE:TYPE", value_parser = field)]
+    ordered: Vec<FieldArg>,
+    /// Index only rows whose partition key starts with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    key_prefix: Option<String>,
+    /// Name of the register field that holds the indexed value; required in a map keyspace
+    #[arg(long, value_name = "NAME")]
+    map_field: Option<String>,
+    /// Allow order fields from values to be stored unencrypted; required for such fields if the cluster encrypts data at rest
+    #[arg(long)]
+    order_unencrypted: bool,
+    /// Wait until the existing rows are indexed, and show the progress
+    #[arg(long)]
+    pub(super) wait: bool,
+}
+
+#[derive(Clone, Debug)]
+struct FieldArg {
+    source: String,
+    of: IndexType,
+}
+
+/// Parses `SOURCE:TYPE`. The source may contain colons.
+fn field(text: &str) -> Result<FieldArg, String> {
+    let parsed = text.rsplit_once(':').and_then(|(source, name)| {
+        Some(FieldArg {
+            source: source.to_owned(),
+            of: *IndexType::ALL.iter().find(|it| it.name() == name)?,
+        })
+    });
+    parsed.ok_or_else(|| {
+        "expected SOURCE:TYPE, such as /status:string; the type is string, bytes, base64 or number".to_owned()
+    })
+}
+
+impl NewIndex {
+    pub(super) fn spec(&self) -> IndexSpec {
+        let mut spec = IndexSpec::new().key_prefix(self.key_prefix.clone().unwrap_or_default());
+        for it in &self.matched {
+            spec = spec.match_field(&it.source, it.of);
+        }
+        for it in &self.ordered {
+            spec = spec.order_field(&it.source, it.of);
+        }
+        if let Some(name) = &self.map_field {
+            spec = spec.map_field(name);
+        }
+        if self.order_unencrypted {
+            spec = spec.order_unencrypted();
+        }
+        spec
+    }
+}

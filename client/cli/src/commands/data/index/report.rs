@@ -1,0 +1,180 @@
+//! Prints the output of `hansa index list` and `hansa index verify`.
+
+use hansa_client::admin::{IndexField, IndexInfo, IndexNode, IndexVerification};
+use serde_json::{Value as Json, json};
+
+use crate::terminal::exit::{Code, Failure, code_after_printing};
+use crate::terminal::output::Output;
+use crate::terminal::text::Encoding;
+
+/// The number of completely indexed shards on these nodes, and the number of all their shards.
+pub(super) fn shards(nodes: &[IndexNode]) -> (u64, u64) {
+    let complete = nodes.iter().map(|it| u64::from(it.complete_shards)).sum();
+    (complete, nodes.iter().map(|it| u64::from(it.shards)).sum())
+}
+
+pub(super) fn backfilled_rows(index: &IndexInfo) -> u64 {
+    index.nodes.iter().map(|it| it.backfilled_rows).sum()
+}
+
+pub(super) fn listing(output: Output, indexes: &[IndexInfo]) -> Result<(), Failure> {
+    if output.is_json() {
+        let all: Vec<Json> = indexes.iter().map(index_json).collect();
+        return output.json(&json!({"indexes": all}));
+    }
+    let head = [
+        "keyspace",
+        "index",
+        "match",
+        "order",
+        "key prefix",
+        "map field",
+        "state",
+        "rows read",
+        "progress",
+    ];
+    output.report(&head, &indexes.iter().map(index_row).collect::<Vec<_>>())
+}
+
+fn unless_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+fn cell(text: &str) -> String {
+    Encoding::Raw.show(unless_empty(text).unwrap_or("-").as_bytes())
+}
+
+fn index_row(index: &IndexInfo) -> Vec<String> {
+    let spec = index.spec.clone().unwrap_or_default();
+    let fields = |fields: &[IndexField]| {
+        let one = |it: &IndexField| format!("{}:{}", it.source, it.r#type);
+        cell(&fields.iter().map(one).collect::<Vec<_>>().join(" "))
+    };
+    vec![
+        index.keyspace.clone(),
+        cell(&index.name),
+        fields(&spec.r#match),
+        fields(&spec.order),
+        cell(&String::from_utf8_lossy(&spec.key_prefix)),
+        cell(spec.map_field.as_deref().unwrap_or_default()),
+        if index.ready { "ready" } else { "building" }.to_owned(),
+        backfilled_rows(index).to_string(),
+        progress(&index.nodes),
+    ]
+}
+
+/// For example `eu 8/8, us 3/4 (us-2: UNREACHABLE)`.
+fn progress(nodes: &[IndexNode]) -> String {
+    let mut nodes = nodes.to_vec();
+    nodes.sort_by(|a, b| a.region.cmp(&b.region));
+    let mut regions = Vec::new();
+    for region in nodes.chunk_by(|a, b| a.region == b.region) {
+        let (complete, all) = shards(region);
+        let mut text = format!("{} {complete}/{all}", region[0].region);
+        for it in region.iter().filter(|it| !it.error.is_empty()) {
+            text += &format!(" ({}: {})", it.node, it.error);
+        }
+        regions.push(text);
+    }
+    regions.join(", ")
+}
+
+fn index_json(index: &IndexInfo) -> Json {
+    let spec = index.spec.clone().unwrap_or_default();
+    let field = |it: &IndexField| json!({"source": it.source, "type": it.r#type});
+    let node = |it: &IndexNode| {
+        json!({
+            "node": it.node,
+            "region": it.region,
+            "shards": it.shards,
+            "complete_shards": it.complete_shards,
+            "backfilled_rows": it.backfilled_rows,
+            "error": unless_empty(&it.error),
+        })
+    };
+    json!({
+        "keyspace": index.keyspace,
+        "name": index.name,
+        "match": spec.r#match.iter().map(field).collect::<Json>(),
+        "order": spec.order.iter().map(field).collect::<Json>(),
+        "key_prefix": String::from_utf8_lossy(&spec.key_prefix),
+        "map_field": spec.map_field,
+        "order_unencrypted": spec.order_unencrypted,
+        "ready": index.ready,
+        "nodes": index.nodes.iter().map(node).collect::<Json>(),
+    })
+}
+
+/// The reason why a verification has failed, and the next step.
+fn problem(nodes: &[IndexVerification]) -> Option<&'static str> {
+    if nodes.iter().any(|it| it.missing > 0) {
+        Some("entries are missing, so queries can omit rows: drop the index, and create it again")
+    } else if nodes.is_empty() || nodes.iter().any(|it| !it.error.is_empty()) {
+        Some(
+            "not all nodes were checked: repeat the command when they respond and the index is ready",
+        )
+    } else {
+        None
+    }
+}
+
+/// Prints the results, and returns the exit code.
+pub(super) fn verification(output: Output, nodes: &[IndexVerification]) -> Result<Code, Failure> {
+    let problem = problem(nodes);
+    let printed = if output.is_json() {
+        let node = |it: &IndexVerification| {
+            json!({
+                "node": it.node,
+                "region": it.region,
+                "rows": it.rows,
+                "missing": it.missing,
+                "entries": it.entries,
+                "stale": it.stale,
+                "error": unless_empty(&it.error),
+            })
+        };
+        let nodes: Json = nodes.iter().map(node).collect();
+        output.json(&json!({"verified": problem.is_none(), "nodes": nodes}))
+    } else {
+        let row = |it: &IndexVerification| {
+            let mut cells = vec![it.node.clone(), it.region.clone()];
+            cells
+                .extend([it.rows, it.missing, it.entries, it.stale].map(|count| count.to_string()));
+            cells.push(cell(&it.error));
+            cells
+        };
+        let head = [
+            "node", "region", "rows", "missing", "entries", "stale", "error",
+        ];
+        output.report(&head, &nodes.iter().map(row).collect::<Vec<_>>())
+    };
+    output.remark(problem.unwrap_or("the index is complete on every node"));
+    code_after_printing(
+        printed,
+        if problem.is_some() {
+            Code::No
+        } else {
+            Code::Ok
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verification_fails_for_missing_entries_and_unchecked_nodes_only() {
+        let fails = |missing, stale, error: &str| {
+            let node = IndexVerification {
+                missing,
+                stale,
+                error: error.to_owned(),
+                ..IndexVerification::default()
+            };
+            problem(&[IndexVerification::default(), node]).is_some()
+        };
+        assert!(fails(1, 0, "") && fails(0, 0, "UNREACHABLE") && !fails(0, 1, ""));
+        assert!(problem(&[]).is_some());
+    }
+}

@@ -1,0 +1,57 @@
+//! `hansa index query`, which shares its sessions, levels and output with `hansa kv scan`.
+
+use clap::Args;
+use hansa_client::IndexQuery;
+
+use super::range::{RangeArgs, StartAfterArgs};
+use super::{KvContext, call, list};
+use crate::commands::data::fields::FieldsOption;
+use crate::terminal::exit::{Code, Failure};
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct IndexQueryArgs {
+    /// Name of the keyspace
+    pub(super) keyspace: String,
+    /// Name of the index
+    name: String,
+    /// One value for each match field of the index
+    #[arg(value_name = "MATCH_VALUE")]
+    matched: Vec<String>,
+    /// Require this value in the next order field; may be repeated
+    #[arg(long, value_name = "VALUE")]
+    order: Vec<String>,
+    /// Require this prefix in an order field that is not a number
+    #[arg(long)]
+    prefix: Option<String>,
+    #[command(flatten)]
+    range: RangeArgs,
+    #[command(flatten)]
+    start: StartAfterArgs,
+    /// Value of an order field in the --start-after row; give one for each order field
+    #[arg(long, value_name = "VALUE", requires = "start_after")]
+    start_after_order: Vec<String>,
+    /// Print the keys of the rows without their values
+    #[arg(long, conflicts_with = "count")]
+    keys_only: bool,
+    #[command(flatten)]
+    fields: FieldsOption,
+}
+
+pub(super) async fn run(work: &KvContext<'_>, args: &IndexQueryArgs) -> Result<Code, Failure> {
+    let encoding = work.encoding;
+    let prefix = encoding.decode(args.prefix.as_deref().unwrap_or_default())?;
+    let mut query = IndexQuery::of(&args.name).prefix(prefix);
+    for value in &args.matched {
+        query = query.matching(encoding.decode(value)?);
+    }
+    for value in &args.order {
+        query = query.order(encoding.decode(value)?);
+    }
+    if let Some(key) = args.start.key(encoding)? {
+        let order = args.start_after_order.iter().map(|it| encoding.decode(it));
+        query = query.start_after(key, order.collect::<Result<Vec<_>, _>>()?);
+    }
+    let call = call!(work, query_index(&args.keyspace, query));
+    let call = args.range.apply(encoding, args.fields.apply(call))?;
+    list::rows(work, call, &args.range, args.keys_only, false).await
+}
