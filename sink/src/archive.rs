@@ -43,6 +43,7 @@ mod anchor;
 pub(crate) mod catalog;
 pub(crate) mod coverage;
 mod fallback;
+pub(crate) mod indexes;
 pub(crate) mod inspect;
 pub(crate) mod keys;
 pub(crate) mod lacks;

@@ -1,4 +1,4 @@
-//! The history of the cluster's settings: its topology, which includes the default levels, and its access rules.
+//! The history of the cluster's settings: its topology, which includes the default levels and the indexes, and its access rules.
 //!
 //! Each *version* is a file in the format of a segment, and the catalog lists the versions. The rules are encrypted like rows. The topology
 //! is not, so that a new cluster can be deployed without the key.
@@ -104,14 +104,19 @@ impl Catalog {
 }
 
 impl Archive {
-    /// The topology at a time, with the restrictions of residency that were added later.
-    pub(crate) async fn topology_at(&self, time_ms: u64) -> anyhow::Result<TopologyReply> {
+    /// The contents of the topology's file for a time.
+    pub(super) async fn read_topology(&self, time_ms: u64) -> anyhow::Result<Vec<u8>> {
         let version = self.catalog.version_at(Kind::Topology, time_ms).context(
             "the backup does not contain the topology, because this version of hansa-sink has not written it yet: deploy a cluster \
              from your own topology file, and run `hansa-sink restore` for each keyspace",
         )?;
         let plain = Key::default();
-        let bytes = self.read_settings(Kind::Topology, version, &plain).await?;
+        self.read_settings(Kind::Topology, version, &plain).await
+    }
+
+    /// The topology at a time, with the restrictions of residency that were added later.
+    pub(crate) async fn topology_at(&self, time_ms: u64) -> anyhow::Result<TopologyReply> {
+        let bytes = self.read_topology(time_ms).await?;
         let mut topology = TopologyReply::decode(bytes.as_slice())?;
         for keyspace in &mut topology.keyspaces {
             if let Some(chain) = self.catalog.chains_of(&keyspace.name).pop() {

@@ -22,6 +22,7 @@ use super::choice::Choice;
 use super::cursors;
 use crate::archive::Chain;
 use crate::archive::catalog::{Incarnations, Reach};
+use crate::archive::indexes::SavedIndexes;
 use crate::connect::ConnectionOptions;
 use crate::nodes::{Node, Nodes};
 
@@ -115,6 +116,9 @@ pub(super) trait Cluster: Send + Sync + 'static {
         attempt: usize,
     ) -> impl Future<Output = anyhow::Result<Snapshot>> + Send;
 
+    /// If no node lists the indexes, returns the previous list, so that a temporary failure does not look like a drop.
+    fn read_indexes(&self) -> impl Future<Output = SavedIndexes> + Send;
+
     /// Returns `None` if the backup's user may not read the access rules.
     fn read_rules(&self) -> impl Future<Output = anyhow::Result<Option<AccessReply>>> + Send;
 
@@ -132,6 +136,8 @@ pub(super) struct LiveCluster {
     connection: ConnectionOptions,
     /// The result of the last successful survey.
     nodes: Mutex<Option<Arc<Nodes>>>,
+    /// The result of the last successful listing of indexes.
+    indexes: Mutex<Option<SavedIndexes>>,
 }
 
 impl LiveCluster {
@@ -139,6 +145,7 @@ impl LiveCluster {
         LiveCluster {
             connection,
             nodes: Mutex::default(),
+            indexes: Mutex::default(),
         }
     }
 
@@ -298,6 +305,23 @@ impl Cluster for LiveCluster {
             true => error.context(NodesBehind),
             false => error,
         })
+    }
+
+    async fn read_indexes(&self) -> SavedIndexes {
+        let nodes = self.nodes().map(|it| it.responding.clone());
+        let mut listed = None;
+        for node in nodes.unwrap_or_default() {
+            listed = match node.admin.list_indexes().await {
+                Ok(indexes) => Some(SavedIndexes::of(indexes)),
+                // A cluster with such an old node cannot have indexes.
+                Err(error) if error.reason() == "NOT_SERVED" => Some(SavedIndexes::default()),
+                Err(_) => continue,
+            };
+            break;
+        }
+        let mut last = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = listed.or(last.take());
+        last.clone().unwrap_or_else(SavedIndexes::unknown)
     }
 
     async fn read_rules(&self) -> anyhow::Result<Option<AccessReply>> {

@@ -1,4 +1,4 @@
-//! Saves the topology and the access rules when they have changed. `archive/settings.rs` defines their history.
+//! Saves the topology with its indexes, and the access rules, when they have changed. `archive/settings.rs` defines their history.
 
 use std::sync::Arc;
 
@@ -43,7 +43,12 @@ impl<C: Cluster> SettingsCopy<C> {
             keyspaces: self.topology.keyspaces.clone(),
             ..TopologyReply::default()
         };
-        let contents = Bytes::from(topology.encode_to_vec());
+        let indexes = self.job.cluster.read_indexes().await;
+        if indexes.is_unknown {
+            let problem = "no node has listed the indexes, so their definitions are not saved yet";
+            self.job.health.warn(problem);
+        }
+        let contents = Bytes::from([topology.encode_to_vec(), indexes.encode_to_vec()].concat());
         let seen = Version {
             number: self.topology.epoch + self.topology.default_levels_version,
             check: xxh3_64(&contents),

@@ -38,6 +38,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cluster::{KeyRows, LogError, NodesBehind, Snapshot};
 use super::*;
 use crate::archive::catalog::{Incarnations, Reach};
+use crate::archive::indexes::SavedIndexes;
 use crate::archive::layout::DataFile;
 use crate::archive::verify::verify;
 use crate::archive::{Archive, Chain, Full, RestorePoint, inspect};
@@ -346,6 +347,10 @@ impl Cluster for Model {
             incarnation,
             pages: stream::iter(pages).map(take).boxed(),
         })
+    }
+
+    async fn read_indexes(&self) -> SavedIndexes {
+        SavedIndexes::default()
     }
 
     async fn read_rules(&self) -> anyhow::Result<Option<AccessReply>> {

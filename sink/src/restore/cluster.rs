@@ -1,11 +1,12 @@
 //! `hansa-sink restore-cluster`: rebuilds a lost cluster in a new, empty cluster.
 //!
-//! The command first checks everything that it can. It then writes the settings of the keyspaces, the default levels, the keys of data
-//! subjects, the rows, and last the access rules, which may shut out the command's own user.
+//! The command first checks everything that it can. It then writes the settings of the keyspaces, the default levels, the indexes, the
+//! keys of data subjects, the rows, and last the access rules, which may shut out the command's own user.
 //!
 //! The records in the keyspaces are the only progress. The first record fixes the time for all keyspaces, and shows that the settings and
 //! the levels are in place. A repeated command therefore does not revert what an operator has changed since.
 
+mod indexes;
 mod rules;
 mod selection;
 
@@ -25,6 +26,7 @@ use super::source::{ArchiveOptions, check_location};
 use super::target;
 use super::time::{TimeArgument, describe, now_ms};
 use crate::archive::Archive;
+use crate::archive::indexes::SavedIndexes;
 use crate::archive::settings::Kind;
 use crate::clock::format_time;
 use crate::nodes::Nodes;
@@ -33,8 +35,8 @@ use crate::nodes::Nodes;
 #[derive(clap::Args)]
 #[command(after_help = "\
 The target must be a new, empty cluster with another cluster ID. `hansa-sink backup topology` prints a topology file for it. The command \
-restores the keyspaces with their settings, the default levels, the rows and the access rules, all as of one time. If the command is \
-interrupted, run it again: it resumes, and keeps the time that it understood first.
+restores the keyspaces with their settings, the default levels, the indexes, the rows and the access rules, all as of one time. If the \
+command is interrupted, run it again: it resumes, and keeps the time that it understood first.
 
 A TIME is a local time such as 14:04, \"yesterday 14:04\" or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \
 \"10m ago\", now, or latest for the newest time to which all keyspaces can be restored.
@@ -64,6 +66,7 @@ pub(crate) struct ClusterOptions {
 struct Plan {
     time_ms: u64,
     topology: TopologyReply,
+    indexes: SavedIndexes,
     jobs: Vec<Job>,
     /// The keyspaces that stay empty, each with the reason.
     left_out: Vec<(String, &'static str)>,
@@ -220,13 +223,14 @@ async fn make_plan(
     Ok(Plan {
         time_ms,
         topology,
+        indexes: archive.indexes_at(time_ms).await?,
         jobs,
         left_out: selection.left_out,
         rules,
     })
 }
 
-/// Gives the cluster the keyspaces of the plan, with their settings and default levels.
+/// Gives the cluster the keyspaces of the plan, with their settings, default levels and indexes.
 async fn restore_settings(
     options: &ClusterOptions,
     plan: &Plan,
@@ -259,7 +263,7 @@ async fn restore_settings(
         let outcome = set.await;
         outcome.with_context(|| format!("cannot set the default level of `{name}`"))?;
     }
-    Ok(())
+    indexes::create(&plan.indexes, connection).await
 }
 
 async fn prepare(options: &ClusterOptions) -> anyhow::Result<(Archive, Nodes, Plan)> {

@@ -144,6 +144,8 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
 
     site.hansa("access apply access.toml --yes").await;
     site.hansa("tune apply data session --yes").await;
+    let index = "index create data by-town --match value:string";
+    site.hansa(index).await;
     site.hansa(
         "topology apply --set keyspaces.scratch=none --set keyspaces.data.ttl=10d --wait 1m",
     )
@@ -205,6 +207,8 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
     assert_eq!(data["ttl_ms"], 864_000_000);
     assert_eq!(data["default_level"], "session");
     site.hansa("access test checkout get data ada").await;
+    let found = site.hansa("index query data by-town Lyon").await;
+    assert!(found.starts_with("ada\t"), "{found}");
 
     // A repeated command reverts nothing.
     site.hansa("tune apply data strong --yes").await;
