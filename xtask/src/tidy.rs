@@ -19,6 +19,7 @@
 //! | [`crates`] | Each crate has only its allowed workspace and external dependencies. |
 //! | [`modules`] | A crate's modules have no dependency cycles, and respect its layers if it declares any. |
 //! | [`wings`] | The replica's subsystems have no dependency cycles. |
+//! | [`row_writes`] | The replica writes rows only together with their index entries. |
 //! | [`purity`] | The core is deterministic, and mutants (deliberate bugs) stay out of the product. |
 //! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
 //! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
@@ -39,6 +40,7 @@ mod legacy;
 mod modules;
 mod mutants;
 mod purity;
+mod row_writes;
 mod scripts;
 mod source;
 #[cfg(test)]
@@ -92,6 +94,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(legacy::check(sources));
     violations.extend(tokens::check(sources));
     violations.extend(wings::check(sources));
+    violations.extend(row_writes::check(sources));
     violations.extend(modules::check(sources, arrows::LAYERS));
     violations.extend(purity::check_files(tree, sources));
     violations

@@ -84,6 +84,24 @@ fn a_clean_tree_passes() {
 }
 
 #[test]
+fn only_the_index_module_and_tests_write_rows_directly() {
+    let write = "fn f() {\n    turn.delete(Family::Data, key);\n}\n";
+    let harmless = "fn f() { turn.put(Family::Meta, Family::Data); turn.get(Family::Data); }\n\
+                    #[cfg(test)]\nmod tests { fn f() { turn.put(Family::Data, key); } }\n";
+    let mut violations = found(&[
+        ("consistency/src/replica/indexes.rs", write),
+        ("consistency/src/replica/indexes/passes.rs", write),
+        ("consistency/src/replica/listing.rs", harmless),
+        ("consistency/src/replica/rows.rs", write),
+    ]);
+    violations.retain(|it| it.ends_with("row-writes"));
+    assert_eq!(
+        violations,
+        ["consistency/src/replica/rows.rs:2: row-writes"]
+    );
+}
+
+#[test]
 fn a_violation_prints_its_path_line_rule_and_message() {
     let violation = Violation::new("a/b.rs", 7, "rule", "what");
     assert_eq!(violation.to_string(), "a/b.rs:7: rule: what");
