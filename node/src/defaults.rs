@@ -1,7 +1,8 @@
 //! Default consistency levels, which apply to requests that specify no level.
 //!
 //! A keyspace's default comes from the topology file until an operator sets another level. The operator's choices are a field of the
-//! cluster's replicated configuration. This module encodes that field as JSON. Every node keeps the newest version in its data directory.
+//! cluster's replicated configuration. This module encodes them as a JSON object, to which `service/indexes/catalog.rs` adds the indexes.
+//! Every node keeps the newest levels in its data directory.
 //! The defaults therefore apply from the first request after startup, even if the store is new or no peer is reachable.
 
 use std::collections::BTreeMap;

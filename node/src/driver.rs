@@ -91,11 +91,13 @@
 //! 11. `driver/prefetch.rs`: events that wait for their records.
 //! 12. `driver/shortage.rs`: what a node accepts while its disk is nearly full.
 //! 13. `driver/intents.rs`: the locks of transactions, and the queue for their recovery.
+//! 14. `driver/indexes.rs`: the calls that concern secondary indexes.
 
 mod caller;
 mod clock;
 mod failure;
 mod group;
+mod indexes;
 mod intents;
 mod mailbox;
 mod pipeline;
@@ -120,7 +122,7 @@ use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, OpId, RegionId, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::OPEN_REQUESTS_MAX;
-use hansa_consistency::port::Family;
+use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::replica::{Config, Opened, Replica, Status, digest};
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::unstable::{Command, Envelope, Event, Reason, Refusal, Reply, Request};
@@ -637,13 +639,24 @@ impl DriverHandle {
         while condition.changed().await.is_ok() {}
     }
 
-    /// Computes the digest of one shard's rows as eventual reads see them, from a snapshot taken during the call. Reads the whole
-    /// shard on a separate thread. Dropping the future stops the scan after the current row.
+    /// Computes the digest of one shard's rows as eventual reads see them.
     ///
     /// # Errors
-    /// [`Reason::Damaged`] if a record of the shard is damaged, [`Reason::StoreFailed`] if the shard cannot be read for another
-    /// reason, and [`Reason::ShuttingDown`] if the driver has ended.
+    /// As for [`Self::read_snapshot`].
     pub(crate) async fn shard_digest(&self, shard: ShardId) -> Result<u128, Refusal> {
+        self.read_snapshot(move |reader| digest(reader, shard))
+            .await
+    }
+
+    /// Runs `read` on a separate thread, with a snapshot taken during the call. Dropping the future stops a scan after the current record.
+    ///
+    /// # Errors
+    /// [`Reason::Damaged`] if a record is damaged, [`Reason::StoreFailed`] if the store cannot be read for another reason, and
+    /// [`Reason::ShuttingDown`] if the driver has ended.
+    async fn read_snapshot<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn Reader) -> Result<T, Damaged> + Send + 'static,
+    ) -> Result<T, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
         let waiting = Arc::new(());
         let by = Arc::downgrade(&waiting);
@@ -656,12 +669,12 @@ impl DriverHandle {
             let nothing = Pending::default();
             let overlay = Overlay::new(&*view, &nothing);
             let reader = &overlay;
-            digest(&wanted::CancellableReader { reader, by }, shard).map_err(
-                |damaged| match overlay.take_failure() {
+            read(&wanted::CancellableReader { reader, by }).map_err(|damaged| {
+                match overlay.take_failure() {
                     Some(error) => failed(&error),
                     None => refusal(Reason::Damaged)(&damaged),
-                },
-            )
+                }
+            })
         };
         let result = match tokio::task::spawn_blocking(read).await {
             Ok(result) => result,

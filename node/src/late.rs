@@ -21,7 +21,7 @@ use futures_util::StreamExt as _;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::gap::Gap;
-use hansa_consistency::key::{ClusterId, RegionId, Row};
+use hansa_consistency::key::{ClusterId, RegionId, Row, is_index_entry};
 use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
@@ -261,6 +261,9 @@ fn late_rows(
             page.next = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
+        if is_index_entry(key) {
+            return ControlFlow::Continue(());
+        }
         let row = Row::from_bytes(Bytes::copy_from_slice(key));
         let size = stored.as_ref().map_or(0, Bytes::len);
         let record = stored.ok().and_then(|it| Record::from_record(&it).ok());
@@ -327,7 +330,12 @@ mod tests {
                 _ => touched(if at <= late { 9 } else { 3 }),
             }),
         };
-        let writes: Vec<Write> = (0..2 * late).map(write).collect();
+        let mut writes: Vec<Write> = (0..2 * late).map(write).collect();
+        writes.push(Write {
+            family: Family::Data,
+            key: Bytes::from_static(b"\0\0\xff\xffan index entry"),
+            value: Some(Bytes::new()),
+        });
         store.apply(&writes).unwrap();
         let (mut found, mut damaged, mut pages) = (0, 0, 0);
         let mut after = Some(Bytes::new());

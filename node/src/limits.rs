@@ -33,6 +33,9 @@ pub const ETAG_BYTES_MAX: usize = 4096;
 /// The longest page token, in bytes. It fits a storage key in which every byte is escaped, with headroom.
 pub const PAGE_TOKEN_BYTES_MAX: usize = 16 << 10;
 
+/// The longest page token of an index query, in bytes. It also contains the `order` fields of a row.
+pub(crate) const INDEX_TOKEN_BYTES_MAX: usize = 32 << 10;
+
 /// Concurrent requests on one `Pipe`. Further requests stay unread, so that flow control slows the client down.
 pub const PIPE_IN_FLIGHT_MAX: usize = 1024;
 
@@ -69,6 +72,13 @@ pub const PAGE_BYTES_MAX: usize = hansa_consistency::limits::SCAN_BYTES_MAX;
 
 /// The most shards that one page of a keyspace scan reads. The page then ends, even if it is not full.
 pub const PAGE_SHARDS_MAX: usize = 256;
+
+/// The rows after which a strong page plans no further read, even if it only counts or omits them. The limit is needed because each row
+/// may need its own strong read before the deadline.
+pub(crate) const STRONG_PAGE_READ_ROWS_MAX: usize = 4 * hansa_consistency::limits::SCAN_ROWS_MAX;
+
+/// The bytes of those rows. The node holds the results of all reads at once.
+pub(crate) const STRONG_PAGE_READ_BYTES_MAX: usize = 4 * PAGE_BYTES_MAX;
 
 /// The longest keyspace, region, node or cluster name, in bytes.
 pub const NAME_BYTES_MAX: usize = hansa_backup::selection::NAME_BYTES_MAX;
@@ -468,6 +478,9 @@ pub(crate) const KEYSPACE_NUMBERS_MAX: usize = 16_384;
 
 /// The largest topology file that can be applied, in bytes, including the values from `--set`.
 pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
+
+/// The encoded definitions of all indexes, in bytes. They must fit into a peer's handshake together with the largest topology.
+pub(crate) const CATALOG_BYTES_MAX: usize = 1 << 20;
 
 /// The most shards that one topology change may add. Every node's driver creates them all at once, and handles no other events meanwhile.
 pub const SHARDS_ADDED_MAX: usize = 16_384;

@@ -16,8 +16,10 @@
 //! 8. `metrics/keyspaces.rs`: the series of each keyspace, which end when the keyspace is purged.
 //! 9. `metrics/sites.rs`: the edge sites of a hub, and the link of a site.
 //! 10. `metrics/transactions.rs`: transactions and their recovery.
+//! 11. `metrics/indexes.rs`: the backfill of indexes.
 
 mod http;
+mod indexes;
 mod keyspaces;
 mod operations;
 mod peers;
@@ -50,6 +52,7 @@ use crate::settings::{LiveNames, Names};
 
 pub(crate) use self::http::pages;
 pub use self::http::{Health, serve};
+use self::indexes::IndexMetrics;
 use self::keyspaces::KeyspaceSeries;
 use self::operations::UsedSeries;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
@@ -173,6 +176,8 @@ pub const METRICS: &[Described] = &[
     row("hansa_transaction_attempts_total", "counter", "attempts", "", "Attempts of transactions to lock their rows. Without contention, a transaction makes one attempt if it writes, and otherwise none"),
     row("hansa_transaction_recoveries_total", "counter", "recoveries", "outcome", "Recoveries of transactions whose coordinator did not unlock their rows in time. The outcome label is committed, released (aborted or already complete) or failed"),
     row("hansa_transaction_intents", "gauge", "intents", "", "Locks of unfinished transactions that this node stores"),
+    row("hansa_index_incomplete_shards", "gauge", "shards", "keyspace, index", "Shards on this node whose existing rows are not all indexed yet. The index is ready on this node at 0"),
+    row("hansa_index_backfilled_rows_total", "counter", "rows", "keyspace, index", "Existing rows that this node has read to build an index"),
 ];
 
 /// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
@@ -331,6 +336,7 @@ pub struct Metrics {
     pub(crate) sites: SiteMetrics,
     pub(crate) streams: StreamMetrics,
     pub(crate) transactions: TransactionMetrics,
+    pub(crate) indexes: IndexMetrics,
     names: LiveNames,
     disk_timer: Mutex<DiskWaitTimer>,
     keyspaces: KeyspaceSeries,
@@ -432,6 +438,7 @@ impl Metrics {
             operation_seconds: Family::new_with_constructor(latency),
             streams: StreamMetrics::default(),
             transactions: TransactionMetrics::default(),
+            indexes: IndexMetrics::default(),
             unknown_keyspace: UsedSeries::default(),
             pipes: Gauge::default(),
             connections: Family::default(),
@@ -493,6 +500,7 @@ impl Metrics {
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
         self.streams.register(registry);
         self.transactions.register(registry);
+        self.indexes.register(registry);
         self.verification.register(registry);
         put(registry, "hansa_pipes", &self.pipes);
         put(registry, "hansa_connections", &self.connections);

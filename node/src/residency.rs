@@ -24,6 +24,7 @@ use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, prefix_end};
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::unstable::Message;
+use hansa_consistency::unstable::index::StoredIndex;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::erasure::eraser;
@@ -34,6 +35,7 @@ use crate::limits::FOREIGN_RECORDS_COUNTED;
 use crate::metrics::{Crossing, Metrics};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::{Derived, LiveNames, Names};
+use crate::store::overlay::{Overlay, Pending};
 use crate::store::{StoreError, View};
 
 /// Whether the keys and values of a keyspace may be present in a region.
@@ -170,7 +172,7 @@ impl Border {
     }
 }
 
-/// Counts the records whose storage keys belong to a keyspace, with one seek for each key range.
+/// Counts the records whose storage keys belong to a keyspace, including its index entries, with one seek for each key range.
 fn records(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
     let rows = [Family::Data, Family::Slot, Family::Log].map(|it| (it, &b""[..]));
     let notes = [
@@ -195,7 +197,21 @@ fn records(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
             }
         })?;
     }
-    Ok(all)
+    Ok(all + unfinished_index_passes(view, keyspace)?)
+}
+
+/// Counts the indexes of a keyspace whose backfill or sweep is in progress, because its stored position may contain a row's key.
+fn unfinished_index_passes(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
+    let nothing = Pending::default();
+    let overlay = Overlay::new(view, &nothing);
+    let indexes = StoredIndex::load_all(&overlay)
+        .map_err(|damaged| overlay.take_failure().unwrap_or(damaged.into()))?;
+    let has_key = |it: &&StoredIndex| {
+        it.index.id.keyspace == keyspace
+            && (it.backfill.iter().any(|at| at != it.rows().start())
+                || it.sweep.iter().any(|at| at != it.entries().start()))
+    };
+    Ok(indexes.iter().filter(has_key).count() as u64)
 }
 
 /// Counts the overwritten values of each keyspace in the conflict log. The log is ordered by time, but is small enough to scan.

@@ -16,6 +16,7 @@
 //! | Finding | Reaction |
 //! | --- | --- |
 //! | A row whose checksum fails | The core fetches the row from a peer. |
+//! | An index entry whose checksum fails | The core derives the entries of that index again. |
 //! | A damaged table whose data peers have | The node restarts to heal itself (`open/heal.rs`). |
 //! | Any other record or file | The node reports the damage in its status and metrics, and needs its operator. |
 //!
@@ -32,7 +33,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{fs, io};
 
 use bytes::Bytes;
-use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::key::{NodeId, Row, is_index_entry};
 use hansa_consistency::port::Family;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -126,8 +127,25 @@ struct Progress {
 enum Finding {
     /// A row that a peer can replace.
     Row(Row),
+    /// The storage key of an index entry, which the core can derive again.
+    Entry(Bytes),
     /// Damage that needs a rebuild, with its description.
     Other(String),
+}
+
+impl Finding {
+    /// Classifies a record that cannot be read.
+    fn of(family: Family, key: &[u8], error: &StoreError) -> Finding {
+        let (is_data, key) = (
+            family == Family::Data && error.is_damage(),
+            Bytes::copy_from_slice(key),
+        );
+        match Row::from_bytes(key.clone()) {
+            _ if is_data && is_index_entry(&key) => Finding::Entry(key),
+            Some(row) if is_data => Finding::Row(row),
+            _ => Finding::Other(error.to_string()),
+        }
+    }
 }
 
 impl Progress {
@@ -191,10 +209,7 @@ impl Progress {
             let value_bytes = match value {
                 Ok(value) => value.len(),
                 Err(error) => {
-                    let is_row = family == Family::Data && error.is_damage();
-                    let row = Row::from_bytes(Bytes::copy_from_slice(key)).filter(|_| is_row);
-                    findings
-                        .push(row.map_or_else(|| Finding::Other(error.to_string()), Finding::Row));
+                    findings.push(Finding::of(family, key, &error));
                     0
                 }
             };
@@ -294,6 +309,7 @@ impl Worker {
             for finding in findings {
                 match finding {
                     Finding::Row(row) => self.parts.driver.report_damaged_row(row),
+                    Finding::Entry(key) => self.parts.driver.report_damaged_entry(key),
                     Finding::Other(_) if needs_rebuild => {}
                     Finding::Other(what) => {
                         needs_rebuild = true;

@@ -22,8 +22,10 @@
 //! 6. `service/security.rs`: access rules, auditing, encryption and erasure.
 //! 7. `service/sites.rs`: edge sites and their hub.
 //! 8. `service/transactions.rs`: transactions across keys.
+//! 9. `service/indexes.rs`: the definitions of secondary indexes.
 
 pub(crate) mod admin;
+mod indexes;
 pub(crate) mod kv;
 pub(crate) mod request;
 pub(crate) mod security;
@@ -45,6 +47,7 @@ use tonic::Status;
 
 use self::admin::AdminState;
 use self::admin::health::NotServing;
+use self::indexes::IndexState;
 use self::kv::KvState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
@@ -77,6 +80,7 @@ pub struct Edge {
     admin: AdminState,
     topology: TopologyState,
     transactions: TransactionState,
+    indexes: IndexState,
     /// The link to the hub, if this node is an edge site.
     link: OnceLock<Arc<Link>>,
 }
@@ -131,6 +135,7 @@ impl Edge {
             admin,
             topology: TopologyState::default(),
             transactions: TransactionState::default(),
+            indexes: IndexState::default(),
             link: OnceLock::new(),
         })
     }

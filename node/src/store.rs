@@ -76,8 +76,8 @@ use self::memory::MemoryStore;
 use self::sled::SledStore;
 
 /// The maximum size of a key, in bytes. A row's stored key takes at most 12,301 bytes: a user key of 4096 bytes, which escaping can double,
-/// a set element of 4096 bytes, and a few bytes of overhead.
-pub const KEY_BYTES_MAX: usize = 13 * 1024;
+/// a set element of 4096 bytes, and a few bytes of overhead. An index entry adds up to 8,217 bytes for its four `order` fields.
+pub const KEY_BYTES_MAX: usize = 21 * 1024;
 
 /// The maximum size of a value, in bytes. It is sixteen times the largest user value, so that a record that holds several user values fits.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;

@@ -28,6 +28,7 @@ use std::time::Instant;
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::port::{Family, Write};
+use hansa_consistency::unstable::index::IndexProgress;
 use hansa_consistency::unstable::{Envelope, Event, Reason, Refusal};
 
 use super::failure::{DiskTrouble, Failure};
@@ -61,6 +62,8 @@ pub(super) struct GroupProgress {
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
     /// The time ranges in which the replica may have lost writes. The driver updates them together with `unrecoverable`.
     pub(super) gaps: Mutex<Vec<Gap>>,
+    /// The state of each index. The driver updates it together with `unrecoverable`.
+    pub(super) indexes: Mutex<Vec<IndexProgress>>,
     /// The replica's reports about the locks of transactions.
     pub(super) intents: super::intents::IntentReports,
     /// The most recent failure that ended a *life* of the replica: the period from opening the replica until a disk failure.

@@ -2,7 +2,7 @@
 //!
 //! | Free space | Rejected or dropped |
 //! | --- | --- |
-//! | Below the reserve | Client writes that can add data |
+//! | Below the reserve | Client writes that can add data, and the backfill of indexes |
 //! | Below three quarters of it | Also messages from peers that bring data |
 //! | Below half of it | Every write (see *Disk failures* in `driver.rs`) |
 //!
@@ -10,6 +10,7 @@
 //! node keeps voting and can delete rows. It can purge keyspaces until the free space falls below half of the reserve.
 
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::replica::{BackgroundTask, Replica};
 use hansa_consistency::unstable::{Command, Message, Reason, Refusal};
 
 /// The free disk space and the reserve in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
@@ -22,6 +23,7 @@ pub(super) fn adds_data(command: &Command) -> bool {
         Command::Get(_)
         | Command::GetState(_)
         | Command::Scan(_)
+        | Command::QueryIndex(_)
         | Command::Delete(_)
         | Command::RemoveElement(_) => false,
         Command::Replace(.., value) | Command::CompareAndSet(.., value) => value.is_some(),
@@ -30,6 +32,13 @@ pub(super) fn adds_data(command: &Command) -> bool {
         Command::Atomic(_, changes) => changes.iter().any(adds_data),
         _ => true,
     }
+}
+
+/// Whether a background task may be the backfill of an index. Otherwise, the task of indexes only deletes entries.
+pub(super) fn task_adds_data(task: &BackgroundTask, replica: &Replica) -> bool {
+    task.name() == "index_task"
+        && (replica.index_progress().iter())
+            .any(|it| !it.is_dropped && it.complete_shards < it.shards)
 }
 
 /// Whether a peer's message can add data to the store. It is safe to drop such a message, because the core tolerates lost messages and

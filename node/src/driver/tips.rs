@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, Page};
 use hansa_consistency::clock::{Hlc, Now};
-use hansa_consistency::key::{KeyspaceId, ShardId};
+use hansa_consistency::key::{KeyspaceId, ShardId, is_index_entry};
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
 use hansa_consistency::session::Context;
@@ -241,6 +241,7 @@ impl Listeners {
                 if matches!(write.family, Family::Data | Family::Log)
                     && let Some((shard, key)) = write.key.split_first_chunk::<4>()
                     && shards.contains(shard)
+                    && !is_index_entry(shard)
                 {
                     listener.has_new_writes = true;
                     if write.family == Family::Data {

@@ -22,6 +22,7 @@ use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::{BackgroundTask, Config, Opened, Replica, Status};
 use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::unstable::index::IndexList;
 use hansa_consistency::unstable::{
     DiskProgress, EarlyRelease, Effect, Envelope, Event, Reason, Refusal, Reply, Request,
 };
@@ -93,6 +94,8 @@ pub(super) struct Turns {
     links: BTreeSet<NodeId>,
     /// The last cluster configuration that was passed to the replica, if any. It is passed again after the replica is reopened.
     configuration: Option<Arc<Configuration>>,
+    /// The last list of indexes, which is also passed again.
+    indexes: Option<Arc<IndexList>>,
     /// Messages from the node to itself that did not have to wait for a sync.
     to_self: VecDeque<Envelope>,
     /// The current disk failure, if any. While it is set, the node rejects writes.
@@ -139,6 +142,7 @@ impl Turns {
             is_listening: false,
             links: BTreeSet::new(),
             configuration: None,
+            indexes: None,
             to_self: VecDeque::new(),
             failure: None,
             deferred: Vec::new(),
@@ -186,7 +190,9 @@ impl Turns {
             }
             self.tick();
             for task in std::mem::take(&mut self.tasks) {
-                self.admit(Work::Task(task));
+                if !self.is_paused(&task) {
+                    self.admit(Work::Task(task));
+                }
             }
             self.prefetch.dispatch(!self.open.is_full());
             self.finish_flushes();
@@ -196,6 +202,12 @@ impl Turns {
             self.report();
         }
         self.finish();
+    }
+
+    /// Whether to skip a task because the disk is nearly full. The replica's periodic maintenance schedules it again.
+    fn is_paused(&self, task: &BackgroundTask) -> bool {
+        let adds_data = |it| shortage::task_adds_data(task, it);
+        self.shared.store.shortage().is_some() && self.replica.as_ref().is_some_and(adds_data)
     }
 
     /// How long the driver may sleep if no mail arrives.
@@ -356,6 +368,7 @@ impl Turns {
                 self.links.remove(node);
             }
             Event::Configuration(chosen) => self.configuration = Some(Arc::clone(chosen)),
+            Event::Indexes(list) => self.indexes = Some(Arc::clone(list)),
             Event::Listening(listens) => self.is_listening = *listens,
             // The request was still waiting for a prefetch, so the core has not seen it and needs no cancellation.
             Event::Cancelled { id } if self.prefetch.cancel(*id).is_some() => return,
@@ -579,6 +592,7 @@ impl Turns {
             let unrecoverable = replica.unrecoverable_shards();
             *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
             *crate::lock::lock(&self.shared.progress.gaps) = replica.own_gaps();
+            *crate::lock::lock(&self.shared.progress.indexes) = replica.index_progress();
             self.shared.progress.intents.set_held(replica.intents());
             let mut status = replica.status(at);
             status.open_requests += self.prefetch.waiting_requests();
@@ -875,6 +889,9 @@ impl Turns {
         self.step(Event::Started);
         if let Some(chosen) = self.configuration.clone() {
             self.step(Event::Configuration(chosen));
+        }
+        if let Some(list) = self.indexes.clone() {
+            self.step(Event::Indexes(list));
         }
         for node in self.links.clone() {
             self.step(Event::LinkUp(node));

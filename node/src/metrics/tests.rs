@@ -7,6 +7,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, RegionId};
 use hansa_consistency::replica::{PairProgress, PeerStatus, RepairProgress, Standing};
 use hansa_consistency::request::Level;
+use hansa_consistency::unstable::index::{IndexId, IndexProgress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -43,6 +44,18 @@ fn fill(metrics: &Metrics) {
     metrics.status(&status());
     metrics.transactions.count_call("committed", 1);
     metrics.transactions.count_recovery("released");
+    let progress = IndexProgress {
+        id: IndexId {
+            keyspace: KeyspaceId(0),
+            number: 1,
+        },
+        shards: 4,
+        complete_shards: 1,
+        backfilled_rows: 9,
+        is_dropped: false,
+    };
+    let indexes = [("profiles", "by-name", &progress)];
+    metrics.indexes.set(indexes.into_iter());
     let consumer = hansa_proto::v1::ConsumerStatus::default();
     metrics.streams.consumers(&[(consumer, 0)]);
     metrics.streams.count_stalled("profiles", "stable");

@@ -10,7 +10,7 @@
 //! 2. The tables are replaced. Their files move to `DATA/damaged-START`, where `START` is the number of this startup.
 //! 3. The rows of the affected shards are copied to a store in that directory. When the node has recovered and votes again, it reads from
 //!    that store the writes that no peer had, merges them back, and deletes the store (`late.rs`).
-//! 4. The affected shards are deleted, and the metadata records the loss.
+//! 4. The affected shards are deleted, and the metadata records the loss. All indexes are rebuilt, even if no shard is affected.
 //!
 //! # When a node heals
 //!

@@ -19,6 +19,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::message::RequestIdDecoder;
+use hansa_consistency::unstable::index::IndexId;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
 use hansa_proto::v1::peer_frame::Body;
@@ -438,6 +439,29 @@ impl Peer for PeerService {
         let mut report = report.map_err(|it| self.edge.refusal(it))?;
         report.files = caller.check_files.then(|| self.edge.file_check());
         Ok(Response::new(report))
+    }
+
+    async fn verify_index(
+        &self,
+        request: Request<v1::PeerVerifyIndexRequest>,
+    ) -> Result<Response<v1::PeerVerifyIndexReply>, Status> {
+        let (shown, page) = (credentials_of(&request), request.into_inner());
+        // The request does not name its sender, so accept the credentials of any member.
+        let names = self.edge.names();
+        let admits = |name: &str| self.admit(shown.clone(), names.cluster_id(), name);
+        if !names.members().any(|(_, it)| admits(&it.name).is_some()) {
+            return Err(refused_peer(
+                "only nodes of the same cluster may verify an index on the peer port",
+            ));
+        }
+        let keyspace = u16::try_from(page.keyspace)
+            .map_err(|_| garbled_peer("a keyspace number is out of range"))?;
+        let index = IndexId {
+            keyspace: KeyspaceId(keyspace),
+            number: page.index,
+        };
+        let reply = self.edge.verify_index_page(index, page.from).await;
+        Ok(Response::new(reply))
     }
 
     async fn quiesce(

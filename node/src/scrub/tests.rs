@@ -123,6 +123,17 @@ fn a_pass_resumes_at_its_shard_after_a_restart_and_its_progress_file_has_no_user
 }
 
 #[test]
+fn a_damaged_index_entry_needs_no_rebuild() {
+    let (family, key) = (Family::Data, Bytes::from_static(b"\0\0\xff\xffentry"));
+    let error = StoreError::Damaged(Damaged {
+        family,
+        key: key.clone(),
+        what: "checksum mismatch".to_owned(),
+    });
+    assert_eq!(Finding::of(family, &key, &error), Finding::Entry(key));
+}
+
+#[test]
 fn a_damaged_row_is_identified_and_any_other_damage_needs_a_rebuild() {
     let (store, bytes) = filled();
     let scrub = |family, fault| {

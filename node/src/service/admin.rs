@@ -37,6 +37,7 @@ use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
 use self::check::PeerReports;
+pub(super) use self::check::UNREACHABLE;
 use self::healing::HealingTurn;
 use self::health::DriverWatchdog;
 use self::trips::Trips;

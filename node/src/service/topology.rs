@@ -1,5 +1,5 @@
-//! Handlers that change the cluster's configuration: its topology, the keyspaces' default consistency levels, and the evictions of regions
-//! that are down for a long time.
+//! Handlers that change the cluster's configuration: its topology, the keyspaces' default consistency levels and indexes, and the evictions
+//! of regions that are down for a long time.
 //!
 //! The *topology* lists the regions, nodes and keyspaces. The *configuration* is the versioned metadata that all nodes agree on, and it
 //! contains the topology. The *core* (the crate `hansa-consistency`) runs the consensus on each version (`docs/internals/membership.md`),
@@ -18,11 +18,13 @@
 //! 4. `topology/eviction.rs`: evicting a region.
 //! 5. `topology/defaults.rs`: setting default levels.
 //! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
+//! 7. `topology/indexes.rs`: changing the definitions of indexes.
 
 mod deciding;
 mod defaults;
 mod eviction;
 mod format1;
+mod indexes;
 mod joining;
 
 use std::collections::BTreeSet;
@@ -39,7 +41,7 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::sync::watch;
 
-use self::deciding::undecided;
+pub(super) use self::deciding::undecided;
 use self::joining::JoiningNodes;
 use super::Edge;
 use crate::access::Principal;
@@ -52,7 +54,7 @@ use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, Topo
 /// The state for tracking and changing the cluster's configuration. It is part of [`Edge`], the state that all request handlers share.
 #[derive(Default)]
 pub(super) struct TopologyState {
-    /// The newest configuration whose topology and default levels this node has applied.
+    /// The newest configuration whose topology, default levels and indexes this node has applied.
     configuration: watch::Sender<Option<Arc<Configuration>>>,
     /// Held while a configuration change is proposed, because the core accepts one proposal at a time.
     change_turn: tokio::sync::Mutex<()>,

@@ -35,8 +35,9 @@ use super::raw::{RawBatch, RawStore, RawView, Visit, guarded};
 use super::{Engine, Options, StoreError};
 
 /// The engine's largest segment size. A tree node stays out of `blobs/` while it is below a quarter of this, 4 MiB. Both kinds of tree
-/// nodes stay below that limit. A leaf splits above 16 items and merges below 4, so it holds at most 20 items, each with a key of 13 KiB
-/// and a chunk of 7 KiB: 400 KiB in total. An inner node splits above 256 keys of at most 13 KiB each: 3.3 MiB in total.
+/// nodes stay below that limit. A leaf splits above 16 items and merges below 4, so it holds at most 20 items, each with a key of 21 KiB
+/// and a chunk of 7 KiB: 560 KiB in total. An inner node splits above 256 keys of less than 15.5 KiB each: 3.9 MiB in total. Only an index
+/// could have longer keys, and a node with this engine does not create such an index (`service/indexes/catalog.rs`).
 const SEGMENT_BYTES: usize = 16 << 20;
 
 /// The maximum size of a chunk, and of a value in a single item, in bytes. With a short key, an item stays below 8 KiB.

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use hansa_consistency::key::prefix_end;
+use hansa_consistency::key::{is_index_entry, prefix_end};
 use hansa_consistency::port::{Damaged, Family};
 
 use super::{StoreError, View};
@@ -143,6 +143,8 @@ pub(crate) fn verify_ranges(
                     counts.records[family as usize] += 1;
                     counts.bytes[family as usize] += (key.len() + value.len()) as u64;
                 }
+                // A damaged index entry does not harm the store. The core derives it again when a query or the scrub finds it.
+                Err(StoreError::Damaged(_)) if family == Family::Data && is_index_entry(key) => {}
                 Err(StoreError::Damaged(damaged)) => failed.note(key, damaged),
                 Err(error) => {
                     ended = Some(Unverified::Refused(error));

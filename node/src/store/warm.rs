@@ -11,6 +11,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use bytes::Bytes;
+use hansa_consistency::key::is_index_entry;
 use hansa_consistency::port::Family;
 use hashbrown::HashTable;
 
@@ -43,9 +44,10 @@ pub(crate) struct Warm {
 }
 
 /// The position of a cached family in a generation. The log is not cached, because `Store::forget` drops its entries without a write, so
-/// the cache would not learn that they are gone.
-fn position(family: Family) -> Option<usize> {
+/// the cache would not learn that they are gone. Index entries are not cached, because they are only scanned.
+fn position(family: Family, key: &[u8]) -> Option<usize> {
     match family {
+        Family::Data if is_index_entry(key) => None,
         Family::Data => Some(0),
         Family::Slot => Some(1),
         Family::Meta | Family::Log | Family::Ledger => None,
@@ -59,7 +61,7 @@ fn length(value: Option<&Bytes>) -> usize {
 impl Warm {
     /// Returns `None` if the record is not cached, and `Some(None)` if it is known to be absent.
     pub(crate) fn get(&mut self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
-        let family = position(family)?;
+        let family = position(family, key)?;
         let hash = self.hasher.hash_one(key);
         let matches = |it: &Cached| it.hash == hash && *it.key == *key;
         if let Some(cached) = self.young[family].find(hash, matches) {
@@ -73,7 +75,7 @@ impl Warm {
 
     /// Records the value that the store now holds under a key.
     pub(crate) fn put(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
-        let Some(family) = position(family) else {
+        let Some(family) = position(family, key) else {
             return;
         };
         let hash = self.hasher.hash_one(key);

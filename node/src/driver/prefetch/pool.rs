@@ -198,7 +198,12 @@ impl Shared {
                 return ControlFlow::Break(());
             };
             let is_last = records.len() >= range.records || bytes >= range.bytes;
-            bytes += value.len();
+            // An index entry has no value, but its key can be long.
+            bytes += if value.is_empty() {
+                key.len()
+            } else {
+                value.len()
+            };
             records.push((Bytes::copy_from_slice(key), value));
             if is_last || self.is_stopping() {
                 end = RangeEnd::Limit;

@@ -4,6 +4,7 @@
 //! | Lost records | If other nodes vote on the shard | If this node is its only voter |
 //! | --- | --- | --- |
 //! | None, or only entries of the conflict log | Nothing | Nothing |
+//! | Index entries | Nothing, because every healing rebuilds the indexes | The same |
 //! | Rows | The shard | The lost rows, with the operator's consent |
 //! | Log entries | The shard | The shard's log, with the operator's consent |
 //! | Votes | The shard | No cure |

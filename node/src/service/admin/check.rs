@@ -29,7 +29,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(2);
 const REUSED_FOR: Duration = Duration::from_secs(1);
 
 /// The error of a peer that this node cannot call.
-const UNREACHABLE: &str = "UNREACHABLE";
+pub(in crate::service) const UNREACHABLE: &str = "UNREACHABLE";
 
 /// The error of a peer whose version does not send reports.
 const NOT_SERVED: &str = "NOT_SERVED";
@@ -72,11 +72,13 @@ impl Edge {
                 memory_limit_bytes: memory::available_bytes(),
             }),
             moving: self.moving(&self.names()),
+            indexes: self.index_progress(),
             ..v1::NodeReport::default()
         }
     }
 
-    async fn peer_reports(&self) -> Vec<v1::NodeReport> {
+    /// The reports of all peers, which are at most [`REUSED_FOR`] old.
+    pub(in crate::service) async fn peer_reports(&self) -> Vec<v1::NodeReport> {
         let mut latest = self.admin.reports.0.lock().await;
         if let Some((at, reports)) = &*latest
             && at.elapsed() < REUSED_FOR
@@ -142,6 +144,8 @@ fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
     let health = Health::of(&answers, LAG_WARNING);
     let membership = Membership::of(answers.iter().filter_map(|(_, it)| it.as_ref().ok()));
     for report in &mut reports {
+        // `Kv.Indexes` reports the progress with names.
+        report.indexes.clear();
         if let Some(status) = &mut report.status {
             report.state = membership.state_of(status).to_owned();
             // Drop these lists, because with them the reply would grow with the square of the cluster's size.

@@ -62,10 +62,11 @@ impl Edge {
         self.topology.configuration.borrow().clone()
     }
 
-    /// Puts a newer configuration into effect on this node, including its default consistency levels. The caller must already have switched
-    /// the node to that configuration's topology.
+    /// Puts a newer configuration into effect on this node, including its default consistency levels and indexes. The caller must already
+    /// have switched the node to that configuration's topology.
     pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
         self.take_decided_levels(&newest).await;
+        self.apply_catalog(&newest);
         self.topology.configuration.send_replace(Some(newest));
     }
 

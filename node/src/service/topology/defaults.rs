@@ -16,6 +16,7 @@ use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
 use crate::service::Edge;
+use crate::service::indexes::Catalog;
 use crate::settings::level_from;
 use crate::wire::Target;
 
@@ -65,8 +66,8 @@ impl Edge {
         Ok(v1::SetDefaultLevelReply { version })
     }
 
-    /// Replaces the default levels with the result of `change`. Even an empty change is proposed, to confirm that this node knew
-    /// the newest levels.
+    /// Replaces the default levels with the result of `change`, and keeps the indexes. Even an empty change is proposed, to confirm that
+    /// this node knew the newest levels.
     async fn change_levels(
         self: &Arc<Edge>,
         change: impl Fn(Chosen) -> Result<Chosen, Failure>,
@@ -75,20 +76,11 @@ impl Edge {
         loop {
             let known = turn.newest();
             self.check_can_configure()?;
-            let decided = match known.as_deref().and_then(levels_in) {
-                Some(decided) => decided?,
-                None => self.levels_of_format_1().await?,
-            };
-            // This node may have read newer levels from the register before it learned of the first configuration.
-            let own = self.blocking(|edge| edge.default_levels().chosen()).await?;
-            let next = change(if own.version > decided.version {
-                own
-            } else {
-                decided
-            })?;
+            let next = change(self.newest_levels(known.as_deref()).await?)?;
+            let catalog = known.as_deref().map(Catalog::of).transpose()?;
+            let encoded = catalog.unwrap_or_default().encode_with(&next);
             let after = known.map_or(0, |it| it.version);
-            turn.propose(after, Change::DefaultLevels(next.to_bytes().into()))
-                .await?;
+            turn.propose(after, Change::DefaultLevels(encoded)).await?;
             match turn.newest().as_deref().and_then(levels_in).transpose()? {
                 Some(now) if now == next => return Ok(next),
                 Some(now) if now.version > next.version => {
@@ -98,6 +90,23 @@ impl Edge {
                 _ => {}
             }
         }
+    }
+
+    /// The default levels on which a change of the configuration `known` must be based.
+    pub(super) async fn newest_levels(
+        self: &Arc<Edge>,
+        known: Option<&Configuration>,
+    ) -> Result<Chosen, Failure> {
+        let decided = match known.and_then(levels_in) {
+            Some(decided) => decided?,
+            None => self.levels_of_format_1().await?,
+        };
+        // This node may have read newer levels from the register before it learned of the first configuration.
+        let own = self.blocking(|edge| edge.default_levels().chosen()).await?;
+        Ok(match own.version > decided.version {
+            true => own,
+            false => decided,
+        })
     }
 
     /// Applies the default levels of a configuration, unless the node knows newer ones.

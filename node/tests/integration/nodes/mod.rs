@@ -7,6 +7,7 @@ mod exchange;
 mod files;
 mod healing;
 mod http_writes;
+mod indexes;
 mod keyspace_numbers;
 mod membership;
 mod repair;

@@ -12,6 +12,7 @@ use hansa_proto::v1::update_request::Change;
 use serde_json::{Value, json};
 
 use self::fixture::{Shop, becomes, reason};
+use super::indexes;
 
 fn grants() -> Value {
     json!([
@@ -100,6 +101,17 @@ async fn a_site_copies_every_type_and_writes_only_what_it_uploads() {
     );
     assert_eq!(
         reason(site.get("down/kept", Level::Strong, &[]).await),
+        "LEVEL_NOT_SUPPORTED"
+    );
+    // A site's own index covers downloaded and uploaded rows.
+    let created = indexes::manage(&site, indexes::create("key")).await;
+    assert!(created.unwrap().changed);
+    becomes(Some(4), async || {
+        indexes::query(&site, Level::Eventual).await.ok()
+    })
+    .await;
+    assert_eq!(
+        reason(indexes::query(&site, Level::Strong).await),
         "LEVEL_NOT_SUPPORTED"
     );
     let bounded = |max_staleness_ms| v1::GetRequest {

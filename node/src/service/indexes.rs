@@ -1,0 +1,235 @@
+//! `Kv.Indexes`: creates, lists, verifies and drops secondary indexes.
+//!
+//! The definitions form the *catalog*, which is stored in the cluster's configuration. Whenever a configuration takes effect, the node
+//! passes its catalog to the core, which maintains the entries. A *part* is a keyspace that stores those keys of a parent keyspace that
+//! have a given prefix. Each part has its own copy of the parent's indexes, under the same names and numbers.
+//!
+//! An edge site is a cluster of its own, so it has its own catalog and does not copy the hub's.
+//!
+//! # Reading order
+//!
+//! 1. `indexes/catalog.rs`: the definitions and their limits.
+//! 2. This file: applying the catalog, and creating and dropping indexes. `topology/indexes.rs` proposes the changes.
+//! 3. `indexes/progress.rs`: listing indexes with each node's progress.
+//! 4. `indexes/verify.rs`: comparing entries with rows on all nodes.
+
+mod catalog;
+mod progress;
+mod verify;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use hansa_consistency::configuration::Configuration;
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::index::{Index, IndexList};
+use hansa_proto::v1;
+use hansa_proto::v1::indexes_request::Action;
+use tokio::time::{Instant, timeout_at};
+
+pub(super) use self::catalog::Catalog;
+use self::catalog::{Definition, check_name, with_parts};
+use self::verify::Cursors;
+use super::Edge;
+use super::topology::undecided;
+use crate::access::Principal;
+use crate::failure::Failure;
+use crate::store::Engine;
+use crate::wire;
+
+/// The part of an [`Edge`] that knows the indexes.
+#[derive(Default)]
+pub(super) struct IndexState {
+    applied: RwLock<Arc<AppliedCatalog>>,
+    cursors: Cursors,
+    /// Set after the warning about unencrypted `order` fields.
+    has_warned: OnceLock<()>,
+}
+
+/// The catalog that is in effect on this node.
+#[derive(Default)]
+struct AppliedCatalog {
+    catalog: Catalog,
+    /// The indexes of each keyspace and part, by name.
+    indexes: BTreeMap<KeyspaceId, BTreeMap<String, Arc<Index>>>,
+}
+
+impl Edge {
+    fn applied_catalog(&self) -> Arc<AppliedCatalog> {
+        // Poisoning is harmless: the value is only ever replaced as a whole.
+        let applied = self.indexes.applied.read();
+        Arc::clone(&applied.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Looks up an index. For a part, returns the part's own copy.
+    pub(crate) fn index(&self, keyspace: KeyspaceId, name: &str) -> Option<Arc<Index>> {
+        let applied = self.applied_catalog();
+        applied.indexes.get(&keyspace)?.get(name).cloned()
+    }
+
+    /// Puts the catalog of a configuration into effect. The node must already use that configuration's topology.
+    pub(super) fn apply_catalog(&self, configuration: &Configuration) {
+        let applied = match self.expand_catalog(configuration) {
+            Ok(applied) => applied,
+            Err(Failure { message, .. }) => {
+                return tracing::error!(message, "keeping the previous indexes");
+            }
+        };
+        let is_exposed = |it: &Definition| it.lacks_unencrypted_consent();
+        if self.safeguards().keys.is_some() && applied.catalog.definitions().any(is_exposed) {
+            self.indexes.has_warned.get_or_init(|| {
+                tracing::warn!(
+                    "this node encrypts its store, but an index stores `order` fields from values unencrypted; if those fields \
+                     are confidential, find the index with `hansa index list` and drop it"
+                );
+            });
+        }
+        let indexes = applied.indexes.values().flat_map(BTreeMap::values);
+        self.driver.set_indexes(IndexList {
+            version: configuration.version,
+            indexes: indexes.map(|it| Index::clone(it)).collect(),
+            // The thread's generator is cryptographically secure.
+            secret: rand::random(),
+        });
+        let current = self.indexes.applied.write();
+        *current.unwrap_or_else(PoisonError::into_inner) = Arc::new(applied);
+    }
+
+    fn expand_catalog(&self, configuration: &Configuration) -> Result<AppliedCatalog, Failure> {
+        let (names, catalog) = (self.names(), Catalog::of(configuration)?);
+        let mut indexes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for definition in catalog.definitions() {
+            let parts = with_parts(&names, definition.keyspace());
+            // A purged keyspace has no regions.
+            for id in parts.filter(|it| !names.holders(*it).is_empty()) {
+                let index = Arc::new(definition.index(id)?);
+                let by_name = indexes.entry(id).or_default();
+                by_name.insert(definition.name.clone(), index);
+            }
+        }
+        Ok(AppliedCatalog { catalog, indexes })
+    }
+
+    /// Serves `Kv.Indexes`. The caller has checked the permissions.
+    pub(crate) async fn indexes(
+        self: &Arc<Edge>,
+        principal: &Principal,
+        request: v1::IndexesRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::IndexesReply, Failure> {
+        self.check_joined()?;
+        let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
+        let deadline = Instant::now() + wire::in_time(wire::budget(deadline_ms, within)?);
+        if request.action.is_some() || !request.name.is_empty() {
+            check_name(&request.name)?;
+        }
+        if !request.page_token.is_empty() && !matches!(request.action, Some(Action::Verify(_))) {
+            let message = "only `verify` has pages; omit the page token";
+            return Err(Failure::invalid("page_token", message));
+        }
+        let changed = match &request.action {
+            None => false,
+            Some(Action::Create(spec)) => {
+                self.create_index(principal, &request, spec, deadline)
+                    .await?
+            }
+            Some(Action::Drop(true)) => {
+                return Ok(v1::IndexesReply {
+                    changed: self.drop_index(principal, &request, deadline).await?,
+                    ..v1::IndexesReply::default()
+                });
+            }
+            Some(Action::Verify(true)) => return self.verify_index(&request, deadline).await,
+            Some(Action::Drop(false) | Action::Verify(false)) => {
+                let message =
+                    "`drop` and `verify` must be true if they are set; to list indexes, omit them";
+                return Err(Failure::invalid("action", message));
+            }
+        };
+        Ok(v1::IndexesReply {
+            indexes: self.list_indexes(&request, deadline).await?,
+            changed,
+            ..v1::IndexesReply::default()
+        })
+    }
+
+    /// Returns whether the index is new.
+    async fn create_index(
+        self: &Arc<Edge>,
+        principal: &Principal,
+        request: &v1::IndexesRequest,
+        spec: &v1::IndexSpec,
+        deadline: Instant,
+    ) -> Result<bool, Failure> {
+        let id = self.parent_keyspace(&request.keyspace)?;
+        let definition = Definition::new(&self.names(), id, &request.name, spec)?;
+        self.check_store_suits(&definition)?;
+        let add = |catalog: &mut Catalog| catalog.add(&self.names(), &definition);
+        let created = within(deadline, self.change_catalog(add));
+        let about = request.name.clone();
+        self.recorded(principal, "create_index", Some(id), about, created)
+            .await
+    }
+
+    /// Returns whether the index existed.
+    async fn drop_index(
+        self: &Arc<Edge>,
+        principal: &Principal,
+        request: &v1::IndexesRequest,
+        deadline: Instant,
+    ) -> Result<bool, Failure> {
+        let id = self.parent_keyspace(&request.keyspace)?;
+        // Remember the number, so that a further attempt does not drop a newer index with the same name.
+        let mut number = None;
+        let remove = move |catalog: &mut Catalog| {
+            number = number.or(catalog.find(id, &request.name).map(|it| it.number));
+            Ok(number.is_some_and(|it| catalog.remove(it)))
+        };
+        let dropped = within(deadline, self.change_catalog(remove));
+        let about = request.name.clone();
+        self.recorded(principal, "drop_index", Some(id), about, dropped)
+            .await
+    }
+
+    /// Looks up a keyspace, and rejects a part.
+    fn parent_keyspace(&self, keyspace: &str) -> Result<KeyspaceId, Failure> {
+        let names = self.names();
+        let id = wire::target(&names, keyspace)?.id;
+        if names.whole_of(id) == id {
+            return Ok(id);
+        }
+        let parent = names.keyspace_name(names.whole_of(id));
+        let message = format!(
+            "keyspace `{keyspace}` is a part of `{parent}` and inherits its indexes; create or drop the index in `{parent}`"
+        );
+        Err(Failure::invalid("keyspace", message))
+    }
+
+    /// Checks a new index against the settings of this node's store, which the other nodes are assumed to share.
+    fn check_store_suits(&self, definition: &Definition) -> Result<(), Failure> {
+        let safeguards = self.safeguards();
+        if safeguards.keys.is_some() && definition.lacks_unencrypted_consent() {
+            let message = "this cluster uses encryption at rest, but an index stores its `order` fields unencrypted; set \
+                           `order_unencrypted` to accept that, or use `match` fields";
+            return Err(Failure::invalid("create.order_unencrypted", message));
+        }
+        if safeguards.engine == Engine::Sled && !definition.suits_sled() {
+            let message = "the entries of this index could be too long for the storage engine sled; use at most three `order` \
+                           fields that are not numbers, and a `map_field` of at most 512 bytes";
+            return Err(Failure::invalid("create.order", message));
+        }
+        Ok(())
+    }
+}
+
+/// Limits the wait for a change of the catalog.
+async fn within(
+    deadline: Instant,
+    change: impl Future<Output = Result<bool, Failure>>,
+) -> Result<bool, Failure> {
+    let why = "the deadline passed before a majority of regions confirmed the change";
+    let outcome = timeout_at(deadline, change).await;
+    outcome.unwrap_or_else(|_| Err(undecided(Reason::DeadlineExceeded, why)))
+}

@@ -1,0 +1,43 @@
+//! Changes the *catalog*, the definitions of all indexes, in the cluster's configuration. A change moves no data, so it does not wait for
+//! rebalancing.
+
+use std::sync::Arc;
+
+use hansa_consistency::configuration::Change;
+
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::indexes::Catalog;
+
+impl Edge {
+    /// Proposes the result of `edit` until it is in effect on this node. `edit` returns whether it has changed the catalog, and so does
+    /// this function. Even an empty change is proposed, to confirm that this node knew the newest catalog.
+    pub(in crate::service) async fn change_catalog(
+        self: &Arc<Edge>,
+        mut edit: impl FnMut(&mut Catalog) -> Result<bool, Failure>,
+    ) -> Result<bool, Failure> {
+        let mut turn = self.lock_for_change().await?;
+        let (mut has_proposed, mut has_changed) = (false, false);
+        loop {
+            let known = turn.newest();
+            let catalog = known.as_deref().map(Catalog::of).transpose()?;
+            let mut catalog = catalog.unwrap_or_default();
+            let is_change = edit(&mut catalog)?;
+            if has_proposed && !is_change {
+                return Ok(has_changed);
+            }
+            self.check_can_configure()?;
+            if is_change && !self.greeting().is_some_and(|it| it.writes_format_4()) {
+                return Err(Failure::change_refused(
+                    "indexes require stored format 4, which the cluster does not write yet; nothing was changed. Upgrade and start \
+                     all nodes, remove any `format_max` setting, and try again",
+                ));
+            }
+            let levels = self.newest_levels(known.as_deref()).await?;
+            let change = Change::DefaultLevels(catalog.encode_with(&levels));
+            turn.propose(known.map_or(0, |it| it.version), change)
+                .await?;
+            (has_proposed, has_changed) = (true, has_changed || is_change);
+        }
+    }
+}
