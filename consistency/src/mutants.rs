@@ -916,65 +916,65 @@ rules! {
     /// A transaction starts while its node still ignores its wall clock, so a backup dates the transaction before it was sent.
     TransactionStartsBeforeClock: Script("a_transaction_waits_until_its_node_knows_the_time");
     /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.
-    StepsChangeDelegate: Simulator;
+    StepsChangeDelegate: Script("the_steps_of_a_transaction_keep_their_delegate");
     /// A strong scan continues after the first report.
-    StrongScanQuorumOne: Simulator;
+    StrongScanQuorumOne: Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan ignores the rows that only other voters have.
-    StrongScanListsOwnRows: Simulator;
+    StrongScanListsOwnRows: Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan returns a local row although a voter has reported another state.
-    StrongScanIgnoresDifference: Simulator;
+    StrongScanIgnoresDifference: Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A voter does not report the rows whose accepted value may be newer than their state.
-    StrongScanIgnoresUnsettled: Simulator;
+    StrongScanIgnoresUnsettled: Script("a_strong_scan_returns_a_write_that_its_quorum_has_only_accepted");
     /// A voter does not report the rows that have intents.
-    StrongScanIgnoresIntents: Simulator;
+    StrongScanIgnoresIntents: Script("a_strong_scan_waits_for_a_locked_row");
     /// A strong scan returns an eventual write without absorbing it.
-    StrongScanReturnsUnchosen: Simulator;
+    StrongScanReturnsUnchosen: Script("a_strong_scan_absorbs_the_eventual_writes_that_it_returns");
     /// The page of a strong scan extends beyond the end of a voter's report.
-    StrongScanPassesReport: Simulator;
+    StrongScanPassesReport: Script("a_strong_page_ends_with_the_shortest_report");
     /// A voter reports on a range before it has found its unsettled rows after a restart.
-    StrongScanTrustsRestartedVoter: Simulator;
+    StrongScanTrustsRestartedVoter: Script("a_restarted_voter_reads_its_slots_for_a_strong_scan");
     /// A strong clear lists its rows at level `session`.
-    StrongClearListsLocally: Simulator;
+    StrongClearListsLocally: Script("a_strong_clear_deletes_the_rows_that_its_replica_lacks");
     /// A write leaves the index entry of the row's previous value.
-    IndexKeepsOldEntry: Simulator;
+    IndexKeepsOldEntry: Script("only_the_winning_value_of_a_row_has_an_entry");
     /// A write that loses to the row's value gets an index entry.
-    IndexesLosingWrite: Simulator;
+    IndexesLosingWrite: Script("only_the_winning_value_of_a_row_has_an_entry");
     /// A row that is copied from another replica does not change its index entries.
-    CopiedRowNotIndexed: Simulator;
+    CopiedRowNotIndexed: Script("copied_rows_get_their_entries");
     /// Tombstone collection leaves the index entries of an expired row.
-    CollectedRowKeepsEntry: Simulator;
+    CollectedRowKeepsEntry: Script("an_expired_row_loses_its_entry_when_it_is_collected");
     /// A row copy deletes a row that its sender has collected, but leaves the row's index entries.
-    ForgottenRowKeepsEntry: Simulator;
+    ForgottenRowKeepsEntry: Script("a_copy_deletes_the_entries_of_collected_rows");
     /// The repair of a damaged row does not search for the index entries of its lost value.
-    DamagedRowKeepsEntry: Simulator;
+    DamagedRowKeepsEntry: Script("a_replica_with_a_damaged_row_answers_no_query");
     /// A shard that leaves a node leaves its index entries.
-    MovedShardKeepsEntries: Simulator;
+    MovedShardKeepsEntries: Script("entries_move_with_their_shard");
     /// A node that discards damaged shards does not rebuild its indexes.
-    DiscardKeepsIndexes: Simulator;
+    DiscardKeepsIndexes: Script("a_node_that_discards_a_shard_rebuilds_its_indexes");
     /// A backfill or a sweep ends after its first page.
-    IndexPassEndsAfterPage: Simulator;
+    IndexPassEndsAfterPage: Script("a_replica_answers_only_after_its_backfill");
     /// A replica answers an index query before its backfill has passed the shard.
-    IncompleteIndexQueried: Simulator;
+    IncompleteIndexQueried: Script("a_replica_answers_only_after_its_backfill");
     /// A replica answers an index query although a damaged row has missed changes.
-    IndexIgnoresDamagedRow: Simulator;
+    IndexIgnoresDamagedRow: Script("a_replica_with_a_damaged_row_answers_no_query");
     /// The merged page of an index query extends beyond the end of one node's page.
-    IndexMergePassesPart: Simulator;
+    IndexMergePassesPart: Script("a_merged_page_ends_with_the_shortest_part");
     /// A node answers an index query for all of its shards instead of the assigned ones.
-    IndexAssignmentIgnored: Simulator;
+    IndexAssignmentIgnored: Script("a_query_reads_each_shard_on_one_node");
     /// A node checks the session token and the staleness bound of an index query in only one shard.
-    IndexWaitsForOneShard: Simulator;
+    IndexWaitsForOneShard: Script("a_query_waits_for_every_shard");
     /// The token of an index query does not cover the write that moved a row out of its range.
-    OverwriteLeavesNoMarker: Simulator;
+    OverwriteLeavesNoMarker: Script("a_row_that_left_a_query_does_not_return");
     /// The token of an index query does not cover the write to which a value in its range has lost.
-    LosingWriteLeavesNoMarker: Simulator;
+    LosingWriteLeavesNoMarker: Script("a_value_that_lost_a_merge_does_not_return_to_a_query");
     /// A removal marker is discarded without raising the floor of its index.
-    FoldedMarkerForgotten: Simulator;
+    FoldedMarkerForgotten: Script("a_row_that_left_a_query_does_not_return");
     /// The floor of an index does not cover the removal markers from before a restart.
-    MarkersLostAtRestart: Simulator;
+    MarkersLostAtRestart: Script("a_row_that_left_a_query_does_not_return");
     /// A row that is copied from another replica does not raise the floor of its index.
-    CopyLeavesIndexFloor: Simulator;
+    CopyLeavesIndexFloor: Script("a_value_that_a_copy_skipped_does_not_return_to_a_query");
     /// A backfill does not raise the floor of its index.
-    BackfillLeavesIndexFloor: Simulator;
+    BackfillLeavesIndexFloor: Script("a_value_from_before_the_index_does_not_return_to_a_query");
     /// A copied row that replaces the local row also lowers its chosen ballot, so an accepted value stays unsettled without recovery.
     CopyLowersChosenBallot: Script("a_copied_row_keeps_the_local_chosen_ballot");
 }

@@ -262,6 +262,31 @@ fn strong_cas_strong_read() {
     ]);
 }
 
+/// Promised: a strong scan or index query returns each row as a strong read would, including rows that its replica lacks. Without a
+/// majority, it is rejected. Permitted: it misses an eventual write that no replica in its quorum has.
+#[test]
+fn every_write_strong_scan() {
+    play(&[
+        ("index by-value registers match=value:string", ""),
+        ("hold append,entries *>*", ""),
+        ("down a-c", ""),
+        ("a put registers/k@1 v level=strong", "written"),
+        ("a put registers/k@2 v level=eventual", "written"),
+        ("b put registers/k@3 v level=session", "written"),
+        ("c rows registers/k level=eventual", "[]"),
+        (
+            "c rows registers/k level=strong",
+            "[1=value v 3=value v] & regions=b,c & absorbed",
+        ),
+        ("c query by-value v level=strong", "[k@1=v k@3=v]"),
+        ("isolate c", ""),
+        (
+            "c rows registers/k level=strong",
+            "QUORUM_UNREACHABLE & applied=no",
+        ),
+    ]);
+}
+
 /// The documentation lists every error reason, and names the test for every pair of write level and read level.
 #[test]
 fn the_documentation_lists_every_error_reason_and_level_pair() {

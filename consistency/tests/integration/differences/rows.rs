@@ -99,9 +99,9 @@ impl Differing {
                     retired: false,
                 };
                 let disk = &mut cluster.machines.get_mut(node).unwrap().disk;
-                disk.alter_row(&row, Some(record.to_record()));
+                disk.alter_data(row.as_bytes().clone(), Some(record.to_record()));
                 if copies.damaged == Some(index) {
-                    disk.damage_row(&row);
+                    disk.damage_data(row.as_bytes().clone());
                 } else if number.is_multiple_of(2) {
                     newest = version.max(newest);
                 } else {

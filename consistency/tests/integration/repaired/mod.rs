@@ -63,7 +63,10 @@ fn cluster(rows: Range<u32>, differing: u32) -> Cluster {
         let newer = u64::from(differs(2));
         for (node, held, at) in [(LEADER, here, 1), (OTHER, there, 1 + newer)] {
             let disk = &mut cluster.machines.get_mut(&node).unwrap().disk;
-            disk.alter_row(&row(number), held.then(|| record(number, at)));
+            disk.alter_data(
+                row(number).as_bytes().clone(),
+                held.then(|| record(number, at)),
+            );
         }
     }
     cluster

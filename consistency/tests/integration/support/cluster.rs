@@ -19,7 +19,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::effect::Note;
 use hansa_consistency::eviction::Eviction;
-use hansa_consistency::key::{ClusterId, NodeId, OpId, RegionId, Row};
+use hansa_consistency::key::{ClusterId, NodeId, OpId, RegionId, Row, is_index_entry};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record;
@@ -28,12 +28,16 @@ use hansa_consistency::replica::{
 };
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{Command, Effect, Event, Refusal, Reply, Request};
+use hansa_consistency::unstable::{
+    BackgroundTask, Command, Effect, Event, Refusal, Reply, Request,
+};
 use hansa_consistency::value::State;
 
 use super::disk::Disk;
+use super::indexes::Definitions;
 use super::post::{Mail, Post};
 use super::processes::Processes;
+use super::words::{self, ClusterSize};
 
 /// Wall clock at the beginning, milliseconds since 1970.
 const WALL_MS: u64 = 1_700_000_000_000;
@@ -49,6 +53,10 @@ pub(crate) struct Machine {
     pub(crate) skew_ms: i64,
     /// Whether syncs are suspended until the script's `sync` command.
     pub(crate) frozen: bool,
+    /// The batch sizes with which the node starts, unless they are the defaults.
+    pub(super) sizes: Option<BatchSizes>,
+    /// The names of the suspended background tasks, each with the step that is due.
+    pub(super) suspended: BTreeMap<String, Option<BackgroundTask>>,
     /// The *store sequence*, a counter that increases as the node writes, as of the newest synced write.
     synced: u64,
     incarnation: u32,
@@ -76,6 +84,8 @@ impl Machine {
             copy: None,
             skew_ms: 0,
             frozen: false,
+            sizes: None,
+            suspended: BTreeMap::new(),
             synced: 0,
             incarnation: 1000 + u32::from(node.0),
             start: 0,
@@ -124,6 +134,7 @@ pub(crate) struct Cluster {
     pub(crate) joined: BTreeMap<NodeId, Arc<Configuration>>,
     pub(crate) post: Post,
     pub(crate) processes: Processes,
+    pub(super) indexes: Definitions,
     pub(crate) now: Duration,
     pub(crate) outcomes: BTreeMap<OpId, Outcome>,
     pub(crate) notes: BTreeMap<Note, u32>,
@@ -221,6 +232,7 @@ impl Cluster {
             topology,
             post: Post::default(),
             processes: Processes::default(),
+            indexes: Definitions::default(),
             now: Duration::from_secs(10),
             outcomes: BTreeMap::new(),
             notes: BTreeMap::new(),
@@ -246,6 +258,13 @@ impl Cluster {
             .map_or(&self.topology, |it| &it.topology)
             .region_of(node)
             .expect("a node of the cluster")
+    }
+
+    /// Parses a set of nodes, and omits those that have not joined the cluster.
+    pub(super) fn joined_nodes(&self, word: &str, size: ClusterSize) -> BTreeSet<NodeId> {
+        let mut nodes = words::nodes(word, size);
+        nodes.retain(|it| self.machines.contains_key(it));
+        nodes
     }
 
     /// The time as a node sees it.
@@ -287,11 +306,17 @@ impl Cluster {
         };
         let replica = Replica::open(config, opened, seed, now, &machine.disk);
         machine.replica = Some(replica.expect("the disk is whole"));
+        if let Some(sizes) = machine.sizes {
+            self.resize(node, sizes);
+        }
         self.feed(node, Event::Started);
         if let Some(joined) = joined {
             self.feed(node, Event::Configuration(joined));
         }
         self.feed(node, Event::Format(self.format));
+        if let Some(indexes) = self.indexes.event(node, None) {
+            self.feed(node, indexes);
+        }
         for peer in self.up_peers(node) {
             self.feed(peer, Event::LinkUp(node));
             self.feed(node, Event::LinkUp(peer));
@@ -332,6 +357,7 @@ impl Cluster {
         machine.wake = None;
         machine.frozen = false;
         machine.waiting.clear();
+        machine.suspended.values_mut().for_each(|due| *due = None);
         machine.disk.lose_pending();
         self.post.forget_own(node);
         self.processes.crash(node);
@@ -481,7 +507,11 @@ impl Cluster {
         }
         self.renew(node);
         for task in tasks {
-            self.feed(node, Event::Task(task));
+            let machine = self.machines.get_mut(&node).expect("a node of the cluster");
+            match machine.suspended.get_mut(task.name()) {
+                Some(due) => *due = Some(task),
+                None => self.feed(node, Event::Task(task)),
+            }
         }
     }
 
@@ -580,6 +610,9 @@ impl Cluster {
 fn late_rows((disk, known): &(Disk, Hlc), region: RegionId) -> Vec<(Row, State)> {
     let mut late = Vec::new();
     let read = disk.scan(Family::Data, &[], None, &mut |key, record| {
+        if is_index_entry(key) {
+            return ControlFlow::Continue(());
+        }
         let row = Row::from_bytes(Bytes::copy_from_slice(key)).expect("a row");
         let record = Record::from_record(&record).expect("a record");
         if record.touched.get(region) > *known {

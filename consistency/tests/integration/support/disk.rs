@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use hansa_consistency::key::{Order, Row, ShardId};
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
@@ -46,18 +46,31 @@ impl Disk {
         }
     }
 
-    /// Silently replaces or removes a stored row.
-    pub(crate) fn alter_row(&mut self, row: &Row, record: Option<Bytes>) {
-        let key = (Family::Data, row.as_bytes().clone());
+    /// Silently replaces or removes a stored row or index entry.
+    pub(crate) fn alter_data(&mut self, key: Bytes, record: Option<Bytes>) {
+        let key = (Family::Data, key);
         match record {
             Some(record) => self.durable.insert(key, record),
             None => self.durable.remove(&key),
         };
     }
 
-    /// Makes the checksum of a row fail.
-    pub(crate) fn damage_row(&mut self, row: &Row) {
-        self.damaged.insert((Family::Data, row.as_bytes().clone()));
+    /// Makes the checksum of a row or an index entry fail.
+    pub(crate) fn damage_data(&mut self, key: Bytes) {
+        self.damaged.insert((Family::Data, key));
+    }
+
+    /// The keys of the damaged rows and index entries.
+    pub(crate) fn damaged_data(&self) -> Vec<Bytes> {
+        let data = self.damaged.iter().filter(|it| it.0 == Family::Data);
+        data.map(|it| it.1.clone()).collect()
+    }
+
+    /// The keys of the durable rows or index entries with a prefix, even if they are damaged.
+    pub(crate) fn data_keys(&self, prefix: &[u8]) -> Vec<Bytes> {
+        let is_wanted = |it: &&Key| it.0 == Family::Data && it.1.starts_with(prefix);
+        let keys = self.durable.keys().filter(is_wanted);
+        keys.map(|it| it.1.clone()).collect()
     }
 
     /// Makes the checksum of a log entry fail.

@@ -8,6 +8,9 @@
 //! | --- | --- |
 //! | `play.rs` | The list of commands, and their implementation |
 //! | `configure.rs` | Commands that change the configuration |
+//! | `indexes.rs` | Commands that define and inspect indexes |
+//! | `ranges.rs` | Scans, index queries and clears |
+//! | `steps.rs` | Commands for batch sizes and background tasks |
 //! | `readers.rs` | The `changes` command |
 //! | `transactions.rs` | Commands for transactions |
 //! | `cluster.rs` | The nodes, and the loop that advances time |
@@ -20,11 +23,14 @@
 pub(crate) mod cluster;
 mod configure;
 mod disk;
+mod indexes;
 mod play;
 pub(crate) mod post;
 mod processes;
+mod ranges;
 mod readers;
 mod render;
+mod steps;
 mod transactions;
 pub(crate) mod words;
 

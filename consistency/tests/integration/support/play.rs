@@ -1,5 +1,6 @@
 //! The text commands with which scripts and tests control the test cluster. The commands that change the cluster's configuration are in
-//! `configure.rs`, and those for transactions are in `transactions.rs`.
+//! `configure.rs`, those for transactions in `transactions.rs`, those for indexes in `indexes.rs`, and those for batch sizes and background
+//! tasks in `steps.rs`.
 //!
 //! ```text
 //! cluster nodes=3                          starts a new cluster with three nodes per region (a1 .. c3); the default is one
@@ -13,10 +14,10 @@
 //! cluster history=60m history_bytes=400    the age limit and size limit of the change history
 //! cluster format=1, upgrade                limits the cluster to that stored format; switches all nodes to the newest format
 //! NODE get|delete KEY                      sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
-//!                                          incr KEY N, add|remove|contains KEY ELEMENT, members KEY
+//!                                          incr KEY N, add|remove|contains KEY ELEMENT
 //!                                          KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
 //!                                          KEYSPACE.SHARD puts the row into that shard, after `found .. shards=N`
-//! NODE rows KEY                            reads all rows of a partition key
+//! NODE rows|members|query|clear ...        see `ranges.rs`
 //! NODE atomic KEY : put KEY VALUE : ...    an atomic write: the partition key, then the changes
 //! NODE alter KEY : if SORT VALUE : put SORT VALUE : ...
 //!                                          changes a bundle (one key's registers); also: absent SORT, delete SORT, version NAME
@@ -72,9 +73,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::conflict::Conflict;
 use hansa_consistency::effect::Note;
-use hansa_consistency::key::{
-    ClusterId, KeyError, NodeId, OpId, Row, ShardId, partition_prefix, prefix_end,
-};
+use hansa_consistency::key::{ClusterId, KeyError, NodeId, OpId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader};
@@ -84,15 +83,16 @@ use hansa_consistency::replica::{Discard, Obstacle, PairProgress, Retention, dig
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::index::IndexPage;
 use hansa_consistency::unstable::transaction::{Call, Item};
-use hansa_consistency::unstable::{Answer, Command, Event, Reply, Request, Scan};
+use hansa_consistency::unstable::{Answer, Command, Event, Reply, Request};
 use hansa_consistency::value::{Seen, State};
 use hansa_consistency::version::{Origin, ShardEpoch};
 
 use super::cluster::{Cluster, Outcome};
 use super::readers::{self, Readers};
 use super::words::{self, ClusterSize, Words};
-use super::{render, transactions};
+use super::{indexes, ranges, render, steps, transactions};
 
 /// A request whose outcome was not shown yet.
 struct Open {
@@ -102,6 +102,23 @@ struct Open {
     label: Option<String>,
     session: Option<String>,
     etag: Option<String>,
+    /// The name under which a page's end is saved. It is empty if the command has no `cursor` option.
+    cursor: String,
+}
+
+impl Open {
+    fn new(words: &Words<'_>, asked_at: Duration, level: Level, deadline: Duration) -> Open {
+        let mut labels = words.from(1).iter().filter_map(|it| it.strip_prefix('&'));
+        Open {
+            asked_at,
+            level,
+            deadline,
+            label: labels.next().map(str::to_owned),
+            session: words.named("session").map(str::to_owned),
+            etag: words.named("etag").map(str::to_owned),
+            cursor: words.named("cursor").unwrap_or_default().to_owned(),
+        }
+    }
 }
 
 /// A cluster, and the state that a script keeps between commands.
@@ -112,6 +129,8 @@ pub(crate) struct Play {
     open: BTreeMap<OpId, Open>,
     sessions: BTreeMap<String, Context>,
     etags: BTreeMap<String, Bytes>,
+    /// The position of each listing's next page, or `None` after its last page.
+    cursors: BTreeMap<String, Option<Bytes>>,
     requests: BTreeMap<String, RequestId>,
     readers: Readers,
     /// The row saved by the `save` command.
@@ -140,6 +159,7 @@ impl Play {
             open: BTreeMap::new(),
             sessions: BTreeMap::new(),
             etags: BTreeMap::new(),
+            cursors: BTreeMap::new(),
             requests: BTreeMap::new(),
             readers: Readers::new(),
             saved: None,
@@ -184,6 +204,16 @@ impl Play {
             }
             "stalled" | "intents" | "slots" | "published" => {
                 transactions::list(&self.cluster, self.size, &words)
+            }
+            "index" | "drop_index" | "announce" => {
+                indexes::change(&mut self.cluster, self.size, &words)
+            }
+            "progress" | "entries" | "damage_index" | "lose_index" | "scrub" => {
+                let node = self.node(words.at(1));
+                indexes::on_node(&mut self.cluster, node, &words)
+            }
+            "sizes" | "suspend" | "step" | "proceed" => {
+                steps::run(&mut self.cluster, self.size, &words)
             }
             "save" => self.save(&words),
             "merge_token" => {
@@ -293,7 +323,7 @@ impl Play {
     // --- requests
 
     fn request(&mut self, words: &Words<'_>) -> Vec<String> {
-        words.allow(&[
+        let options = [
             "level",
             "session",
             "id",
@@ -307,22 +337,24 @@ impl Play {
             "ttl",
             "stale",
             "record_ttl",
-        ]);
+        ];
         let node = self.node(words.at(0));
-        let (label, plain): (Vec<&str>, Vec<&str>) = words
-            .from(1)
-            .iter()
-            .copied()
-            .partition(|word| word.starts_with('&'));
+        let mut plain = words.from(1).to_vec();
+        plain.retain(|word| !word.starts_with('&'));
+        match plain[..] {
+            ["rows" | "members" | "query", ..] => {
+                words.allow(&[&options[..], &ranges::OPTIONS].concat());
+                return self.list(node, words, &plain);
+            }
+            ["clear", key] => {
+                words.allow(&["level", "session", "ack", "within", "limit"]);
+                return vec![self.clear(node, words, key)];
+            }
+            _ => words.allow(&options),
+        }
         if plain.first() == Some(&"transact") {
             let (id, options) = self.transact(node, words, &plain);
-            return self.await_outcome(
-                id,
-                words,
-                label.first().copied(),
-                Level::Strong,
-                options.deadline,
-            );
+            return self.await_outcome(id, words, Level::Strong, options.deadline);
         }
         let command = match plain[..] {
             ["merge"] => Ok(self.merge(words.named("of"))),
@@ -333,14 +365,55 @@ impl Play {
                     .map(|it| self.replacing(it, name)),
             },
         };
-        let command = match command {
-            Ok(command) => command,
-            Err(error) => return vec![format!("refused: {error}")],
-        };
+        match command {
+            Ok(command) => self.send(node, words, command),
+            Err(error) => vec![format!("refused: {error}")],
+        }
+    }
+
+    fn send(&mut self, node: NodeId, words: &Words<'_>, command: Command) -> Vec<String> {
         let request = self.with_options(words, command);
         let (level, deadline) = (request.level, request.deadline);
         let id = self.cluster.ask(node, request);
-        self.await_outcome(id, words, label.first().copied(), level, deadline)
+        self.await_outcome(id, words, level, deadline)
+    }
+
+    /// Reads the pages of a scan or an index query, until the last page or an error.
+    fn list(&mut self, node: NodeId, words: &Words<'_>, plain: &[&str]) -> Vec<String> {
+        self.cursors.remove("");
+        let cursor = words.named("cursor").unwrap_or_default();
+        if self.cursors.get(cursor) == Some(&None) {
+            return vec!["no further page".to_owned()];
+        }
+        let mut shown = Vec::new();
+        for _ in 0..words.number("pages").unwrap_or(1) {
+            let from = self.cursors.get(cursor).cloned().flatten();
+            match ranges::page(&self.cluster, words, plain, from.clone()) {
+                Ok(command) => shown.extend(self.send(node, words, command)),
+                Err(error) => return vec![format!("refused: {error}")],
+            }
+            shown.extend(self.show_outcomes());
+            let next = self.cursors.get(cursor).cloned().flatten();
+            if next.is_none() || next == from {
+                break;
+            }
+        }
+        shown
+    }
+
+    fn clear(&mut self, node: NodeId, words: &Words<'_>, key: &str) -> String {
+        let key = words::row(key, None).expect("a key");
+        let template = self.with_options(words, Command::Get(key.clone()));
+        let mut open = Open::new(words, self.cluster.now, template.level, template.deadline);
+        let id = self.cluster.fresh_op();
+        let result = ranges::clear(&mut self.cluster, node, words, key, template);
+        if let Ok((reply, deleted)) = &result {
+            // Without strong scans, a strong clear reports a lower level.
+            open.level = reply.level;
+            let details = format!(" deleted={deleted}");
+            self.cluster.processes.results.insert(id, details);
+        }
+        self.take_outcome(id, &open, &(self.cluster.now, result.map(|it| it.0)))
     }
 
     /// Starts a transaction. Also returns a request that has its options.
@@ -366,18 +439,10 @@ impl Play {
         &mut self,
         id: OpId,
         words: &Words<'_>,
-        label: Option<&str>,
         level: Level,
         deadline: Duration,
     ) -> Vec<String> {
-        let open = Open {
-            asked_at: self.cluster.now,
-            level,
-            deadline,
-            label: label.map(|label| label[1..].to_owned()),
-            session: words.named("session").map(str::to_owned),
-            etag: words.named("etag").map(str::to_owned),
-        };
+        let open = Open::new(words, self.cluster.now, level, deadline);
         let (waits, end) = (open.label.is_none(), open.deadline + Duration::from_secs(1));
         self.open.insert(id, open);
         if waits {
@@ -414,8 +479,6 @@ impl Play {
             "remove" => Command::RemoveElement(element()?),
             "on" => Command::AddElement(key()?),
             "off" => Command::RemoveElement(key()?),
-            "members" => Command::Scan(members(&key()?)),
-            "rows" => Command::Scan(rows(&key()?)),
             "atomic" => {
                 let changes = plain.split(|word| *word == ":").skip(1);
                 let changes = changes.map(|change| self.command(change, None));
@@ -520,6 +583,11 @@ impl Play {
         let (context, etag) = match result {
             Ok(reply) => {
                 self.last_hlc = self.last_hlc.max(reply.hlc);
+                if let Answer::Page { next, .. } | Answer::IndexPage(IndexPage { next, .. }) =
+                    &reply.answer
+                {
+                    self.cursors.insert(open.cursor.clone(), next.clone());
+                }
                 (&reply.context, etag_of(reply))
             }
             Err(refusal) => (&refusal.context, refusal.etag.clone()),
@@ -699,12 +767,13 @@ impl Play {
         let element = words.from(3).first().map(|word| words::bytes(word));
         let row = words::row(words.at(2), element.as_deref()).expect("a key");
         let machine = self.cluster.machines.get_mut(&node).expect("a node");
+        let key = row.as_bytes().clone();
         match words.at(0) {
-            "lose" => machine.disk.alter_row(&row, None),
-            "damage" => machine.disk.damage_row(&row),
+            "lose" => machine.disk.alter_data(key, None),
+            "damage" => machine.disk.damage_data(key),
             _ => {
                 let before = machine.copied_row(&row);
-                machine.disk.alter_row(&row, before);
+                machine.disk.alter_data(key, before);
             }
         }
     }
@@ -901,28 +970,9 @@ impl Play {
     }
 }
 
-fn rows(key: &Row) -> Scan {
-    let from = partition_prefix(key.as_bytes()).expect("a key");
-    Scan::ascending(
-        key.shard().keyspace,
-        Bytes::copy_from_slice(from),
-        prefix_end(from).expect("a key"),
-        100,
-    )
-}
-
-fn members(key: &Row) -> Scan {
-    Scan::ascending(
-        key.shard().keyspace,
-        key.as_bytes().clone(),
-        key.elements_end(),
-        100,
-    )
-}
-
 fn etag_of(reply: &Reply) -> Bytes {
     match &reply.answer {
         Answer::Read { etag, .. } | Answer::Written { etag, .. } => etag.clone(),
-        Answer::Page { .. } | Answer::Intent(_) => Bytes::new(),
+        Answer::Page { .. } | Answer::IndexPage(_) | Answer::Intent(_) => Bytes::new(),
     }
 }

@@ -11,6 +11,7 @@ use hansa_consistency::record::Record;
 use hansa_consistency::register::Bundle;
 use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::index::{IndexPage, IndexedRow};
 use hansa_consistency::unstable::transaction::{Committed, Failed, Item, Observed};
 use hansa_consistency::unstable::{Answer, Refusal, Reply};
 use hansa_consistency::value::State;
@@ -75,6 +76,19 @@ pub(super) fn row_name(row: &Row) -> String {
         .map_or("record".to_owned(), |it| text(&it.partition))
 }
 
+/// A row's partition key, followed by `@` and its sort key if it has one.
+pub(super) fn key(row: &Row) -> String {
+    match row.parts().filter(|it| !it.sort.is_empty()) {
+        Some(parts) => format!("{}@{}", row_name(row), text(&parts.sort)),
+        None => row_name(row),
+    }
+}
+
+fn page(rows: impl Iterator<Item = String>, next: Option<&Bytes>) -> String {
+    let more = if next.is_some() { " ..." } else { "" };
+    format!("[{}{more}]", rows.collect::<Vec<_>>().join(" "))
+}
+
 fn answer(answer: &Answer) -> String {
     match answer {
         Answer::Read {
@@ -97,9 +111,14 @@ fn answer(answer: &Answer) -> String {
                 }
                 text(&parts.element.unwrap_or(parts.partition))
             };
-            let rows: Vec<String> = rows.iter().map(element).collect();
-            let more = if next.is_some() { " ..." } else { "" };
-            format!("[{}{more}]", rows.join(" "))
+            page(rows.iter().map(element), next.as_ref())
+        }
+        Answer::IndexPage(IndexPage { rows, next, .. }) => {
+            let row = |IndexedRow { row, .. }: &IndexedRow| match &row.found {
+                Found::Value(value) => format!("{}={}", key(&row.row), text(value)),
+                other => panic!("an index returned {other:?}"),
+            };
+            page(rows.iter().map(row), next.as_ref())
         }
     }
 }

@@ -67,6 +67,16 @@ impl<'a> Words<'a> {
         found.map(|(_, value)| *value)
     }
 
+    /// The value of a `name=N` option.
+    pub(crate) fn number(&self, name: &str) -> Option<usize> {
+        self.named(name).map(|it| it.parse().expect("a number"))
+    }
+
+    /// The values of a `name=A,B` option. There are none if the option is absent.
+    pub(crate) fn list(&self, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.named(name).into_iter().flat_map(|it| it.split(','))
+    }
+
     /// Panics on any option that is not in `names`, so that a misspelled option fails the test.
     pub(crate) fn allow(&self, names: &[&str]) {
         for (name, _) in &self.named {
@@ -153,11 +163,9 @@ pub(crate) fn level(word: &str) -> Level {
 /// Parses `KEYSPACE/PARTITION` or `KEYSPACE/PARTITION@SORT` as a row. The row is in shard 0, unless `KEYSPACE.SHARD` names another
 /// shard.
 pub(crate) fn row(word: &str, element: Option<&[u8]>) -> Result<Row, KeyError> {
-    let (keyspace, key) = word.split_once('/').expect("KEYSPACE/KEY");
-    let (keyspace, shard) = keyspace.split_once('.').unwrap_or((keyspace, "0"));
-    let id = KEYSPACES.iter().position(|name| *name == keyspace);
-    assert!(id.is_some() || keyspace == "nowhere", "no keyspace: {word}");
-    let id = KeyspaceId(id.unwrap_or(KEYSPACES.len()) as u16);
+    let (name, key) = word.split_once('/').expect("KEYSPACE/KEY");
+    let (name, shard) = name.split_once('.').unwrap_or((name, "0"));
+    let id = keyspace(name);
     let (partition, sort) = key.split_once('@').unwrap_or((key, ""));
     let row = Row::new(id, 1, &bytes(partition), &bytes(sort), element)?;
     let mut in_shard = row.shard();
@@ -183,6 +191,13 @@ pub(crate) fn field(word: &str, element: &[u8]) -> Bytes {
         element: Bytes::copy_from_slice(element),
     };
     field.encode()
+}
+
+/// Parses the name of a keyspace.
+pub(crate) fn keyspace(word: &str) -> KeyspaceId {
+    let id = KEYSPACES.iter().position(|name| *name == word);
+    assert!(id.is_some() || word == "nowhere", "no keyspace: {word}");
+    KeyspaceId(id.unwrap_or(KEYSPACES.len()) as u16)
 }
 
 /// The name of a keyspace.
