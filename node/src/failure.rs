@@ -30,7 +30,7 @@ use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 pub const DOMAIN: &str = "hansa";
 
 /// The reasons that only a node's request handlers produce. The core's reasons are in [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 24] = [
+pub const EDGE_REASONS: [&str; 26] = [
     "CHANGE_REFUSED",
     "CHANGE_UNDER_WAY",
     "TOO_FAR",
@@ -43,6 +43,8 @@ pub const EDGE_REASONS: [&str; 24] = [
     "CURSOR_TOO_OLD",
     "UNKNOWN_CONSUMER",
     "CONSUMER_EXISTS",
+    "UNKNOWN_INDEX",
+    "INDEX_EXISTS",
     "TOO_FEW",
     "NOT_JSON_OBJECT",
     "REPLY_TOO_LARGE",
@@ -59,6 +61,9 @@ pub const EDGE_REASONS: [&str; 24] = [
 
 /// The largest encoded row that a unary call's status carries. A status travels in trailers, which many gRPC clients limit to 8 KiB.
 const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
+
+/// The most characters of a client's name for an index that an error repeats. No valid name is longer.
+const QUOTED_CHARS_MAX: usize = 64;
 
 /// Information that only some failures have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -200,8 +205,8 @@ impl Failure {
 
     /// The page token is not valid.
     pub fn page_token() -> Failure {
-        let message = "the page token is corrupted or belongs to another scan; restart the scan \
-                       from the first page";
+        let message = "the page token is corrupted or belongs to another scan or query; start \
+                       again from the first page";
         Failure::new(Code::InvalidArgument, "PAGE_TOKEN_INVALID", message).at("page_token")
     }
 
@@ -283,6 +288,26 @@ impl Failure {
                        its settings cannot be changed; choose another name, or delete the \
                        existing consumer";
         Failure::new(Code::AlreadyExists, "CONSUMER_EXISTS", message).at("name")
+    }
+
+    /// The keyspace has no index with this name.
+    pub(crate) fn unknown_index(keyspace: &str, name: &str) -> Failure {
+        // The name comes from a client, and may have any length and control characters.
+        let name: String = name.chars().take(QUOTED_CHARS_MAX).collect();
+        let message = format!(
+            "keyspace `{keyspace}` has no index `{}`; run `hansa index list {keyspace}` to see its indexes",
+            name.escape_debug()
+        );
+        Failure::new(Code::NotFound, "UNKNOWN_INDEX", message)
+    }
+
+    /// The keyspace has an index with this name and another definition.
+    pub(crate) fn index_exists(keyspace: &str, name: &str) -> Failure {
+        let message = format!(
+            "keyspace `{keyspace}` already has an index `{name}` with a different definition, and a definition cannot be changed; \
+             choose another name, or drop the existing index"
+        );
+        Failure::new(Code::AlreadyExists, "INDEX_EXISTS", message).at("name")
     }
 
     /// The intersection of two sets has fewer than `least` elements, the smallest size that may be revealed to the caller.
@@ -609,7 +634,9 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
             (Code::Unavailable, after(200))
         }
         Reason::AwaitingReadmission | Reason::BacklogFull => (Code::Unavailable, after(5000)),
-        Reason::StoreFailed | Reason::ShuttingDown => (Code::Unavailable, after(1000)),
+        Reason::StoreFailed | Reason::ShuttingDown | Reason::IndexBuilding => {
+            (Code::Unavailable, after(1000))
+        }
         Reason::DeadlineExceeded => (Code::DeadlineExceeded, None),
         // Do not use ABORTED here. That code tells a client that it is safe to read and try again, but this write may have been applied.
         Reason::UnknownOutcome => (Code::Unknown, None),

@@ -145,8 +145,8 @@ impl Target {
             None if map => {
                 let message = "this keyspace holds maps, so the request must specify a field \
                                (--field, or `field` in the API); to list the fields, use `hansa \
-                               kv fields` or Scan. A whole map cannot be written, compared or \
-                               read at level strong, because each field is a separate row";
+                               kv fields` or Scan. A whole map cannot be written or compared, \
+                               because each field is a separate row";
                 return refuse("field", message);
             }
             field => field.map(field_from_wire).transpose()?,
@@ -209,6 +209,19 @@ impl Target {
         }
         let row = self.row(key, sort, Some(added), field)?;
         Ok(Command::AddElement(row))
+    }
+
+    /// Validates a *slice*: the shards whose number modulo `slices` is `slice`. Returns both numbers. If `slices` is 0, there is one slice.
+    pub(crate) fn slice(&self, slice: u32, slices: u32) -> Result<(u16, u16), Failure> {
+        let (slices, shards) = (slices.max(1), self.policy.shards);
+        if slice >= slices || slices > u32::from(shards) {
+            let message = format!(
+                "slice {slice} of {slices} is not valid; slices are numbered from 0, and `slices` \
+                 cannot exceed the keyspace's {shards} shards"
+            );
+            return Err(Failure::invalid("slice", message));
+        }
+        Ok((slice as u16, slices as u16))
     }
 
     /// Builds a row key without checking the keyspace's type.
@@ -439,13 +452,6 @@ impl Options {
             deadline: latest.map_or(deadline, |latest| latest.min(deadline)),
             ..self.clone()
         }
-    }
-
-    /// Returns the options for a later part of the same request, whose session must also include the writes that `context` covers.
-    pub(crate) fn having_seen(&self, context: &Context) -> Options {
-        let mut options = self.clone();
-        options.context.join(context);
-        options
     }
 }
 

@@ -91,6 +91,10 @@ fn weight_of(command: &Command) -> usize {
             expected + value.as_ref().map_or(0, Bytes::len)
         }
         Command::Scan(scan) => scan.range.start().len() + scan.range.end().len(),
+        Command::QueryIndex(query) => {
+            let selection = &query.selection;
+            selection.matched.len() + selection.range.start().len() + selection.range.end().len()
+        }
         Command::Replace(_, _, value) => value.as_ref().map_or(0, Bytes::len),
         Command::Merge(_, _, state) => state.size(),
         Command::Alter(_, alteration) => alteration.size(),

@@ -136,6 +136,20 @@ impl Kv for KvService {
         unary!(self, request, Members)
     }
 
+    async fn query_index(
+        &self,
+        request: Request<v1::QueryIndexRequest>,
+    ) -> Result<Response<v1::QueryIndexReply>, Status> {
+        unary!(self, request, QueryIndex)
+    }
+
+    async fn indexes(
+        &self,
+        request: Request<v1::IndexesRequest>,
+    ) -> Result<Response<v1::IndexesReply>, Status> {
+        unary!(self, request, Indexes)
+    }
+
     async fn changes(
         &self,
         request: Request<v1::ChangesRequest>,

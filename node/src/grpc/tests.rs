@@ -9,6 +9,7 @@ mod conflicts;
 mod defaults;
 mod faces;
 mod fields;
+mod indexes;
 mod large;
 mod links;
 mod pipes;
@@ -639,6 +640,7 @@ async fn invalid_requests_are_rejected_at_once_and_change_nothing() {
         refuse(status),
         expect(Code::InvalidArgument, "LEVEL_NOT_SUPPORTED")
     );
+    // Strong scans need stored format 4, which this node's core does not have.
     let scan = v1::ScanRequest {
         keyspace: "profiles".to_owned(),
         options: at(Level::Strong),

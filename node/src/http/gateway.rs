@@ -109,10 +109,10 @@ fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
     (status, headers)
 }
 
-/// The released calls must keep accepting repeated members and `null`. In a transaction, either could silently drop a condition.
+/// The released calls must keep accepting repeated members and `null`. In the other calls, either could silently drop a condition.
 fn strictness(call: &str) -> Strictness {
     match call {
-        "transact" => Strictness::Strict,
+        "transact" | "query_index" | "indexes" => Strictness::Strict,
         _ => Strictness::Lenient,
     }
 }

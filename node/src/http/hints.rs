@@ -34,12 +34,25 @@ pub(super) async fn wrong_method(Path((service, call)): Path<(String, String)>) 
     let body = match (&*service, &*call) {
         ("kv", "put") => format!(r#"{{{row}, "value": "VALUE"}}"#),
         ("kv", "update") => format!(r#"{{{row}, "increment": 1}}"#),
-        ("kv", "scan") => r#"{"keyspace": "KEYSPACE"}"#.to_owned(),
+        ("kv", "query_index") => {
+            r#"{"keyspace": "KEYSPACE", "index": "INDEX", "match": ["VALUE"]}"#.to_owned()
+        }
+        ("kv", "scan" | "indexes") => r#"{"keyspace": "KEYSPACE"}"#.to_owned(),
         ("kv", _) => format!("{{{row}}}"),
         _ => "{}".to_owned(),
     };
     // Users of other key-value stores may put the key where the call's name belongs, so the example shows `get` for any unfamiliar name.
-    let known = ["get", "put", "update", "scan", "delete", "members"].contains(&&*call);
+    let known = [
+        "get",
+        "put",
+        "update",
+        "scan",
+        "delete",
+        "members",
+        "query_index",
+        "indexes",
+    ]
+    .contains(&&*call);
     let call = match service == "kv" && !known {
         true => "get",
         false => &call,

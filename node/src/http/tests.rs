@@ -109,6 +109,8 @@ async fn unary(kv: &mut KvClient<Channel>, body: RequestBody) -> Result<Reply, t
         RequestBody::Scan(it) => Reply::Scan(kv.scan(it).await?.into_inner()),
         RequestBody::BatchGet(it) => Reply::BatchGet(kv.batch_get(it).await?.into_inner()),
         RequestBody::Members(it) => Reply::Members(kv.members(it).await?.into_inner()),
+        RequestBody::QueryIndex(it) => Reply::QueryIndex(kv.query_index(it).await?.into_inner()),
+        RequestBody::Indexes(it) => Reply::Indexes(kv.indexes(it).await?.into_inner()),
         RequestBody::Changes(it) => Reply::Changes(kv.changes(it).await?.into_inner()),
         RequestBody::Pull(it) => Reply::Pull(kv.pull(it).await?.into_inner()),
         RequestBody::Ack(it) => Reply::Ack(kv.ack(it).await?.into_inner()),
@@ -177,7 +179,16 @@ async fn conforms(mut way: Way) {
             call => {
                 let mut request = read();
                 recall(&mut request, &kept);
-                reply = way.call(&messages, call, &request).await;
+                let answered = async {
+                    loop {
+                        let reply = way.call(&messages, call, &request).await;
+                        if reply["reason"] != "INDEX_BUILDING" {
+                            return reply;
+                        }
+                    }
+                };
+                let patience = std::time::Duration::from_secs(60);
+                reply = tokio::time::timeout(patience, answered).await.unwrap();
                 calls += 1;
             }
         }
@@ -188,14 +199,14 @@ async fn conforms(mut way: Way) {
 #[tokio::test]
 async fn conformance_suite_passes_over_http() {
     let node = run(TOPOLOGY).await;
-    node.edge.driver.format(FORMAT_4);
+    node.allow_indexes().await;
     conforms(Way::Http(serve(&node).await)).await;
 }
 
 #[tokio::test]
 async fn conformance_suite_passes_over_grpc() {
     let node = run(TOPOLOGY).await;
-    node.edge.driver.format(FORMAT_4);
+    node.allow_indexes().await;
     conforms(Way::Grpc(Box::new(node.kv().await))).await;
 }
 
@@ -249,6 +260,12 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
             r#"{"items":[{"keyspace":"profiles","key":"a","found":true}]}"#,
             409,
             "CONDITION_FAILED",
+        ),
+        (
+            "/v1/kv/query_index",
+            r#"{"keyspace":"profiles","index":"i","range":{"gte":null}}"#,
+            400,
+            "INVALID",
         ),
         ("/v1/kv/id", "5", 501, "NOT_SERVED"),
         ("/v1/kv/fetch", "{}", 501, "NOT_SERVED"),

@@ -10,7 +10,7 @@
 //! 1. This file: start with `put` and `write`, then `get`.
 //! 2. `kv/defaults.rs`: requests that specify no consistency level.
 //! 3. `kv/wishes.rs`: reads with ranked consistency preferences.
-//! 4. `kv/scan.rs`: paginated scans.
+//! 4. `kv/scan.rs`: paginated scans and index queries.
 //! 5. `kv/bundle.rs`: several registers that are stored as one object.
 //! 6. `kv/overlap.rs`: the size of the intersection of two sets.
 //! 7. `kv/hot.rs`: sampling of the most requested keys.
@@ -40,6 +40,7 @@ use hansa_proto::v1::update_request::Change;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::hot::HotKeys;
+pub(super) use self::scan::index::QueriedIndex;
 use self::wishes::ServedRead;
 use super::Edge;
 use super::request::parts::part_for;

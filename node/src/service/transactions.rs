@@ -31,7 +31,7 @@ use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::unstable::transaction::{
     self, AttemptIds, Call, Committed, KeptClaims, Observed, TRANSACTION_BYTES_MAX, Verdict,
 };
-use hansa_consistency::unstable::{Command, Reason, Refusal};
+use hansa_consistency::unstable::{Command, Reason};
 use hansa_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};

@@ -124,6 +124,8 @@ fn body_to(message: Message) -> Option<Body> {
     Some(match message {
         Message::Heartbeat(heartbeat) => Body::Heartbeat(heartbeat_to(heartbeat)),
         Message::Progress(progress) => Body::Progress(progress_to(progress)),
+        Message::ReadRange(request) => Body::ReadRange(request.to_record()),
+        Message::RangeReport(report) => Body::RangeReport(report.to_record()),
         Message::Forward { id, start, request } => Body::Forward(v1::PeerForward {
             id,
             start,
@@ -377,6 +379,8 @@ fn body_from(body: Body) -> Read<Message> {
     Ok(match body {
         Body::Heartbeat(body) => Message::Heartbeat(heartbeat_from(body)?),
         Body::Progress(body) => Message::Progress(progress_from(body)?),
+        Body::ReadRange(body) => Message::ReadRange(Box::new(stored(&body, "range request")?)),
+        Body::RangeReport(body) => Message::RangeReport(stored(&body, "range report")?),
         Body::Forward(body) => Message::Forward {
             id: body.id,
             start: body.start,

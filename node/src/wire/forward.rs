@@ -124,6 +124,7 @@ fn command_to(command: Command) -> Option<WireCommand> {
             cluster: cluster.0,
             state: state.to_record(),
         }),
+        Command::QueryIndex(query) => WireCommand::IndexQuery(query.to_record()),
         Command::Scan(scan) => {
             let range = &scan.range;
             let forwarded = v1::ForwardedScan {
@@ -180,6 +181,9 @@ fn command_from(command: WireCommand) -> Read<Command> {
         WireCommand::Merge(body) => {
             let state = stored(&body.state, "state")?;
             Command::Merge(row(body.row)?, ClusterId(body.cluster), state)
+        }
+        WireCommand::IndexQuery(query) => {
+            Command::QueryIndex(Box::new(stored(&query, "index query")?))
         }
         WireCommand::Scan(scan) => scan_from(scan, Order::Ascending)?,
         WireCommand::DescendingScan(scan) => scan_from(scan, Order::Descending)?,
@@ -253,6 +257,7 @@ fn answer_to(answer: Answer) -> WireAnswer {
             WireAnswer::Written(v1::ForwardedWritten { etag, total })
         }
         Answer::Intent(answer) => WireAnswer::Intent(answer.to_record()),
+        Answer::IndexPage(page) => WireAnswer::IndexPage(page.to_record()),
         Answer::Page { rows, next } => {
             let row = |row: ScannedRow| v1::ForwardedRow {
                 row: row.row.as_bytes().clone(),
@@ -280,6 +285,7 @@ fn answer_from(answer: WireAnswer) -> Read<Answer> {
         WireAnswer::Intent(answer) => {
             Answer::Intent(stored(&answer, "answer to a transaction step")?)
         }
+        WireAnswer::IndexPage(page) => Answer::IndexPage(stored(&page, "index page")?),
         WireAnswer::Page(page) => {
             let scanned = |scanned: v1::ForwardedRow| {
                 Ok(ScannedRow {

@@ -25,6 +25,10 @@ use hansa_consistency::request::{Applied, Found, ScannedRow};
 use hansa_consistency::roster::{Acceptor, Decree, Roster, Tail};
 use hansa_consistency::sketch::Symbols;
 use hansa_consistency::tombstone::{Collect, Collected, Finding, Step, Tombstone};
+use hansa_consistency::unstable::index::{IndexId, IndexPage, IndexQuery, IndexedRow, Selection};
+use hansa_consistency::unstable::range::{
+    RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+};
 use hansa_consistency::unstable::transaction::{IntentAnswer, IntentStep};
 use hansa_consistency::unstable::{
     Action, Answer, Batch, Combined, Delegate, Delegated, Envelope, Executed, Message, Operation,
@@ -137,6 +141,46 @@ fn request(command: Command) -> Request {
     }
 }
 
+fn index_query() -> IndexQuery {
+    let id = IndexId {
+        keyspace: KeyspaceId(3),
+        number: 70_000,
+    };
+    let selection = Selection {
+        matched: "open".into(),
+        partition: Some("ada".into()),
+        range: KeyRange::new("from".into(), "to".into()),
+    };
+    IndexQuery {
+        shards: vec![shard()],
+        ..IndexQuery::new(id, selection, Order::Descending, 10)
+    }
+}
+
+fn range_messages() -> [Message; 2] {
+    let request = RangeRequest {
+        round: 4,
+        query: RangeQuery::Index(index_query()),
+    };
+    let row = RowReport {
+        row: a_row(),
+        digest: u64::MAX,
+        status: RowStatus::Unsettled,
+    };
+    let report = RangeReport {
+        round: 4,
+        keyspace: KeyspaceId(3),
+        shards: vec![shard()],
+        rows: vec![row],
+        next: Some("next".into()),
+        obstacle: Some(RangeObstacle::Busy),
+    };
+    [
+        Message::ReadRange(Box::new(request)),
+        Message::RangeReport(report),
+    ]
+}
+
 fn commands() -> Vec<Command> {
     let bytes = Bytes::from_static(b"bytes");
     let registers = vec![(bytes.clone(), Some(bytes.clone())), (Bytes::new(), None)];
@@ -154,6 +198,7 @@ fn commands() -> Vec<Command> {
         Command::CompareAndSet(a_row(), Expect::Value(bytes.clone()), Some(bytes.clone())),
         Command::Alter(a_row(), alteration),
         Command::Intent(a_row(), IntentStep::Read),
+        Command::QueryIndex(Box::new(index_query())),
         Command::Increment(a_row(), i64::MIN),
         Command::AddElement(a_row()),
         Command::RemoveElement(a_row()),
@@ -219,6 +264,14 @@ fn results() -> Vec<Result<Reply, Refusal>> {
     });
     let mut answers = answers.to_vec();
     answers.push(Answer::Intent(IntentAnswer::Prepared("e".into())));
+    answers.push(Answer::IndexPage(IndexPage {
+        keyspace: KeyspaceId(3),
+        rows: vec![IndexedRow {
+            position: "position".into(),
+            row: row(Found::Value("value".into())),
+        }],
+        next: Some("next".into()),
+    }));
     answers.push(Answer::Written {
         etag: Bytes::new(),
         total: i64::MAX,
@@ -287,10 +340,12 @@ fn number(message: &Message) -> usize {
         Message::Seal(_) => 36,
         Message::History(_) => 37,
         Message::Progress(_) => 38,
+        Message::ReadRange(_) => 39,
+        Message::RangeReport(_) => 40,
     }
 }
 
-const KINDS: usize = 39;
+const KINDS: usize = 41;
 
 /// A request for the log entries that a shard retains for change streams, decoded from the form in which version 0.2.0 sends it.
 fn history_request() -> Message {
@@ -769,6 +824,7 @@ fn messages() -> Vec<Message> {
     messages.extend(repairs().map(Message::Repair));
     messages.extend(log_messages());
     messages.extend(collect_messages());
+    messages.extend(range_messages());
     messages.extend(votes());
     messages.push(Message::Relayed(Box::new(envelope(Message::StartAsk))));
     let forward = |command| Message::Forward {

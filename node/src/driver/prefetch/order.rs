@@ -62,7 +62,10 @@ impl Work {
                 let Envelope { from, message, .. } = original(envelope);
                 match message {
                     Message::Forward { request, .. } => request.command.row().map(key_lane),
-                    Message::Forwarded { .. } => None,
+                    // The messages of strong scans can read many rows, so log entries and heartbeats must not wait for them.
+                    Message::Forwarded { .. } | Message::ReadRange(_) | Message::RangeReport(_) => {
+                        None
+                    }
                     Message::AskShare { row, .. } => Some(key_lane(row)),
                     Message::Pull { shard, .. } => Some(Lane::Bulk(*from, Some(*shard))),
                     Message::Snapshot(page) => Some(Lane::Bulk(*from, Some(page.shard))),
@@ -86,6 +89,8 @@ impl Work {
                 let Envelope { from, message, .. } = original(envelope);
                 let kind = match message {
                     Message::Forward { request, .. } => kind_of(request),
+                    Message::ReadRange(_) => ReadKind::Ranges,
+                    Message::RangeReport(_) => ReadKind::Strong,
                     _ if self.is_background() => ReadKind::Ranges,
                     _ if message.register_row().is_some() => ReadKind::Strong,
                     _ => ReadKind::Rows,
@@ -134,7 +139,7 @@ fn key_lane(row: &Row) -> Lane {
 
 fn kind_of(request: &Request) -> ReadKind {
     match (&request.command, request.level) {
-        (Command::Scan(_), _) => ReadKind::Ranges,
+        (Command::Scan(_) | Command::QueryIndex(_), _) => ReadKind::Ranges,
         (_, Level::Strong) => ReadKind::Strong,
         _ => ReadKind::Rows,
     }

@@ -37,7 +37,7 @@ async fn default_level_takes_effect_at_once_and_can_be_reset() {
     let chosen = admin.set_default_level(choice("profiles", "strong", Some(0)));
     assert_eq!(chosen.await.unwrap().into_inner().version, 1);
     assert_eq!(reached(&node, "profiles").await, Level::Strong);
-    // Scans do not support level strong, so a scan without a level falls back to level session.
+    // A scan runs at level strong only on request.
     let scan = v1::ScanRequest {
         keyspace: "profiles".to_owned(),
         ..v1::ScanRequest::default()

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use hansa_consistency::changes::Cursor;
-use hansa_consistency::configuration::{FORMAT_3, FORMAT_4};
+use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::{Field, FieldType};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
@@ -472,6 +472,26 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (map(json!({"field": {"set": "tags"}})), r#"["a","b"]"#),
             (map(json!({"field": hidden_set})), DENIED),
         ],
+        ("Kv", "QueryIndex") => {
+            let query = |keyspace: &str, index: &str, values: &[&str]| json!({"keyspace": keyspace, "index": index, "match": values, "page_size": 1});
+            vec![
+                (query("profiles", "town", &["Lyon"]), "Lyon"),
+                (query("profiles", "town", &[]), "Lyon"),
+                (query("profiles", "email", &["guess"]), DENIED),
+                (query("profiles", "email", &[]), DENIED),
+                (query("profiles", "value", &["guess"]), DENIED),
+                (query("people", "town", &["Lyon"]), "Lyon"),
+                (query("people", "town", &[]), "Lyon"),
+                (query("people", "email", &["guess"]), DENIED),
+            ]
+        }
+        ("Kv", "Indexes") => vec![
+            (json!({}), "/email"),
+            (
+                json!({"keyspace": "profiles", "name": "email", "verify": true}),
+                "UNAUTHENTICATED",
+            ),
+        ],
         ("Kv", "Changes") => vec![
             (register(json!({"rows": true})), "Lyon"),
             (register(json!({"key": "text", "rows": true})), withheld),
@@ -548,7 +568,20 @@ async fn no_call_reveals_a_hidden_field() {
         &client.prepare("get", register(json!({}))).await
     ));
 
-    client.node.edge.driver.format(FORMAT_4);
+    client.node.allow_indexes().await;
+    for (keyspace, name, source) in [
+        ("profiles", "town", "/town"),
+        ("profiles", "email", "/email"),
+        ("profiles", "value", "value"),
+        ("people", "town", "value"),
+        ("people", "email", "value"),
+    ] {
+        let mut spec = json!({"match": [{"source": source, "type": "string"}]});
+        if keyspace == "people" {
+            spec["map_field"] = name.into();
+        }
+        client.node.create_index(keyspace, name, spec).await;
+    }
     client.restrict(GRANTS);
     let services = client.pool.services();
     for service in services.filter(|it| it.package_name() == "hansa.v1" && it.name() != "Peer") {

@@ -35,6 +35,9 @@ impl Edge {
         let template = options.request(Command::Delete(key.clone()));
         let mut clear = Clear::new(target.policy.value_type, key, prefix.clone(), template)
             .map_err(|refusal| Failure::from_refusal(self.names().cluster(), refusal))?;
+        if !self.greeting().is_some_and(|it| it.writes_format_4()) {
+            clear = clear.without_strong_scans();
+        }
         let token = &request.page_token;
         if !token.is_empty() && !position_of(token, &prefix).is_some_and(|it| clear.resume_at(it)) {
             return Err(Failure::page_token());

@@ -34,6 +34,13 @@ impl Edge {
         within: TransportTimeout,
     ) -> Result<v1::OverlapReply, Failure> {
         let (names, whole) = (self.names(), self.target(&request.keyspace)?.id);
+        let level = request.options.as_ref().map(v1::RequestOptions::level);
+        if level == Some(v1::Level::Strong) {
+            // The receipt and the duration of a strong read would reveal whether an element was added since the previous read.
+            let message =
+                "an overlap does not support level strong; use level eventual, bounded or session";
+            return Err(Failure::level_not_supported(message));
+        }
         let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
         let deadline = self.after(wire::budget(deadline_ms, within)?);
         let mut least = request.at_least;

@@ -1,32 +1,40 @@
-//! Paginated scans of one partition key, one set, or a whole keyspace, shard by shard.
+//! Paginated reads of one partition key, one set, an index, or a whole keyspace, shard by shard.
 //!
-//! `scan/range.rs` turns a request into a [`Query`], and `scan/token.rs` encodes the position between two pages. This file assembles a
-//! page from one or more *reads*, each of which is one scan of the core. The core only reads rows in order. If a query selects only keys,
-//! a count or partition keys, the result is derived here. It must omit the rows of *erased data subjects*, which are partition keys whose
-//! encryption key was destroyed, and only this layer can tell which rows those are.
+//! This file assembles a page from one or more *reads*, each of which is one request to the core. The core only reads rows in order. If a
+//! query selects only keys, a count or partition keys, the result is derived here. It must omit the rows of *erased data subjects*, which
+//! are partition keys whose encryption key was destroyed, and only this layer can tell which rows those are.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `scan/range.rs` | Turning a request for rows or elements into a [`Query`] |
+//! | `scan/index.rs` | The same for an index query |
+//! | `scan/start.rs` | The position of the first page |
+//! | `scan/token.rs` | The position between two pages |
+//! | `scan/reads.rs` | Sending the reads, concurrently at level `strong` |
 
+pub(super) mod index;
 mod range;
+mod reads;
+mod start;
 mod token;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::key::{FieldType, KeyRange, Order};
+use hansa_consistency::key::{FieldType, KeyRange};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::request::{Level, ScannedRow};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Reply, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
 use prost::Message as _;
 
 use self::range::{Extent, Query, UNBOUNDED};
+use self::reads::{Read, Reads};
 use self::token::Position;
 use super::bundle;
 use crate::failure::Failure;
-use crate::limits::{
-    MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PAGE_SHARDS_MAX, PIPE_REPLY_BYTES,
-};
+use crate::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PIPE_REPLY_BYTES};
 use crate::service::Edge;
 use crate::service::request::projection::{Projection, common_prefix};
 use crate::wire::{self, Options, Target};
@@ -34,9 +42,19 @@ use crate::wire::{self, Options, Target};
 /// The number of rows in the first read of a page that lists partition keys. Later reads adapt to the size of the partitions.
 const FIRST_PROBE_ROWS: usize = 16;
 
-/// The number of additional rows in each read of a scan that hides some fields of maps. Without them, a page that is almost full would
-/// read the hidden rows one at a time.
-const HIDDEN_EXTRA_ROWS: usize = 256;
+/// The number of additional rows in each read of a scan that omits some rows, such as the hidden fields of maps. Without them, a page that
+/// is almost full would read the omitted rows one at a time.
+const OMITTED_EXTRA_ROWS: usize = 256;
+
+/// The request for one page.
+struct PageRequest<'a> {
+    target: Target,
+    query: &'a Query<'a>,
+    /// Present if the scan may pass hidden fields of maps.
+    projection: Option<&'a Projection<'a>>,
+    size: usize,
+    options: &'a Options,
+}
 
 /// A page while it is assembled.
 #[derive(Default)]
@@ -47,9 +65,8 @@ struct Page {
     /// however many registers it has.
     items: usize,
     bytes: usize,
-    reads: usize,
-    /// The combined metadata of the reads' replies, such as the consistency level and the session context.
-    sum: Option<Reply>,
+    /// The start of the next page.
+    next: Option<Position>,
 }
 
 impl Edge {
@@ -94,20 +111,42 @@ impl Edge {
         let mut query = Query::of_scan(target, &request)?;
         query.decrypts = decrypts;
         let options = self.scan_options(target, request.options.clone(), within)?;
-        let mut size = page_rows(request.page_size)?;
+        let (size, token) = (request.page_size, &request.page_token);
+        let page = self.fitting_page(target, &query, projection, size, token, &options);
+        Ok(v1::ScanReply {
+            position_applied: request.start_after.is_some() || request.slices > 0,
+            ..page.await?
+        })
+    }
+
+    /// Reads a page that fits into one message.
+    async fn fitting_page(
+        &self,
+        target: Target,
+        query: &Query<'_>,
+        projection: Option<&Projection<'_>>,
+        page_size: u32,
+        token: &Bytes,
+        options: &Options,
+    ) -> Result<v1::ScanReply, Failure> {
+        let mut request = PageRequest {
+            target,
+            query,
+            projection,
+            size: page_rows(page_size)?,
+            options,
+        };
         loop {
             // Box this large future, so that it does not enlarge the future of every request.
-            let token = &request.page_token;
-            let page = Box::pin(self.page(target, &query, projection, size, token, &options));
-            let (reply, items) = page.await?;
+            let (reply, items) = Box::pin(self.page(&request, token)).await?;
             // If the reply is too large, retry with half as many items, because an oversized reply would end the client's request
             // stream (`Pipe`) and all of its open requests. Only bundles can cause this, because each of their registers repeats the
             // key.
             if reply.encoded_len() + PIPE_REPLY_BYTES <= MESSAGE_BYTES_MAX {
                 return Ok(reply);
             }
-            size = items / 2;
-            if size == 0 {
+            request.size = items / 2;
+            if request.size == 0 {
                 return Err(Failure::bundle_too_large());
             }
         }
@@ -121,9 +160,9 @@ impl Edge {
         let target = self.target(&request.keyspace)?;
         let query = Query::of_members(target, &request)?;
         let options = self.scan_options(target, request.options, within)?;
-        let size = page_rows(request.page_size)?;
-        let page = Box::pin(self.page(target, &query, None, size, &request.page_token, &options));
-        let (page, _) = page.await?;
+        let (size, token) = (request.page_size, &request.page_token);
+        let page = self.fitting_page(target, &query, None, size, token, &options);
+        let page = page.await?;
         let elements: Option<Vec<Bytes>> = page.rows.into_iter().map(|row| row.element).collect();
         Ok(v1::MembersReply {
             header: page.header,
@@ -142,40 +181,68 @@ impl Edge {
         options: Option<v1::RequestOptions>,
         within: Option<Duration>,
     ) -> Result<Options, Failure> {
-        // Scans do not support level strong. If that is the keyspace's default, use session, the strongest supported level.
+        // A scan runs at level strong only on request. Programs for version 0.2.0 expect it to work without a majority of regions.
         let default = match target.default_level {
             Level::Strong => Level::Session,
             level => level,
         };
         let options = wire::options(&self.names(), self.driver.now(), options, default, within)?;
-        if options.level == Level::Strong {
-            let message = "level strong reads one row at a time, so it does not support scans \
-                           or listing a whole set; use level eventual or session, or read the \
-                           rows individually";
-            return Err(Failure::level_not_supported(message));
-        }
         if !options.wishes.is_empty() {
-            let message = "scans and set listings do not support level sla; use level eventual, \
-                           session or bounded";
+            let message = "scans, set listings and index queries do not support level sla; use \
+                           level eventual, bounded, session or strong";
             return Err(Failure::level_not_supported(message));
         }
         Ok(options)
     }
 
-    /// Reads until the page is full or the query has no more rows. Returns the page and the number of its items.
+    /// Reads one page. Also returns the number of its items.
     async fn page(
         &self,
-        target: Target,
-        query: &Query<'_>,
-        projection: Option<&Projection<'_>>,
-        size: usize,
+        request: &PageRequest<'_>,
         token: &Bytes,
-        options: &Options,
     ) -> Result<(v1::ScanReply, usize), Failure> {
-        let mut at = match token.is_empty() {
-            true => Position::start_of(query, 0, query.limit),
+        let PageRequest { query, options, .. } = *request;
+        let start = match token.is_empty() {
+            true => Position::first(query),
             false => Some(Position::from_token(token, query)?),
         };
+        let mut reads = Reads::direct(self, options);
+        if options.level == Level::Strong && !request.has_one_read() {
+            let mut plan = Reads::planning(self, options);
+            self.assemble(request, start.clone(), &mut plan).await?;
+            reads = plan.into_replay().await?;
+        }
+        let page = self.assemble(request, start, &mut reads).await?;
+        let sum = reads.summary()?;
+        let level = wire::reached(sum.level, options.max_staleness);
+        let next = page.next.as_ref();
+        let reply = v1::ScanReply {
+            header: Some(self.header_at(level, &sum)),
+            rows: page.rows,
+            read_permille: next.map_or(1000, |at| query.extent.permille_before(at.index)),
+            next_page_token: next.map_or(Bytes::new(), |at| at.token(query)),
+            range_applied: query.has_range,
+            count: (query.select == RangeSelect::Count).then_some(page.count),
+            position_applied: false,
+        };
+        Ok((reply, page.items))
+    }
+
+    /// Reads until the page is full or the query has no more rows.
+    async fn assemble(
+        &self,
+        request: &PageRequest<'_>,
+        mut at: Option<Position>,
+        reads: &mut Reads<'_>,
+    ) -> Result<Page, Failure> {
+        let PageRequest {
+            target,
+            query,
+            projection,
+            size,
+            options,
+        } = *request;
+        // End the page after half of the time, because a missed deadline would lose all progress.
         let began = self.driver.monotonic();
         let halfway = began + options.deadline.saturating_sub(began) / 2;
         let (mut page, mut probe) = (Page::default(), FIRST_PROBE_ROWS);
@@ -189,21 +256,28 @@ impl Edge {
                 RangeSelect::Unspecified | RangeSelect::Keys => size - page.items,
             };
             let limit = position.remaining.min(wanted as u64) as usize;
-            let (from, most) = match projection {
-                Some(it) => (
-                    it.skip_hidden(position.from, query.order),
-                    (limit + HIDDEN_EXTRA_ROWS).min(SCAN_ROWS_MAX),
-                ),
-                None => (position.from, limit),
+            let most = match projection.is_some() || query.listed.is_some() {
+                true => (limit + OMITTED_EXTRA_ROWS).min(SCAN_ROWS_MAX),
+                false => limit,
+            };
+            let from = match projection {
+                Some(it) => it.skip_hidden(position.from.clone(), query.order),
+                None => position.from.clone(),
             };
             let range = range.remainder(query.order, from);
-            let scan = Scan::new(target.id, &range, query.order, most);
-            let (mut stored, mut next) = self.read_rows(&mut page, scan, options).await?;
-            if let Some(projection) = projection {
-                next = drop_hidden(projection, &mut stored, next, limit, &range, query.order);
-            }
+            let Some(read) = reads.read(query.command(target.id, &range, most)).await? else {
+                at = Some(position);
+                break;
+            };
+            let (stored, mut next) = request.keep_shown(read, limit, &range);
             let (items, bytes) = (stored.len(), stored.iter().map(stored_size).sum::<usize>());
-            let mut rows = self.visible_rows(target, query, stored, options).await?;
+            let mut rows = client_rows(target, query, stored)?;
+            // Decrypting removes the rows of erased data subjects, which must not be listed or counted, and must not use up the limit.
+            let is_encrypted = self.names().keys_of(target.id).is_some();
+            if query.decrypts && is_encrypted && !reads.is_planning() {
+                self.decrypt_rows(target.id, &mut rows, options.deadline)
+                    .await?;
+            }
             if query.select == RangeSelect::PartitionKeys {
                 rows.dedup_by(|row, before| row.key == before.key);
                 // Skip the remaining rows of the last partition key that was found. Then size the next read by the number of keys
@@ -231,108 +305,56 @@ impl Edge {
                 }),
                 None => Position::start_of(query, index + 1, remaining),
             };
-            let ends_early = match query.select {
-                // These queries may need many reads. End the page after half of the time, because a missed deadline would lose all
-                // progress.
-                RangeSelect::Count | RangeSelect::PartitionKeys => {
-                    self.driver.monotonic() >= halfway
-                }
-                // A read may find only hidden fields. Maps have no atomic writes, so a page can combine several reads.
-                RangeSelect::Unspecified | RangeSelect::Keys if projection.is_some() => {
-                    self.driver.monotonic() >= halfway
-                }
-                // A page for one partition key ends after one read, so that it does not combine rows from before and after an atomic
-                // write.
-                RangeSelect::Unspecified | RangeSelect::Keys => {
-                    matches!(query.extent, Extent::Key(_))
-                }
-            };
-            if ends_early
-                || page.reads >= PAGE_SHARDS_MAX
+            if request.has_one_read()
+                || !reads.may_continue(self.driver.monotonic() >= halfway)
                 || page.items >= size
                 || page.bytes >= PAGE_BYTES_MAX
             {
                 break;
             }
         }
-        let sum = page
-            .sum
-            .ok_or_else(|| Failure::internal("internal error: a scan covered no key range"))?;
-        let level = wire::reached(sum.level, options.max_staleness);
-        let reply = v1::ScanReply {
-            header: Some(self.header_at(level, &sum)),
-            rows: page.rows,
-            read_permille: at
-                .as_ref()
-                .map_or(1000, |at| query.extent.permille_before(at.index)),
-            next_page_token: at.map_or(Bytes::new(), |at| at.token(query)),
-            range_applied: query.has_range,
-            count: (query.select == RangeSelect::Count).then_some(page.count),
-        };
-        Ok((reply, page.items))
+        page.next = at;
+        Ok(page)
+    }
+}
+
+impl PageRequest<'_> {
+    /// Whether the page ends after its first read.
+    fn has_one_read(&self) -> bool {
+        // The rows of one partition key must not be combined from before and after an atomic write. Maps have no atomic writes, and a
+        // read may find only their hidden fields.
+        let is_atomic = self.query.select != RangeSelect::Count && self.projection.is_none();
+        match &self.query.extent {
+            Extent::Key(_) => is_atomic,
+            // One read covers all shards, so a strong page needs no plan.
+            Extent::Index(..) if self.options.level == Level::Strong => true,
+            Extent::Index(_, selection) => is_atomic && selection.partition.is_some(),
+            Extent::Keyspace { .. } => false,
+        }
     }
 
-    /// Makes one read for a page. Returns the stored rows, and the position at which the range continues.
-    async fn read_rows(
+    /// Keeps the first `limit` rows of a read that the page shows. Also returns the position at which the range continues, which is not in
+    /// a hidden field.
+    fn keep_shown(
         &self,
-        page: &mut Page,
-        scan: Scan,
-        options: &Options,
-    ) -> Result<(Vec<ScannedRow>, Option<Bytes>), Failure> {
-        // Pass on the session context, so that each read sees at least what the earlier reads saw.
-        let seen = page
-            .sum
-            .as_ref()
-            .map(|sum| options.having_seen(&sum.context));
-        let request = seen
-            .as_ref()
-            .unwrap_or(options)
-            .request(Command::Scan(scan));
-        let mut reply = self.execute(request).await?;
-        let Answer::Page { rows, next } = &mut reply.answer else {
-            return Err(Failure::internal(
-                "internal error: a scan returned an unexpected kind of reply",
-            ));
+        read: Read,
+        limit: usize,
+        range: &KeyRange,
+    ) -> (Vec<ScannedRow>, Option<Bytes>) {
+        let (Read { mut rows, next }, order) = (read, self.query.order);
+        rows.retain(|it| self.query.lists(it) && self.projection.is_none_or(|p| p.shows(&it.row)));
+        // Only a scan can have surplus rows, so the position is a storage key.
+        if let Some(surplus) = rows.get(limit) {
+            let position = order.position_of(surplus.row.as_bytes());
+            rows.truncate(limit);
+            return (rows, Some(position));
+        }
+        let Some(projection) = self.projection else {
+            return (rows, next);
         };
-        let read = (std::mem::take(rows), next.take());
-        page.reads += 1;
-        match &mut page.sum {
-            None => page.sum = Some(reply),
-            Some(sum) => {
-                // The reads are sequential, so their round trips add up.
-                let trips = &mut sum.receipt.wan_round_trips;
-                *trips = trips.saturating_add(reply.receipt.wan_round_trips);
-                sum.join(&reply);
-            }
-        }
-        Ok(read)
-    }
-
-    /// Converts stored rows to the rows that a client sees.
-    async fn visible_rows(
-        &self,
-        target: Target,
-        query: &Query<'_>,
-        stored: Vec<ScannedRow>,
-        options: &Options,
-    ) -> Result<Vec<v1::ScanRow>, Failure> {
-        let is_map = target.policy.value_type == ValueType::Map;
-        let mut rows = Vec::with_capacity(stored.len());
-        for row in stored {
-            if target.is_bundle() {
-                let registers = bundle::rows(&row, &|sort| query.includes_register(sort))?;
-                rows.extend(query.order.arrange(registers.into_iter()));
-            } else {
-                rows.push(scanned(is_map, row)?);
-            }
-        }
-        // Decrypting removes the rows of erased data subjects, which must not be listed or counted, and must not use up the limit.
-        let is_encrypted = self.names().keys_of(target.id).is_some();
-        if query.decrypts && is_encrypted {
-            self.decrypt_rows(target.id, &mut rows, options.deadline)
-                .await?;
-        }
-        Ok(rows)
+        let next = next.map(|it| projection.skip_hidden(it, order));
+        let is_inside = |it: &Bytes| !range.remainder(order, it.clone()).is_empty();
+        (rows, next.filter(is_inside))
     }
 }
 
@@ -366,24 +388,24 @@ impl Page {
     }
 }
 
-/// Keeps the first `limit` visible rows of a read. Returns the position at which the range continues, which is not in a hidden field.
-fn drop_hidden(
-    projection: &Projection<'_>,
-    stored: &mut Vec<ScannedRow>,
-    next: Option<Bytes>,
-    limit: usize,
-    range: &KeyRange,
-    order: Order,
-) -> Option<Bytes> {
-    stored.retain(|it| projection.shows(&it.row));
-    if let Some(surplus) = stored.get(limit) {
-        let position = order.position_of(surplus.row.as_bytes());
-        stored.truncate(limit);
-        return Some(position);
+/// Converts stored rows to the rows that a client sees.
+fn client_rows(
+    target: Target,
+    query: &Query<'_>,
+    stored: Vec<ScannedRow>,
+) -> Result<Vec<v1::ScanRow>, Failure> {
+    let is_map = target.policy.value_type == ValueType::Map;
+    let mut rows = Vec::with_capacity(stored.len());
+    for row in stored {
+        if target.is_bundle() {
+            let registers = bundle::rows(&row, &|sort| query.includes_register(sort))?;
+            let registers = query.order.arrange(registers.into_iter());
+            rows.extend(registers.filter(|it| !query.skips_register(it)));
+        } else {
+            rows.push(scanned(is_map, row)?);
+        }
     }
-    let position = projection.skip_hidden(next?, order);
-    let is_inside = !range.remainder(order, position.clone()).is_empty();
-    is_inside.then_some(position)
+    Ok(rows)
 }
 
 fn stored_size(row: &ScannedRow) -> usize {

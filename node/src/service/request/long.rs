@@ -42,6 +42,7 @@ impl Edge {
             &principal,
             &names,
             call.keyspace,
+            call.index,
             call.level,
             call.options,
             body,

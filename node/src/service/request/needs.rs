@@ -17,21 +17,25 @@ use crate::settings::Names;
 
 /// Calls `each` for every need of a request, and at least once. `level` is the name of the requested level. `wishes` are the request's
 /// ranked consistency preferences. Keys after the first `BATCH_KEYS_MAX` and preferences after the first `WISHES_MAX` are ignored,
-/// because a request with that many is rejected anyway. `consumer_prefix` supplies the keys of a pull or an acknowledgment, which does
-/// not name them.
+/// because a request with that many is rejected anyway. `unnamed_keys` supplies the keys of a pull, an acknowledgment or an index
+/// query, which do not name them.
 pub(super) fn each_need(
     names: &Names,
     id: Option<KeyspaceId>,
     body: &RequestBody,
     level: &str,
     wishes: &[v1::Wish],
-    consumer_prefix: impl FnOnce() -> Vec<u8>,
+    unnamed_keys: impl FnOnce() -> Vec<u8>,
     mut each: impl FnMut(Need<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     if let RequestBody::Transact(request) = body
         && !request.items.is_empty()
     {
         return each_item_need(names, &request.items, each);
+    }
+    // Managing indexes returns no rows, so it has no level, and works in every region.
+    if let RequestBody::Indexes(request) = body {
+        return each(Need::to(verb_of_indexes(request)));
     }
     let needs = |verb, key: &[u8]| {
         // A batch get or an overlap can have keys in different parts (keyspaces for a key prefix), so route each key here. All other
@@ -46,7 +50,7 @@ pub(super) fn each_need(
         let rows = id.map(|id| (part(id), key));
         levels(level, wishes).try_for_each(|level| each(Need { verb, rows, level }))
     };
-    each_verb(body, consumer_prefix, needs)
+    each_verb(body, unnamed_keys, needs)
 }
 
 /// Calls `each` for the needs of a transaction's items, each of which has its own keyspace.
@@ -110,7 +114,7 @@ pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = O
 /// Calls `needs` with each permission that a request requires, and the partition key or key prefix that it applies to.
 fn each_verb<E>(
     body: &RequestBody,
-    consumer_prefix: impl FnOnce() -> Vec<u8>,
+    unnamed_keys: impl FnOnce() -> Vec<u8>,
     mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     match body {
@@ -128,7 +132,10 @@ fn each_verb<E>(
         RequestBody::Scan(it) => needs(Verb::Scan, &it.key),
         RequestBody::Changes(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
         RequestBody::Changes(it) => needs(Verb::Scan, &it.key),
-        RequestBody::Pull(_) | RequestBody::Ack(_) => needs(Verb::Scan, &consumer_prefix()),
+        RequestBody::Pull(_) | RequestBody::Ack(_) | RequestBody::QueryIndex(_) => {
+            needs(Verb::Scan, &unnamed_keys())
+        }
+        RequestBody::Indexes(it) => needs(verb_of_indexes(it), b""),
         RequestBody::Consumers(it) => match &it.action {
             None => needs(Verb::Status, b""),
             // The handler also requires `operate` if the consumer does not exist yet.
@@ -172,6 +179,13 @@ fn each_verb<E>(
             .iter()
             .take(BATCH_KEYS_MAX)
             .try_for_each(|it| needs(Verb::Get, &it.key)),
+    }
+}
+
+fn verb_of_indexes(request: &v1::IndexesRequest) -> Verb {
+    match request.action {
+        None => Verb::Status,
+        Some(_) => Verb::Access,
     }
 }
 

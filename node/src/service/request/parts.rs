@@ -1,7 +1,7 @@
 //! Routes a request for a keyspace to the *part* that stores its key. A part is a separate keyspace for the keys with a
 //! given prefix.
 //!
-//! A scan reads the keyspace and then each of its parts. A page never spans two of them, because they may be served in
+//! A scan or an index query reads the keyspace and then each of its parts. A page never spans two of them, because they may be served in
 //! different regions. The page token identifies the part.
 
 use bytes::Bytes;
@@ -10,7 +10,10 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::kv::QueriedIndex;
 use crate::settings::Names;
+use crate::wire;
 
 /// The first byte of a page token that spans parts. The part's number and the part's own token follow. If the scan has a limit, the
 /// number of remaining rows (u64) is between them. Tokens for a single keyspace begin with 1 or 3.
@@ -23,6 +26,16 @@ pub(crate) struct PartCursor {
     all: usize,
     /// The number of rows that the scan's limit still allows, if it has a limit.
     remaining: Option<u64>,
+    /// Whether the client's request has `start_after`.
+    has_start: bool,
+}
+
+/// The fields of a scan or an index query that routing changes.
+struct Paged<'a> {
+    keyspace: &'a mut String,
+    range: &'a mut Option<v1::Range>,
+    page_token: &'a mut Bytes,
+    start_after: &'a mut Option<v1::StartAfter>,
 }
 
 /// Returns the keyspace or part that stores a key. A request that names a part directly may use only that part's keys.
@@ -65,14 +78,19 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
     homes
 }
 
-/// Replaces the keyspace in a request with the part that stores its key. Batch reads and overlaps route each key themselves.
+/// Replaces the keyspace in a request with the part that stores its key. Batch reads and overlaps route each key themselves, and
+/// index queries use `Edge::route_index_query`.
 pub(super) fn route(names: &Names, body: &mut RequestBody) -> Result<Option<PartCursor>, Failure> {
     let (keyspace, key) = match body {
         RequestBody::Scan(it) if it.key.is_empty() => return route_scan(names, it),
         RequestBody::Changes(it) if it.key.is_empty() => {
             return route_changes(names, it).map(|()| None);
         }
-        RequestBody::BatchGet(_) | RequestBody::Overlap(_) => return Ok(None),
+        RequestBody::BatchGet(_) | RequestBody::Overlap(_) | RequestBody::QueryIndex(_) => {
+            return Ok(None);
+        }
+        // An index belongs to a whole keyspace.
+        RequestBody::Indexes(_) => return Ok(None),
         // These requests need no routing, because a consumer follows only the keyspace or part for which it was created.
         RequestBody::Pull(_) | RequestBody::Ack(_) | RequestBody::Consumers(_) => return Ok(None),
         RequestBody::Transact(request) => {
@@ -134,27 +152,83 @@ pub(in crate::service) fn route_changes(
     Err(Failure::invalid("keyspace", message))
 }
 
-fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCursor>, Failure> {
-    let named = names.keyspace(&scan.keyspace).map(|(id, ..)| id);
-    let Some(whole) = named.filter(|id| names.parts(*id).next().is_some()) else {
-        return Ok(None);
-    };
-    let first = names.part_for(whole, &scan.key_prefix);
+/// The keyspaces that store the keys with a prefix, in the order of a scan. Returns `None` if the named keyspace has no parts.
+fn parts_under(names: &Names, keyspace: &str, key_prefix: &[u8]) -> Option<Vec<KeyspaceId>> {
+    let named = names.keyspace(keyspace).map(|(id, ..)| id);
+    let whole = named.filter(|id| names.parts(*id).next().is_some())?;
+    let first = names.part_for(whole, key_prefix);
     let below = names
         .parts(whole)
-        .filter(|(part, prefix)| *part != first && prefix.starts_with(&scan.key_prefix));
-    let all: Vec<KeyspaceId> = std::iter::once(first)
-        .chain(below.map(|(part, _)| part))
-        .collect();
-    let (at, mut token) = match scan.page_token[..] {
-        [] => (0, Bytes::new()),
-        [TOKEN_VERSION, at, ..] if usize::from(at) < all.len() => (at, scan.page_token.slice(2..)),
+        .filter(|(part, prefix)| *part != first && prefix.starts_with(key_prefix));
+    let all = std::iter::once(first).chain(below.map(|(part, _)| part));
+    Some(all.collect())
+}
+
+fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCursor>, Failure> {
+    let Some(all) = parts_under(names, &scan.keyspace, &scan.key_prefix) else {
+        return Ok(None);
+    };
+    // Check every part now, so that a part with fewer shards does not fail the scan halfway.
+    for part in &all {
+        wire::target(names, names.keyspace_name(*part))?.slice(scan.slice, scan.slices)?;
+    }
+    let paged = Paged {
+        keyspace: &mut scan.keyspace,
+        range: &mut scan.range,
+        page_token: &mut scan.page_token,
+        start_after: &mut scan.start_after,
+    };
+    route_page(names, &all, paged).map(Some)
+}
+
+impl Edge {
+    /// Routes an index query, and returns the index of the part that it reads.
+    pub(super) fn route_index_query(
+        &self,
+        names: &Names,
+        query: &mut v1::QueryIndexRequest,
+    ) -> Result<(QueriedIndex, Option<PartCursor>), Failure> {
+        let (named, mut cursor) = (self.queried_index(names, query)?, None);
+        if let Some(key) = named.partition() {
+            route_key(names, &mut query.keyspace, key).map_err(|it| it.at("match"))?;
+        } else if let Some(all) = parts_under(names, &query.keyspace, named.keys()) {
+            let paged = Paged {
+                keyspace: &mut query.keyspace,
+                range: &mut query.range,
+                page_token: &mut query.page_token,
+                start_after: &mut query.start_after,
+            };
+            cursor = Some(route_page(names, &all, paged)?);
+        }
+        match query.keyspace == names.keyspace_name(named.index.id.keyspace) {
+            true => Ok((named, cursor)),
+            false => Ok((self.queried_index(names, query)?, cursor)),
+        }
+    }
+}
+
+/// Routes a page to one of the keyspaces in `all`.
+fn route_page(names: &Names, all: &[KeyspaceId], paged: Paged<'_>) -> Result<PartCursor, Failure> {
+    let has_start = paged.start_after.is_some();
+    let (at, mut token) = match paged.page_token[..] {
+        [] => {
+            // If no part has the key, the handler rejects it.
+            let key = paged.start_after.as_ref().map(|it| &it.key);
+            let part = key.map(|key| names.part_for(all[0], key));
+            let at = all.iter().position(|it| Some(*it) == part);
+            (at.unwrap_or(0) as u8, Bytes::new())
+        }
+        [TOKEN_VERSION, at, ..] if usize::from(at) < all.len() => {
+            // The part's own token is empty on its first page, where `start_after` would apply again.
+            *paged.start_after = None;
+            (at, paged.page_token.slice(2..))
+        }
         _ => return Err(Failure::page_token()),
     };
     // The limit covers all parts together, so reduce it to the number of remaining rows that the page token records.
     let mut remaining = None;
-    if let Some(range) = scan.range.as_mut().filter(|it| it.limit > 0) {
-        if !scan.page_token.is_empty() {
+    if let Some(range) = paged.range.as_mut().filter(|it| it.limit > 0) {
+        if !paged.page_token.is_empty() {
             let left = token.first_chunk().map(|it| u64::from_be_bytes(*it));
             let left = left.filter(|it| *it > 0).ok_or_else(Failure::page_token)?;
             range.limit = range.limit.min(left);
@@ -164,29 +238,44 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCu
     }
     names
         .keyspace_name(all[usize::from(at)])
-        .clone_into(&mut scan.keyspace);
-    scan.page_token = token;
-    Ok(Some(PartCursor {
+        .clone_into(paged.keyspace);
+    *paged.page_token = token;
+    Ok(PartCursor {
         at,
         all: all.len(),
         remaining,
-    }))
+        has_start,
+    })
 }
 
 impl PartCursor {
     /// Converts a page of one part into a page of the whole scan.
-    pub(super) fn go_on(self, page: &mut v1::ScanReply) {
-        page.read_permille = (u32::from(self.at) * 1000 + page.read_permille) / self.all as u32;
-        let next = usize::from(self.at) + usize::from(page.next_page_token.is_empty());
+    pub(super) fn continue_scan(self, page: &mut v1::ScanReply) {
         let returned = page.count.unwrap_or(page.rows.len() as u64);
+        page.next_page_token = self.next_token(&page.next_page_token, returned);
+        page.position_applied |= self.has_start;
+        page.read_permille = match page.next_page_token.is_empty() {
+            true => 1000,
+            false => (u32::from(self.at) * 1000 + page.read_permille) / self.all as u32,
+        };
+    }
+
+    /// Converts a page of one part into a page of the whole index query.
+    pub(super) fn continue_query(self, page: &mut v1::QueryIndexReply) {
+        let returned = page.count.unwrap_or(page.rows.len() as u64);
+        page.next_page_token = self.next_token(&page.next_page_token, returned);
+    }
+
+    /// The client's token after a page with `returned` rows. `own` is the part's own token.
+    fn next_token(self, own: &[u8], returned: u64) -> Bytes {
+        let next = usize::from(self.at) + usize::from(own.is_empty());
         let remaining = self.remaining.map(|it| it.saturating_sub(returned));
-        if remaining == Some(0) {
-            (page.next_page_token, page.read_permille) = (Bytes::new(), 1000);
-        } else if next < self.all {
-            let mut token = vec![TOKEN_VERSION, next as u8];
-            token.extend(remaining.into_iter().flat_map(u64::to_be_bytes));
-            token.extend_from_slice(&page.next_page_token);
-            page.next_page_token = token.into();
+        if remaining == Some(0) || next >= self.all {
+            return Bytes::new();
         }
+        let mut token = vec![TOKEN_VERSION, next as u8];
+        token.extend(remaining.into_iter().flat_map(u64::to_be_bytes));
+        token.extend_from_slice(own);
+        token.into()
     }
 }

@@ -12,10 +12,12 @@
 //! - A value that cannot be parsed is never returned.
 //! - A page token or a cursor never points into a hidden field of a map, because it would contain the field's name or a set element.
 //!   Positions from a client are moved in the same way, so that forged positions cannot probe for hidden rows.
+//! - An index is queried only by callers that have all of its fields, so its order, counts and page tokens reveal nothing hidden.
 //! - Errors contain no names from a value.
 //!
 //! Keys, sort keys, expiry times and the times of writes are not hidden. The etag of a register is not derived from its value.
 
+mod index;
 mod items;
 pub(in crate::service) mod object;
 
@@ -40,6 +42,7 @@ use crate::access::{Denial, GrantLevel, Principal};
 use crate::failure::Failure;
 use crate::limits::BATCH_KEYS_MAX;
 use crate::service::Edge;
+use crate::service::kv::QueriedIndex;
 use crate::service::streams::consumers::Spec;
 use crate::settings::Names;
 
@@ -70,8 +73,10 @@ use project_content;
 pub(in crate::service) struct Projection<'a> {
     principal: &'a Principal,
     names: &'a Names,
-    /// `None` only for a request that manages consumers, or for a transaction with an unknown keyspace.
+    /// `None` only for a request that manages consumers or indexes, or for a transaction with an unknown keyspace.
     keyspace: Option<KeyspaceId>,
+    /// The index of an index query.
+    index: Option<&'a QueriedIndex>,
     is_map: bool,
     /// Whether the request's keys may be stored in different parts of the keyspace.
     spans_parts: bool,
@@ -133,13 +138,16 @@ impl<'a> Projection<'a> {
         principal: &'a Principal,
         names: &'a Names,
         keyspace: Option<KeyspaceId>,
+        index: Option<&'a QueriedIndex>,
         level: &str,
         options: Option<&'a v1::RequestOptions>,
         body: &RequestBody,
     ) -> Result<Projection<'a>, Failure> {
-        if keyspace.is_none()
-            && !matches!(body, RequestBody::Consumers(_) | RequestBody::Transact(_))
-        {
+        let needs_keyspace = !matches!(
+            body,
+            RequestBody::Consumers(_) | RequestBody::Indexes(_) | RequestBody::Transact(_)
+        );
+        if keyspace.is_none() && needs_keyspace {
             return Err(Failure::unknown_keyspace());
         }
         let listed = options.map_or(&[][..], |it| &it.fields);
@@ -155,6 +163,7 @@ impl<'a> Projection<'a> {
             principal,
             names,
             keyspace,
+            index,
             is_map: policy.is_some_and(|it| it.value_type == ValueType::Map),
             spans_parts: matches!(body, RequestBody::BatchGet(_)),
             levels: levels(level, wishes).collect(),
@@ -312,6 +321,23 @@ impl<'a> Projection<'a> {
         })
     }
 
+    /// Projects the rows of a page, all of whose keys start with `prefix`.
+    fn project_rows(
+        &self,
+        prefix: &[u8],
+        rows: &mut Vec<v1::ScanRow>,
+        header: &mut Option<v1::ReplyHeader>,
+    ) {
+        let mut reported = Reported::of(&self.returned(Verb::Scan, prefix));
+        rows.retain_mut(|row| {
+            let fields = self.returned(Verb::Scan, &row.key);
+            reported.add(&fields);
+            row.withheld = !project_content!(self, scan_row, row, fields);
+            includes(&fields, row.field.as_ref())
+        });
+        reported.write_to(header);
+    }
+
     /// Projects a change. Returns `false` if the change must be omitted.
     fn project_change(&self, change: &mut v1::Change, reported: &mut Reported<'a>) -> bool {
         let fields = self.returned(Verb::Scan, &change.key);
@@ -353,6 +379,7 @@ fn check_option(
             | RequestBody::BatchGet(_)
             | RequestBody::Scan(_)
             | RequestBody::Members(_)
+            | RequestBody::QueryIndex(_)
             | RequestBody::Changes(_)
             | RequestBody::Pull(_)
             | RequestBody::Ack(_)
@@ -429,6 +456,7 @@ impl Edge {
                 }
                 Ok(())
             }
+            RequestBody::QueryIndex(_) => projection.check_index(),
             RequestBody::Transact(it) => projection.check_items(&it.items),
             RequestBody::Changes(it) => match &mut it.from {
                 Some(Start::Cursor(cursor)) => {
@@ -441,6 +469,7 @@ impl Edge {
             | RequestBody::Pull(_)
             | RequestBody::Ack(_)
             | RequestBody::Consumers(_)
+            | RequestBody::Indexes(_)
             | RequestBody::Overlap(_) => Ok(()),
         }
     }
@@ -482,14 +511,11 @@ impl Edge {
             // The scan has already omitted the hidden fields of maps, because they must not affect its count, limit and page token.
             (RequestBody::Scan(scan), Reply::Scan(page)) => {
                 let prefix = common_prefix(&scan.key, &scan.key_prefix);
-                let mut reported = Reported::of(&projection.returned(Verb::Scan, prefix));
-                page.rows.retain_mut(|row| {
-                    let fields = projection.returned(Verb::Scan, &row.key);
-                    reported.add(&fields);
-                    row.withheld = !project_content!(projection, scan_row, row, fields);
-                    includes(&fields, row.field.as_ref())
-                });
-                reported.write_to(&mut page.header);
+                projection.project_rows(prefix, &mut page.rows, &mut page.header);
+            }
+            (RequestBody::QueryIndex(_), Reply::QueryIndex(page)) => {
+                let prefix = projection.index.map_or(&[][..], QueriedIndex::keys);
+                projection.project_rows(prefix, &mut page.rows, &mut page.header);
             }
             (RequestBody::Members(members), Reply::Members(page)) => {
                 let fields = projection.returned(Verb::Scan, &members.key);
@@ -520,6 +546,7 @@ impl Edge {
             | (RequestBody::Atomic(_), Reply::Atomic(_))
             | (RequestBody::Ack(_), Reply::Ack(_))
             | (RequestBody::Consumers(_), Reply::Consumers(_))
+            | (RequestBody::Indexes(_), Reply::Indexes(_))
             | (RequestBody::Overlap(_), Reply::Overlap(_)) => {}
             _ => {
                 return Err(Failure::internal(

@@ -30,6 +30,8 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
         Body::Scan(request) => &mut request.options,
         Body::BatchGet(request) => &mut request.options,
         Body::Members(request) => &mut request.options,
+        Body::QueryIndex(request) => &mut request.options,
+        Body::Indexes(request) => &mut request.options,
         Body::Changes(request) => &mut request.options,
         Body::Pull(request) => &mut request.options,
         Body::Ack(request) => &mut request.options,

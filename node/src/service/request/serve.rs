@@ -28,7 +28,7 @@ use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
 use crate::metrics::WAITS;
 use crate::service::Edge;
-use crate::service::kv::{BatchCapacity, TransportTimeout};
+use crate::service::kv::{BatchCapacity, QueriedIndex, TransportTimeout};
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::service::streams::changes;
 use crate::settings::Names;
@@ -70,6 +70,8 @@ pub(super) struct Call<'a> {
     names: &'a Names,
     /// `None` if the request does not name an existing keyspace.
     pub(super) keyspace: Option<KeyspaceId>,
+    /// The index of a valid index query.
+    pub(super) index: Option<&'a QueriedIndex>,
     /// The name of the requested level.
     pub(super) level: &'static str,
     pub(super) options: Option<&'a v1::RequestOptions>,
@@ -99,7 +101,18 @@ impl Edge {
         let options = repeated::options(&mut body).clone();
         let principal = self.identify(request_context.shown).await;
         let names = self.names();
-        let stretch = parts::route(&names, &mut body);
+        let mut index = None;
+        let stretch = match &mut body {
+            RequestBody::QueryIndex(query) => {
+                let routed = self.route_index_query(&names, query);
+                routed.map(|(queried, cursor)| {
+                    // Box the index, so that it does not enlarge the future of every request.
+                    index = Some(Box::new(queried));
+                    cursor
+                })
+            }
+            other => parts::route(&names, other),
+        };
         let (command, keyspace) = about(&body);
         let id = names.keyspace(keyspace).map(|(id, ..)| id);
         let default = id.map(|id| match &body {
@@ -120,6 +133,7 @@ impl Edge {
             principal: &principal,
             names: &names,
             keyspace: id,
+            index: index.as_deref(),
             level,
             options: options.as_ref(),
             context: &request_context,
@@ -127,9 +141,13 @@ impl Edge {
         let further = further_keyspaces(&names, id, &body);
         let served = async {
             let wishes = options.as_ref().map_or(&[][..], |it| &it.wishes);
-            // The consumer is not known yet, so any keys that the caller may scan are enough. The handler checks the consumer's prefix.
-            let consumer_prefix = || call.scannable(&names).first().unwrap_or_default().to_vec();
-            each_need(&names, id, &body, level, wishes, consumer_prefix, |need| {
+            let unnamed_keys = || match call.index {
+                Some(index) => index.keys().to_vec(),
+                // Any keys that the caller may scan are enough. The handler checks a consumer's prefix, and an index query without
+                // an index fails below.
+                None => call.scannable(&names).first().unwrap_or_default().to_vec(),
+            };
+            each_need(&names, id, &body, level, wishes, unnamed_keys, |need| {
                 self.permit(&principal, need)
             })?;
             principal.spend(self.driver.monotonic())?;
@@ -147,7 +165,8 @@ impl Edge {
                 false => self.dispatch(&call, body, within, None).await?,
             };
             match (&mut reply, stretch) {
-                (Reply::Scan(page), Some(stretch)) => stretch.go_on(page),
+                (Reply::Scan(page), Some(stretch)) => stretch.continue_scan(page),
+                (Reply::QueryIndex(page), Some(stretch)) => stretch.continue_query(page),
                 (Reply::Update(update), _) if hides_total => update.total = None,
                 (Reply::Get(row), _) if known == Some(&row.etag) => row.content = None,
                 _ => {}
@@ -203,6 +222,7 @@ impl Edge {
             call.principal,
             call.names,
             call.keyspace,
+            call.index,
             call.level,
             call.options,
             &body,
@@ -242,6 +262,14 @@ impl Edge {
             RequestBody::Consumers(request) => {
                 let reply = self.consumers(call.principal, request, within);
                 reply.map_ok(Reply::Consumers).boxed()
+            }
+            RequestBody::Indexes(request) => {
+                let reply = self.indexes(call.principal, request, within);
+                reply.map_ok(Reply::Indexes).boxed()
+            }
+            RequestBody::QueryIndex(request) if let Some(index) = call.index => {
+                let page = self.query_index(request, index, projection, within);
+                page.map_ok(Reply::QueryIndex).boxed()
             }
             RequestBody::CompareAndSet(request) => self
                 .compare_and_set_or_read(call.keyspace, request, within)
@@ -325,6 +353,8 @@ impl Edge {
             RequestBody::Pull(_)
             | RequestBody::Ack(_)
             | RequestBody::Consumers(_)
+            | RequestBody::Indexes(_)
+            | RequestBody::QueryIndex(_)
             | RequestBody::Overlap(_)
             | RequestBody::Transact(_) => {
                 return Err(Failure::internal(
@@ -480,11 +510,11 @@ impl Drop for Serving<'_> {
     }
 }
 
-/// Commands that read several rows from the local replicas. They do not support level strong.
-const RANGES: [&str; 3] = ["scan", "members", "overlap"];
+/// Commands that read a range of rows. They run at level session if the keyspace's default level is strong.
+const RANGES: [&str; 4] = ["scan", "members", "query_index", "overlap"];
 
 /// Commands that ignore a keyspace's default level.
-const STREAMS: [&str; 4] = ["changes", "pull", "ack", "consumers"];
+const WITHOUT_DEFAULT: [&str; 5] = ["changes", "pull", "ack", "consumers", "indexes"];
 
 /// The name of the requested level. The metrics use it for a failed request, and use the achieved level otherwise.
 fn level_name(
@@ -495,7 +525,7 @@ fn level_name(
     let requested = options.map_or(Ok(v1::Level::Unspecified), |o| v1::Level::try_from(o.level));
     match requested {
         Ok(v1::Level::Unspecified) if matches!(command, "compare_and_set" | "transact") => "strong",
-        Ok(v1::Level::Unspecified) if STREAMS.contains(&command) => "eventual",
+        Ok(v1::Level::Unspecified) if WITHOUT_DEFAULT.contains(&command) => "eventual",
         Ok(v1::Level::Unspecified)
             if default == Some(Level::Strong) && RANGES.contains(&command) =>
         {
@@ -533,6 +563,8 @@ fn about(body: &RequestBody) -> (&'static str, &str) {
         RequestBody::Scan(r) => ("scan", &r.keyspace),
         RequestBody::BatchGet(r) => ("batch_get", &r.keyspace),
         RequestBody::Members(r) => ("members", &r.keyspace),
+        RequestBody::QueryIndex(r) => ("query_index", &r.keyspace),
+        RequestBody::Indexes(r) => ("indexes", &r.keyspace),
         RequestBody::Changes(r) => ("changes", &r.keyspace),
         RequestBody::Pull(r) => ("pull", &r.keyspace),
         RequestBody::Ack(r) => ("ack", &r.keyspace),
@@ -576,11 +608,12 @@ fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
         Reply::Scan(it) => it.header.as_ref(),
         Reply::BatchGet(it) => it.header.as_ref(),
         Reply::Members(it) => it.header.as_ref(),
+        Reply::QueryIndex(it) => it.header.as_ref(),
         Reply::Changes(it) => it.header.as_ref(),
         Reply::Pull(it) => it.header.as_ref(),
         Reply::Ack(it) => it.header.as_ref(),
         Reply::Consumers(it) => it.header.as_ref(),
         Reply::Overlap(it) => it.header.as_ref(),
-        Reply::Hello(_) | Reply::Error(_) => None,
+        Reply::Indexes(_) | Reply::Hello(_) | Reply::Error(_) => None,
     }
 }

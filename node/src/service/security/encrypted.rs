@@ -66,6 +66,8 @@ fn values(body: &mut RequestBody) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)>
         | RequestBody::Transact(_)
         | RequestBody::Update(_)
         | RequestBody::Scan(_)
+        | RequestBody::QueryIndex(_)
+        | RequestBody::Indexes(_)
         | RequestBody::BatchGet(_)
         | RequestBody::Changes(_)
         | RequestBody::Pull(_)

@@ -201,8 +201,8 @@ impl Edge {
                  because its saved position would store keys outside the allowed regions",
             ),
             true if spec.level == v1::Level::Strong as i32 => Some(
-                "level strong reads one row at a time, so a strong consumer cannot start with \
-                 the existing rows",
+                "a strong consumer cannot start with the existing rows, because its stream reads \
+                 one row at a time",
             ),
             _ => None,
         };

@@ -15,6 +15,7 @@ mod repeated;
 mod restart;
 mod single_node;
 mod sites;
+mod strong_scans;
 mod supervisor;
 mod support;
 mod three_nodes;

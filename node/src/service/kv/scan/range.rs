@@ -7,8 +7,10 @@ use hansa_consistency::key::{
     Bounds, KeyRange, KeyspaceId, Order, ShardId, key_prefix, prefix_end,
 };
 use hansa_consistency::limits::KEY_BYTES_MAX;
-use hansa_consistency::request::usage;
+use hansa_consistency::request::{Found, ScannedRow, usage};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::index::{Index, IndexId, IndexQuery, Selection};
+use hansa_consistency::unstable::{Command, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
 use hansa_proto::v1::range::{Lower, Upper};
@@ -21,17 +23,21 @@ pub(super) const UNLIMITED: u64 = u64::MAX;
 
 pub(super) const UNBOUNDED: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
 
-/// The ranges of storage keys that a scan reads one after the other, each within one shard.
+/// The ranges that a query reads one after the other. A scan's ranges have storage keys, and each is within one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Extent {
     /// Rows of one partition key.
     Key(KeyRange),
-    /// One range for each shard of a keyspace, which covers the partition keys that start with `prefix`.
+    /// One range for each shard whose number modulo `slices` is `slice`. It covers the partition keys that start with `prefix`.
     Keyspace {
         id: KeyspaceId,
         shards: u16,
         prefix: Bytes,
+        slice: u16,
+        slices: u16,
     },
+    /// One range of positions in an index.
+    Index(IndexId, Selection),
 }
 
 impl Extent {
@@ -39,7 +45,15 @@ impl Extent {
     pub(super) fn range(&self, index: u16) -> Option<KeyRange> {
         match self {
             Extent::Key(range) => (index == 0).then(|| range.clone()),
-            Extent::Keyspace { id, shards, prefix } => {
+            Extent::Index(_, selection) => (index == 0).then(|| selection.range.clone()),
+            Extent::Keyspace {
+                id,
+                shards,
+                prefix,
+                slice,
+                slices,
+            } => {
+                let index = index.checked_mul(*slices)?.checked_add(*slice)?;
                 let shard = ShardId {
                     keyspace: *id,
                     index,
@@ -57,8 +71,13 @@ impl Extent {
     /// The fraction of the ranges that precede the one with this index, in thousandths.
     pub(super) fn permille_before(&self, index: u16) -> u32 {
         match self {
-            Extent::Key(_) => 0,
-            Extent::Keyspace { shards, .. } => u32::from(index) * 1000 / u32::from(*shards).max(1),
+            Extent::Key(_) | Extent::Index(..) => 0,
+            Extent::Keyspace {
+                shards,
+                slice,
+                slices,
+                ..
+            } => u32::from(index) * 1000 / u32::from((shards - slice).div_ceil(*slices)),
         }
     }
 }
@@ -75,6 +94,12 @@ pub(super) struct Query<'a> {
     pub(super) has_range: bool,
     /// Whether encrypted values are decrypted, which also removes the rows whose encryption key was destroyed by an erasure.
     pub(super) decrypts: bool,
+    /// For a scan that lists an index: that index.
+    pub(super) listed: Option<&'a Index>,
+    /// The index of the range and the position at which the first page starts, if the request has `start_after`.
+    pub(super) start: Option<(u16, Bytes)>,
+    /// The register after which the first page starts, in a keyspace of bundles.
+    pub(super) after_register: Option<&'a v1::StartAfter>,
     /// Together with `sort_bounds`, selects the requested registers of a *bundle*, which stores all registers of a partition key in one
     /// row. A range of storage keys cannot select within that row.
     sort_prefix: &'a [u8],
@@ -92,14 +117,19 @@ impl<'a> Query<'a> {
             true => (Bound::Included(sort), Bound::Included(sort)),
             false => bounds,
         };
-        Ok(Query {
+        let mut query = Query {
             sort_prefix: sort,
             sort_bounds,
             ..Query::new(
                 scan_extent(target, request, bounds)?,
                 request.range.as_ref(),
             )?
-        })
+        };
+        let after = request.start_after.as_ref();
+        if let Some(after) = after.filter(|_| request.page_token.is_empty()) {
+            query.start_scan_after(target, &request.key, &request.key_prefix, after)?;
+        }
+        Ok(query)
     }
 
     pub(super) fn of_members(
@@ -144,6 +174,9 @@ impl<'a> Query<'a> {
             limit: limit.unwrap_or(UNLIMITED),
             has_range: range.is_some(),
             decrypts: true,
+            listed: None,
+            start: None,
+            after_register: None,
             sort_prefix: b"",
             sort_bounds: UNBOUNDED,
         })
@@ -152,6 +185,32 @@ impl<'a> Query<'a> {
     /// Whether the query includes a register of a bundle.
     pub(super) fn includes_register(&self, sort: &[u8]) -> bool {
         sort.starts_with(self.sort_prefix) && RangeBounds::<[u8]>::contains(&self.sort_bounds, sort)
+    }
+
+    /// Whether a register of a bundle is not after `start_after`.
+    pub(super) fn skips_register(&self, register: &v1::ScanRow) -> bool {
+        self.after_register.is_some_and(|after| {
+            after.key == register.key && !self.order.precedes(&after.sort, &register.sort)
+        })
+    }
+
+    /// Whether a row is in the listed index. It is true for all rows of other queries.
+    pub(super) fn lists(&self, row: &ScannedRow) -> bool {
+        self.listed.is_none_or(
+            |index| matches!(&row.found, Found::Value(it) if index.key_of(&row.row, it).is_some()),
+        )
+    }
+
+    /// The command that reads at most `limit` rows from the rest of a range.
+    pub(super) fn command(&self, keyspace: KeyspaceId, rest: &KeyRange, limit: usize) -> Command {
+        let Extent::Index(id, selection) = &self.extent else {
+            return Command::Scan(Scan::new(keyspace, rest, self.order, limit));
+        };
+        let selection = Selection {
+            range: rest.clone(),
+            ..selection.clone()
+        };
+        Command::QueryIndex(Box::new(IndexQuery::new(*id, selection, self.order, limit)))
     }
 
     /// A hash that ties page tokens to this query. For scans without a `Range`, the hash must stay the same across releases, so that
@@ -165,11 +224,23 @@ impl<'a> Query<'a> {
         let is_keyspace = u8::from(matches!(self.extent, Extent::Keyspace { .. }));
         let descends = u8::from(self.order.is_descending());
         name.put_u8(is_keyspace | (descends << 1) | ((self.select as u8) << 2));
+        match &self.extent {
+            Extent::Keyspace { slices, .. } if *slices > 1 => name.put_u16(*slices),
+            Extent::Index(id, selection) => {
+                name.put_u16(id.keyspace.0);
+                name.put_u32(id.number);
+                name.put_slice(&selection.matched);
+            }
+            _ => {}
+        }
+        if let Some(index) = self.listed {
+            name.put_u32(index.id.number);
+        }
         xxhash_rust::xxh3::xxh3_64(&name)
     }
 }
 
-fn bounds(range: Option<&v1::Range>) -> Result<Bounds<'_>, Failure> {
+pub(super) fn bounds(range: Option<&v1::Range>) -> Result<Bounds<'_>, Failure> {
     let lower = match range.and_then(|it| it.lower.as_ref()) {
         None => Bound::Unbounded,
         Some(Lower::Gte(bound)) => Bound::Included(checked("range.gte", bound)?),
@@ -217,6 +288,11 @@ fn scan_extent(
             .any_row(&request.key_prefix, b"", None)
             .map_err(|it| it.at("key_prefix"))?;
     }
+    if !key.is_empty() && (request.slice > 0 || request.slices > 1) {
+        let message = "slices divide a keyspace by its shards, but a partition key is in one shard; omit `key` or the slices";
+        return Err(Failure::invalid("slices", message));
+    }
+    let (slice, slices) = target.slice(request.slice, request.slices)?;
     let value_type = target.policy.value_type;
     let is_collection = matches!(value_type, ValueType::Map | ValueType::Set);
     if request.whole_sort && !is_collection && bounds != UNBOUNDED {
@@ -241,6 +317,8 @@ fn scan_extent(
             id: target.id,
             shards: target.policy.shards,
             prefix: request.key_prefix.clone(),
+            slice,
+            slices,
         });
     }
     let row = target.any_row(key, sort, None)?;

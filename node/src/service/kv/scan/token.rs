@@ -1,17 +1,19 @@
-//! The position of a scan, and its encoding as a page token:
+//! The position of a scan or an index query, and its encoding as a page token:
 //!
 //! ```text
 //! without a limit:  01 | range index u16 | storage key | check u32
 //! with a limit:     03 | range index u16 | remaining rows u64 | storage key | check u32
 //! ```
 //!
+//! The token of an index query has a position in the index instead of a storage key.
+//!
 //! Tokens that start with `02` belong to scans of a keyspace that stores some key prefixes in separate keyspaces (`request/parts.rs`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::range::{Query, UNLIMITED};
+use super::range::{Extent, Query, UNLIMITED};
 use crate::failure::Failure;
-use crate::limits::PAGE_TOKEN_BYTES_MAX;
+use crate::limits::{INDEX_TOKEN_BYTES_MAX, PAGE_TOKEN_BYTES_MAX};
 
 const UNLIMITED_VERSION: u8 = 1;
 const LIMITED_VERSION: u8 = 3;
@@ -28,6 +30,18 @@ pub(super) struct Position {
 }
 
 impl Position {
+    /// The start of the first page.
+    pub(super) fn first(query: &Query<'_>) -> Option<Position> {
+        match query.start.clone() {
+            Some((index, from)) => Some(Position {
+                index,
+                from,
+                remaining: query.limit,
+            }),
+            None => Position::start_of(query, 0, query.limit),
+        }
+    }
+
     /// The position before the first row of a range, or `None` after the last range.
     pub(super) fn start_of(query: &Query<'_>, index: u16, remaining: u64) -> Option<Position> {
         let range = query.extent.range(index)?;
@@ -62,8 +76,12 @@ impl Position {
 
     /// Decodes a token. The position must be inside the query's key ranges, because access rules were checked only for those ranges.
     pub(super) fn from_token(token: &Bytes, query: &Query<'_>) -> Result<Position, Failure> {
+        let bytes_max = match query.extent {
+            Extent::Index(..) => INDEX_TOKEN_BYTES_MAX,
+            Extent::Key(_) | Extent::Keyspace { .. } => PAGE_TOKEN_BYTES_MAX,
+        };
         let parse = || {
-            if token.len() > PAGE_TOKEN_BYTES_MAX {
+            if token.len() > bytes_max {
                 return None;
             }
             let (body, check) = token.split_last_chunk::<4>()?;
@@ -103,13 +121,14 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::service::kv::scan::range::Extent;
 
     fn keyspace(shards: u16) -> Extent {
         Extent::Keyspace {
             id: KeyspaceId(2),
             prefix: Bytes::new(),
             shards,
+            slice: 0,
+            slices: 1,
         }
     }
 

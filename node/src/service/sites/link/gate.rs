@@ -29,8 +29,12 @@ fn has_prefix(row: &Row, prefix: &[u8]) -> bool {
     row.as_bytes().starts_with(&key_prefix(row.shard(), prefix))
 }
 
-/// Whether a command reads or writes any row under a prefix.
+/// Whether a command may read or write any row under a prefix.
 fn touches(command: &Command, prefix: &[u8]) -> bool {
+    if let Command::QueryIndex(query) = command {
+        let partition = query.selection.partition.as_ref();
+        return partition.is_none_or(|key| key.starts_with(prefix));
+    }
     let Command::Scan(scan) = command else {
         return command.row().is_some_and(|it| has_prefix(it, prefix));
     };

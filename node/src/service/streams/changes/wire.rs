@@ -263,8 +263,8 @@ fn level(
         Ok(v1::Level::Strong)
             if request.from == Some(From::Rows(true)) && request.key.is_empty() =>
         {
-            "level strong reads one row at a time, so it cannot start with the existing rows of \
-             a range; specify a key, or start from now"
+            "a change stream at level strong cannot start with the existing rows of a range; \
+             specify a key, or start from now"
         }
         Ok(v1::Level::Strong) => return Ok(ChangeLevel::Strong),
         _ => "change streams support only the levels eventual, stable and strong",
@@ -275,14 +275,7 @@ fn level(
 /// The rows that a request follows.
 fn filter(target: Target, request: &v1::ChangesRequest) -> Result<Filter, Failure> {
     let (keyspace, count) = (target.id, target.policy.shards);
-    let (slice, slices) = (request.slice, request.slices.max(1));
-    if slice >= slices || slices > u32::from(count) {
-        let message = format!(
-            "slice {slice} of {slices} is not valid; slices are numbered from 0, and `slices` \
-             cannot exceed the keyspace's {count} shards"
-        );
-        return Err(Failure::invalid("slice", message));
-    }
+    let (slice, slices) = target.slice(request.slice, request.slices)?;
     let first = ShardId { keyspace, index: 0 };
     let (shards, prefix): (Vec<u16>, Bytes) = match (&request.key[..], &request.key_prefix[..]) {
         ([], _) if !request.sort_prefix.is_empty() => {
@@ -320,9 +313,7 @@ fn filter(target: Target, request: &v1::ChangesRequest) -> Result<Filter, Failur
             ));
         }
     };
-    let of_slice = shards
-        .into_iter()
-        .filter(|it| u32::from(*it) % slices == slice);
+    let of_slice = shards.into_iter().filter(|it| *it % slices == slice);
     Ok(Filter {
         shards: of_slice.map(|index| ShardId { keyspace, index }).collect(),
         prefix: prefix.slice(first.prefix().len()..),
