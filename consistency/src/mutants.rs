@@ -957,6 +957,8 @@ rules! {
     IncompleteIndexQueried: Script("a_replica_answers_only_after_its_backfill");
     /// A replica answers an index query although a damaged row has missed changes.
     IndexIgnoresDamagedRow: Script("a_replica_with_a_damaged_row_answers_no_query");
+    /// An index counts as complete after a restart, although a damaged row has missed a change.
+    MissedChangeLeavesIndexComplete: Script("a_restart_does_not_hide_that_a_damaged_row_missed_a_write");
     /// The merged page of an index query extends beyond the end of one node's page.
     IndexMergePassesPart: Script("a_merged_page_ends_with_the_shortest_part");
     /// A node answers an index query for all of its shards instead of the assigned ones.

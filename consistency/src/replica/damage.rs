@@ -29,7 +29,9 @@ impl Replica {
                 .remember_damaged(&damage.key, self.batches.caps.damaged_rows),
             _ => self.membership.lose_vote(turn),
         }
-        self.damage = Some(damage);
+        if !is_entry {
+            self.damage = Some(damage);
+        }
         Refusal::not_applied(Reason::Damaged, message)
     }
 

@@ -29,7 +29,7 @@ use super::stored::read_meta;
 use crate::codec::Encode;
 use crate::key::{KeyspaceId, Row, ShardId};
 use crate::layout;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::unstable::index::{Index, IndexId, IndexList, IndexProgress, StoredIndex};
@@ -123,6 +123,21 @@ impl Indexes {
     pub(crate) fn sweep_after_damage(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId) {
         for id in self.of(keyspace).map(|it| it.index.id).collect::<Vec<_>>() {
             self.update(turn, id, StoredIndex::restart_sweep);
+        }
+    }
+
+    /// Moves the backfills back to a damaged row that has missed a change. They wait there for its repair, so the indexes count as incomplete
+    /// even after a restart.
+    pub(crate) fn rewind_to(&mut self, turn: &mut Turn<'_>, row: &Row, rules: Rules) {
+        let key = row.as_bytes();
+        let has_passed = |it: &&StoredIndex| {
+            !it.is_dropped && it.backfill.as_ref().is_none_or(|next| next > key)
+        };
+        let passed = self.of(row.shard().keyspace).filter(has_passed);
+        for id in passed.map(|it| it.index.id).collect::<Vec<_>>() {
+            if !rules.broken(Mutant::MissedChangeLeavesIndexComplete) {
+                self.update(turn, id, |it| it.backfill = Some(key.clone()));
+            }
         }
     }
 

@@ -45,7 +45,8 @@ impl Replica {
         theirs: Record,
         retired: Hlc,
     ) -> Result<bool, Damaged> {
-        let before = self.record(turn, row)?;
+        let before = self.record(turn, row);
+        let before = before.inspect_err(|_| self.indexes.rewind_to(turn, row, self.rules))?;
         Ok(self.join_to(turn, row, before, theirs, retired))
     }
 

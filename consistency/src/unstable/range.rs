@@ -73,6 +73,8 @@ pub enum RangeObstacle {
     Restarted,
     /// Too many rows in the range are unsettled.
     Busy,
+    /// A row is damaged, so the index may lack its entry.
+    Damaged,
 }
 
 impl RangeQuery {
@@ -190,6 +192,7 @@ impl Encode for RangeReport {
                 1 => Some(RangeObstacle::IndexBuilding),
                 2 => Some(RangeObstacle::Restarted),
                 3 => Some(RangeObstacle::Busy),
+                4 => Some(RangeObstacle::Damaged),
                 _ => return Err(DecodeError::Malformed { what }),
             },
         })

@@ -7125,7 +7125,7 @@ pub struct PeerVerifyIndexRequest {
 pub struct PeerVerifyIndexReply {
     #[prost(message, optional, tag = "1")]
     pub verification: ::core::option::Option<IndexVerification>,
-    /// The storage key at which the next page starts. Empty after the last page.
+    /// An opaque handle of the position at which the next page starts. Empty after the last page.
     #[prost(bytes = "bytes", tag = "2")]
     pub next: ::prost::bytes::Bytes,
 }

@@ -170,7 +170,14 @@ impl Replica {
             .take(checked)
             .position(|it| !self.covers_for(now, id, *it));
         let (level, first) = (request.level, query.first_shard());
-        let Some(at) = awaited else {
+        // Without a quorum, a strong query fails at once instead of waiting for the session's writes.
+        let has_quorums = || {
+            query
+                .shards
+                .iter()
+                .all(|it| self.voters_reachable(now, *it))
+        };
+        let Some(at) = awaited.filter(|_| level != Level::Strong || has_quorums()) else {
             return match level {
                 Level::Strong => self.serve_strong_range(turn, id),
                 Level::Eventual | Level::Session => self.serve_local(turn, id, first),
@@ -209,7 +216,15 @@ impl Replica {
             let part = self.open_job(Requester::Job(id), request);
             state.parts.insert(part, node);
             match forwarded {
-                Some(request) => self.send_forward(turn, part, request, node),
+                Some(mut request) => {
+                    // Leave time for the peer's error to return.
+                    let left = self.time_left(part, turn.now.monotonic);
+                    let round_trip = self
+                        .serves_others(turn.now.monotonic, node)
+                        .unwrap_or_default();
+                    request.deadline = left - (round_trip * 2 + PART_MARGIN).min(left / 4);
+                    self.send_forward_within(turn, part, request, node);
+                }
                 None => turn.emit(InternalEvent::Ready(part)),
             }
         }
@@ -293,13 +308,14 @@ impl Replica {
             }
             Err(refusal) => self.finish(turn, id, Err(refusal)),
             Ok(reply) => {
+                let is_local = reply.receipt.forwarded_to.is_none();
                 state.replies.push(reply);
                 if state.parts.is_empty() {
                     let replies = std::mem::take(&mut state.replies);
                     let result = self.merge_parts(&query, replies);
                     self.finish(turn, id, result);
                 } else if let Some(job) = self.jobs.get_mut(&id) {
-                    job.has_earlier_reads |= node == self.me.node;
+                    job.has_earlier_reads |= is_local;
                 }
             }
         }

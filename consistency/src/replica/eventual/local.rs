@@ -200,7 +200,15 @@ impl Replica {
                 }
             }
         };
-        turn.scan_ordered(Family::Data, range.start(), range.end(), order, &mut visit)?;
+        // An ascending range may extend beyond its shard, but must not reach the index entries that follow the last shard.
+        let entries = Bytes::copy_from_slice(&ShardId::index_entries(scan.keyspace).prefix());
+        turn.scan_ordered(
+            Family::Data,
+            range.start(),
+            range.end().min(&entries),
+            order,
+            &mut visit,
+        )?;
         if let Some(damage) = damage {
             return Err(damage);
         }

@@ -203,6 +203,7 @@ impl Replica {
             match turn.take_row(&change.row) {
                 Ok(before) => self.apply_change(turn, region, entry, change, before),
                 Err(damage) => {
+                    self.indexes.rewind_to(turn, &change.row, self.rules);
                     self.handle_damage(turn, damage);
                 }
             }

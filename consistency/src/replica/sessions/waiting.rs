@@ -498,14 +498,19 @@ impl Replica {
         }
     }
 
-    pub(crate) fn send_forward(
+    fn send_forward(&mut self, turn: &mut Turn<'_>, id: JobId, mut request: Request, to: NodeId) {
+        request.deadline = self.time_left(id, turn.now.monotonic);
+        self.send_forward_within(turn, id, request, to);
+    }
+
+    /// Forwards a job. The request's deadline is the time that the peer may take.
+    pub(crate) fn send_forward_within(
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
-        mut request: Request,
+        request: Request,
         to: NodeId,
     ) {
-        request.deadline = self.time_left(id, turn.now.monotonic);
         if let Some(job) = self
             .jobs
             .get_mut(&id)

@@ -509,6 +509,10 @@ fn obstructed(obstacle: RangeObstacle) -> Refusal {
             Reason::Overloaded,
             "a replica has restarted, and is still searching for unfinished writes; retry later, narrow the range, or read at level session",
         ),
+        RangeObstacle::Damaged => (
+            Reason::Damaged,
+            "a row is damaged on a replica that level strong needs; retry later, or read at level session",
+        ),
         RangeObstacle::Busy => (
             Reason::Overloaded,
             "too many writes that could change the result are in progress; retry later, narrow the range, or read at level session",

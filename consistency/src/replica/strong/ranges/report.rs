@@ -93,7 +93,11 @@ impl Replica {
                 .shards
                 .retain(|it| self.has_complete_index(query.index, *it));
             report.obstacle = (report.shards.len() < voted).then_some(RangeObstacle::IndexBuilding);
+            let complete = report.shards.len();
             report.shards.retain(|it| !self.has_damaged_row(*it));
+            if report.shards.len() < complete {
+                report.obstacle = Some(RangeObstacle::Damaged);
+            }
             query.shards.clone_from(&report.shards);
         }
         if report.shards.is_empty() {
