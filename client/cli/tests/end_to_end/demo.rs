@@ -671,6 +671,7 @@ fn documented_commands_print_the_documented_output() {
         ("docs/concepts/failures-and-durability.md", 1),
         ("docs/build/keyspaces.md", 4),
         ("docs/build/choosing-a-type.md", 12),
+        ("docs/build/indexes.md", 7),
         ("docs/build/transactions.md", 3),
         ("docs/build/change-streams.md", 6),
         ("docs/build/consumers.md", 5),
@@ -681,7 +682,7 @@ fn documented_commands_print_the_documented_output() {
         ("docs/operate/backup.md", 3),
         ("docs/operate/import-export.md", 3),
         // The README comes last, because its writes may replicate late, which could change the output of a later document's commands.
-        ("README.md", 11),
+        ("README.md", 13),
     ] {
         let shown = shown_in(&fs::read_to_string(root.join(name)).unwrap());
         assert!(shown.len() >= least, "{name}: {} commands", shown.len());
