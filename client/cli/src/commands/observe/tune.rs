@@ -34,7 +34,7 @@ use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
-const READS: [&str; 4] = ["get", "batch_get", "scan", "members"];
+const READS: [&str; 5] = ["get", "batch_get", "scan", "members", "query_index"];
 const WRITES: [&str; 6] = [
     "put",
     "delete",
