@@ -20,8 +20,7 @@ use crate::matrix::is_led_to;
 use crate::model::{self, ModelOptions};
 use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
-use crate::sim::transactions::{Counts, Report};
-use crate::sim::{self, Run};
+use crate::sim::{self, Reports, Run, indexes, transactions};
 
 pub mod matrix;
 #[cfg(feature = "mutants")]
@@ -64,6 +63,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Outages), 30),
     (None, Some(Focus::Backups), 30),
     (None, Some(Focus::Transactions), 2),
+    (None, Some(Focus::Indexes), 12),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -134,7 +134,7 @@ fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
     }
     if !seeds.readers {
         let mut repeated = all.clone();
-        repeated.retain(|it| !it.focus.is_some_and(Focus::uses_reference_model));
+        repeated.retain(|it| it.focus.is_none_or(Focus::suits_readers));
         for mut again in repeated {
             again.seeds.readers = true;
             again.seeds.count /= WITH_READERS;
@@ -179,14 +179,17 @@ pub(crate) fn sim_with_exports(
     let begun = Instant::now();
     sim::quiet_panics();
     let mut totals = Totals::default();
-    let mut kept: Option<(Run, Option<Report>)> = None;
+    let mut kept: Option<(Run, Reports)> = None;
     let all = all_series(seeds, focus);
     for series in &all {
         let (Seeds { first, count, .. }, series_begun) = (&series.seeds, Instant::now());
-        for (run, report) in parallel::in_parallel(*first, *count, runner(series)?) {
+        for (run, reports) in parallel::in_parallel(*first, *count, runner(series)?) {
             totals.add(&run);
-            if let Some(report) = &report {
-                totals.transactions.merge(&report.counts);
+            match (&reports.indexes, &reports.transactions) {
+                // The transactions of a run with indexes have no backups, so they cannot reach all minimums.
+                (Some(counts), _) => totals.indexes.merge(counts),
+                (None, Some(report)) => totals.transactions.merge(&report.counts),
+                (None, None) => {}
             }
             if !run.violations.is_empty() {
                 print_violations(&run, series);
@@ -198,7 +201,7 @@ pub(crate) fn sim_with_exports(
                 .as_ref()
                 .is_none_or(|kept| kept.0.violations.is_empty())
             {
-                kept = Some((run, report));
+                kept = Some((run, reports));
             }
         }
         if all.len() > 1 {
@@ -209,7 +212,7 @@ pub(crate) fn sim_with_exports(
     if let (Some((run, _)), Some(file)) = (&kept, history) {
         run.history.write(file)?;
     }
-    if let (Some((_, Some(report))), Some(file)) = (&kept, transactions) {
+    if let (Some(report), Some(file)) = (kept.and_then(|it| it.1.transactions), transactions) {
         report.history.write(file)?;
     }
     totals.print(begun.elapsed().as_secs_f64());
@@ -224,7 +227,7 @@ pub(crate) fn sim_with_exports(
 #[cfg(not(feature = "mutants"))]
 fn runner(
     series: &Series,
-) -> anyhow::Result<impl Fn(u64) -> (Run, Option<Report>) + Clone + Send + 'static> {
+) -> anyhow::Result<impl Fn(u64) -> (Run, Reports) + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
     Ok(move |seed| run_without_mutant(seed, shape, focus, readers))
 }
@@ -233,7 +236,7 @@ fn runner(
 #[cfg(feature = "mutants")]
 fn runner(
     series: &Series,
-) -> anyhow::Result<impl Fn(u64) -> (Run, Option<Report>) + Clone + Send + 'static> {
+) -> anyhow::Result<impl Fn(u64) -> (Run, Reports) + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
     let candidate = match &series.seeds.mutant {
         Some(name) => Some(mutants::named(name)?.with_focus(focus)),
@@ -251,7 +254,7 @@ fn run_without_mutant(
     shape: Option<Shape>,
     focus: Option<Focus>,
     readers: bool,
-) -> (Run, Option<Report>) {
+) -> (Run, Reports) {
     sim::run_with_report(seed, Rules::default(), shape, focus, |profile| {
         if readers {
             profile.add_readers();
@@ -313,7 +316,8 @@ struct Totals {
     notes: BTreeMap<Note, u64>,
     virtual_us: u64,
     steps: u64,
-    transactions: Counts,
+    transactions: transactions::Counts,
+    indexes: indexes::Counts,
 }
 
 impl Totals {
@@ -351,7 +355,8 @@ impl Totals {
             let kind = if *writes { "writes" } else { "reads" };
             format!("only {done} of {asked} {kind} at level {level:?} succeeded")
         });
-        named.chain(self.transactions.shortfalls()).collect()
+        let shortfalls = [self.transactions.shortfalls(), self.indexes.shortfalls()];
+        named.chain(shortfalls.concat()).collect()
     }
 
     fn print(&self, seconds: f64) {
@@ -366,6 +371,9 @@ impl Totals {
         println!("operations: {:?}", self.operations);
         if !self.transactions.is_empty() {
             println!("transactions: {}", self.transactions);
+        }
+        if !self.indexes.is_empty() {
+            println!("indexes: {}", self.indexes);
         }
         let count = |note: &Note| self.notes.get(note).copied().unwrap_or(0);
         if self.runs >= PROBES_JUDGED_FROM {

@@ -46,6 +46,7 @@
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/reference.rs`: values, expiry, clears and listings match a model of the documented rules.
 //! - `sim/transactions.rs`: transactions are atomic and strictly serializable, and are recovered.
+//! - `sim/indexes.rs`: index entries equal the rows, and index queries and scans keep the guarantees of their levels.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
 //! - `sim/mutants.rs`: deliberate bugs that the checks must detect.
 //!
@@ -64,6 +65,7 @@ pub mod faults;
 mod fences;
 pub mod focus;
 pub mod forgotten;
+pub(crate) mod indexes;
 pub mod invariants;
 pub mod late_writes;
 pub mod liveness;
@@ -104,7 +106,6 @@ use focus::{Focus, Setup};
 use profile::{Profile, Shape};
 use scenario::Scenario;
 use sizes::Sizes;
-use transactions::Report;
 use world::World;
 
 #[doc(hidden)]
@@ -137,6 +138,13 @@ pub struct Run {
     pub refused: BTreeMap<Nemesis, String>,
     /// The violated properties, each with an explanation.
     pub violations: Vec<(String, String)>,
+}
+
+/// The results of a run's additional clients. Both are `None` after a panic.
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    pub(crate) transactions: Option<transactions::Report>,
+    pub(crate) indexes: Option<indexes::Counts>,
 }
 
 thread_local! {
@@ -180,31 +188,31 @@ pub fn run_focused(
     run_with_report(seed, rules, shape, focus, adjust).0
 }
 
-/// Like [`run_focused`], but also returns the run's transactions, if it has any and does not panic.
+/// Like [`run_focused`], but also returns the results of the run's additional clients.
 pub(crate) fn run_with_report(
     seed: u64,
     rules: Rules,
     shape: Option<Shape>,
     focus: Option<Focus>,
     adjust: impl Fn(&mut Profile),
-) -> (Run, Option<Report>) {
+) -> (Run, Reports) {
     let mut setup = match focus {
         Some(focus) => focus.setup(seed, shape),
         None => Setup::from(Profile::of(seed, shape)),
     };
     adjust(&mut setup.profile);
-    let mut report = None;
+    let mut reports = Reports::default();
     let run = guarded(seed, || {
         match focus.filter(|it| it.uses_reference_model()) {
             Some(focus) => reference::simulate(seed, focus, setup, rules),
             None => {
-                let (run, transactions) = simulate_with_report(seed, setup, rules, &[]);
-                report = transactions;
+                let run;
+                (run, reports) = simulate_with_report(seed, setup, rules, &[]);
                 run
             }
         }
     });
-    (run, report)
+    (run, reports)
 }
 
 /// Runs a scenario, after `disk` has adjusted its profile.
@@ -247,9 +255,16 @@ fn simulate_with_report(
     setup: Setup,
     rules: Rules,
     planned: &[Planned],
-) -> (Run, Option<Report>) {
+) -> (Run, Reports) {
     let load_us = setup.profile.load_us;
-    let mut world = World::create(seed, setup.profile, rules, setup.sizes, setup.transactions);
+    let mut world = World::create(
+        seed,
+        setup.profile,
+        rules,
+        setup.sizes,
+        setup.transactions,
+        setup.indexes,
+    );
     if setup.interrupts {
         world.allow_interruptions(seed);
     }
@@ -274,13 +289,18 @@ fn simulate_with_report(
     if setup.interrupts {
         world.end_interruptions();
     }
-    // Replicas can be equal while they still count each other as unreachable, and would then reject the final transactions.
-    if setup.interrupts || setup.transactions.is_some() {
+    // Replicas can be equal while they still count each other as unreachable, and would then reject the final requests.
+    if setup.interrupts || setup.transactions.is_some() || setup.indexes.is_some() {
         world.run_until(world.now_us + RECONNECTED_WITHIN_US);
         converge(&mut world, deadline);
     }
     if setup.transactions.is_some() && world.converged() {
         transactions::finish(&mut world);
+        let deadline = world.now_us + limit_us;
+        converge(&mut world, deadline);
+    }
+    if setup.indexes.is_some() && world.converged() {
+        indexes::finish(&mut world);
         let deadline = world.now_us + limit_us;
         converge(&mut world, deadline);
     }
@@ -298,8 +318,10 @@ fn simulate_with_report(
         let deadline = world.now_us + limit_us;
         converge(&mut world, deadline);
     }
-    // The repair test damages rows at any node, but after rebalancing not every node holds them.
-    let unrepaired = match converged && world.profile.move_us == 0 && !setup.differs {
+    // The repair test damages rows at any node, but after rebalancing not every node holds them. It also removes rows without
+    // their index entries, so runs with indexes have their own damage.
+    let is_uniform = world.profile.move_us == 0 && setup.indexes.is_none();
+    let unrepaired = match converged && is_uniform && !setup.differs {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),
     };
@@ -343,8 +365,8 @@ fn simulate_with_report(
     violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
-    // The `receipts` checker assumes that all regions vote on every key. Runs with rebalancing check invariant Q1 instead.
-    let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
+    // The `receipts` checker assumes that all regions vote on every key. Runs with rebalancing or indexes check invariant Q1 instead.
+    let fits = |(name, _): &(String, String)| is_uniform || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
     let misreported = unreported.iter().chain(&world.renewals.violations);
     violations.extend(misreported.take(3).map(|u| named("losses", u)));
@@ -368,7 +390,10 @@ fn simulate_with_report(
             .map(|v| named("fences", v)),
     );
     violations.extend(world.observer.violations().map(|v| named("wire", v)));
-    let report = transactions::report(&mut world, &mut violations);
+    let reports = Reports {
+        transactions: transactions::report(&mut world, &mut violations),
+        indexes: indexes::report(&mut world, &mut violations),
+    };
     // This check loses data, so it comes last.
     if let Some(versions) = versions.filter(|_| violations.is_empty()) {
         let unmerged = repair::differences::check(&mut world, &versions, seed);
@@ -384,7 +409,7 @@ fn simulate_with_report(
         history: world.history,
         violations,
     };
-    (run, report)
+    (run, reports)
 }
 
 /// Runs the world until the replicas have converged, or until the deadline.

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::{Order, Row, ShardId};
+use hansa_consistency::key::{Order, Row, ShardId, is_index_entry};
 use hansa_consistency::layout;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
@@ -18,6 +18,11 @@ use hansa_consistency::replica::Discard;
 use hansa_consistency::version::{Origin, Seq};
 
 type Key = (Family, Bytes);
+
+/// Whether a key belongs to a row. Index entries are in the same column family.
+fn is_row(key: &Key) -> bool {
+    key.0 == Family::Data && !is_index_entry(&key.1)
+}
 
 /// The number of synced groups that can still be undone by a lost tail.
 const TAIL_MAX: usize = 64;
@@ -30,6 +35,8 @@ struct Group {
     number: u64,
     synced: bool,
     before: Vec<(Key, Option<Bytes>)>,
+    /// The damaged records that the group has replaced, if their damage returns when it is undone.
+    repaired: Vec<Key>,
 }
 
 /// A log entry that had been durable and is gone.
@@ -58,6 +65,8 @@ pub struct Disk {
     touched_pending: Cell<bool>,
     /// Records whose checksum no longer holds, until they are written again.
     damaged: BTreeSet<Key>,
+    /// Whether a crash that undoes the repair of a record brings its damage back.
+    restores_damage: bool,
 }
 
 /// A disk's content at one moment.
@@ -78,10 +87,10 @@ impl Disk {
 
     /// Adds writes to the open group, and opens a group if there is none.
     pub(super) fn append(&mut self, writes: &[Write]) {
-        let mut before = Vec::with_capacity(writes.len());
+        let (mut before, mut repaired) = (Vec::with_capacity(writes.len()), Vec::new());
         for write in writes {
             let key = (write.family, write.key.clone());
-            self.damaged.remove(&key);
+            repaired.extend(self.damaged.take(&key).filter(|_| self.restores_damage));
             let old = match &write.value {
                 Some(value) => self.rows.insert(key.clone(), value.clone()),
                 None => self.rows.remove(&key),
@@ -93,13 +102,17 @@ impl Disk {
             .back_mut()
             .filter(|it| self.is_open && !it.synced)
         {
-            Some(open) => open.before.append(&mut before),
+            Some(open) => {
+                open.before.append(&mut before);
+                open.repaired.append(&mut repaired);
+            }
             None => {
                 self.next += 1;
                 self.groups.push_back(Group {
                     number: self.next,
                     synced: false,
                     before,
+                    repaired,
                 });
             }
         }
@@ -168,6 +181,7 @@ impl Disk {
         let Some(group) = self.groups.pop_back() else {
             return lost;
         };
+        self.damaged.extend(group.repaired);
         for (key, old) in group.before.into_iter().rev() {
             let now = match old {
                 Some(value) => self.rows.insert(key.clone(), value),
@@ -277,7 +291,7 @@ impl Disk {
         let lately = self.groups.iter().rev().flat_map(|group| &group.before);
         let in_use: BTreeSet<&Key> = lately
             .map(|(key, _)| key)
-            .filter(|key| matches!(key.0, Family::Data | Family::Slot))
+            .filter(|key| is_row(key) || key.0 == Family::Slot)
             .filter(|key| self.rows.contains_key(*key))
             .take(IN_USE_MAX)
             .collect();
@@ -290,7 +304,7 @@ impl Disk {
 
     /// Silently deletes a third of the rows and damages another third. Returns the number of affected rows.
     pub fn harm_rows(&mut self, first: u64) -> usize {
-        let rows = self.rows.keys().filter(|key| key.0 == Family::Data);
+        let rows = self.rows.keys().filter(|key| is_row(key));
         let harmed: Vec<Key> = rows.cloned().collect();
         let mut count = 0;
         for (place, key) in (first % 3..).zip(harmed) {
@@ -318,10 +332,34 @@ impl Disk {
         self.damaged.insert((Family::Data, key.clone()));
     }
 
+    /// Damages a row or an index entry that the disk has, until a write that replaces it is synced.
+    pub(super) fn damage_until_synced(&mut self, key: &Bytes) {
+        self.restores_damage = true;
+        self.damage_row(key);
+    }
+
+    /// The keys and records of all rows and index entries. A damaged record has the bytes from before its damage.
+    pub(super) fn raw_data(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        let records = self.rows.range((Family::Data, Bytes::new())..);
+        let records = records.take_while(|(key, _)| key.0 == Family::Data);
+        records.map(|(key, record)| (&key.1, record))
+    }
+
+    /// One record of [`Disk::raw_data`].
+    pub(super) fn raw_record(&self, key: &Bytes) -> Option<&Bytes> {
+        self.rows.get(&(Family::Data, key.clone()))
+    }
+
+    /// The keys of the damaged rows and index entries.
+    pub(super) fn damaged_data(&self) -> impl Iterator<Item = &Bytes> {
+        let keys = self.damaged.iter().filter(|it| it.0 == Family::Data);
+        keys.map(|it| &it.1)
+    }
+
     /// The rows that can be read.
     #[must_use]
     pub fn records(&self) -> BTreeMap<Bytes, Record> {
-        let rows = self.rows.iter().filter(|(key, _)| key.0 == Family::Data);
+        let rows = self.rows.iter().filter(|(key, _)| is_row(key));
         let whole = rows.filter(|(key, _)| !self.damaged.contains(*key));
         let records = whole
             .filter_map(|(key, value)| Some((key.1.clone(), Record::from_record(value).ok()?)));
@@ -330,9 +368,8 @@ impl Disk {
 
     /// The rows whose records are damaged.
     pub(super) fn damaged_rows(&self) -> Vec<Row> {
-        let keys = self.damaged.iter().filter(|it| it.0 == Family::Data);
-        keys.filter_map(|it| Row::from_bytes(it.1.clone()))
-            .collect()
+        let keys = self.damaged_data().cloned();
+        keys.filter_map(Row::from_bytes).collect()
     }
 
     /// Returns whether any record is damaged.

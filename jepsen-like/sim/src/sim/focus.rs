@@ -12,6 +12,7 @@ use hansa_jepsen_check::random::Random;
 
 use super::backup_shapes;
 use super::caps;
+use super::indexes;
 use super::outages;
 use super::profile::{Profile, Shape};
 use super::reference;
@@ -47,6 +48,8 @@ pub enum Focus {
     Backups,
     /// Clients run list-append or bank transactions, while steps stall and recoveries compete with live coordinators.
     Transactions,
+    /// Clients query indexes and scan at every level, while indexes are created and dropped, and rows and entries are damaged.
+    Indexes,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -62,6 +65,8 @@ pub(super) struct Setup {
     pub(super) outage: Vec<Action>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<transactions::Settings>,
+    /// `None` if the run has no indexes.
+    pub(super) indexes: Option<indexes::Settings>,
 }
 
 impl From<Profile> for Setup {
@@ -73,6 +78,7 @@ impl From<Profile> for Setup {
             differs: false,
             outage: Vec::new(),
             transactions: None,
+            indexes: None,
         }
     }
 }
@@ -152,6 +158,11 @@ impl Focus {
         matches!(self, Focus::Lifetimes | Focus::Reference)
     }
 
+    /// Whether the checks of change streams know the writes of the runs' clients.
+    pub(crate) fn suits_readers(self) -> bool {
+        !self.uses_reference_model() && self != Focus::Indexes
+    }
+
     /// Sets up the run of a seed.
     pub(super) fn setup(self, seed: u64, shape: Option<Shape>) -> Setup {
         let random = &mut Random::new(seed ^ 0xf0c5);
@@ -172,6 +183,7 @@ impl Focus {
             Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
             Focus::Outages => outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
+            Focus::Indexes => indexes::setup(profile(&indexes::SHAPES), random),
             Focus::Backups => match seed % 3 {
                 0 => backup_shapes::idle_regions(profile(&[Shape::Evicting])).into(),
                 1 => backup_shapes::collections(profile(&[Shape::Forgetting]), random).into(),
@@ -219,6 +231,7 @@ fn background(mut profile: Profile, random: &mut Random) -> Setup {
         differs: false,
         outage: Vec::new(),
         transactions: None,
+        indexes: None,
     }
 }
 
@@ -241,6 +254,7 @@ fn many_shards(mut profile: Profile, random: &mut Random) -> Setup {
         differs: false,
         outage: Vec::new(),
         transactions: None,
+        indexes: None,
     }
 }
 

@@ -51,8 +51,9 @@ pub(super) fn stamps_collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<
         _ => &[],
     });
     let register = |write: &Write| {
-        let stored = Stored::from_record(&disk.get(Family::Data, &write.key).ok()??).ok()?;
+        // The key of an index entry is not a row.
         let row = Row::from_bytes(write.key.clone())?;
+        let stored = Stored::from_record(&disk.get(Family::Data, &write.key).ok()??).ok()?;
         stored.state.stamp().map(|stamp| (row, *stamp))
     };
     let deletions = writes.filter(|it| it.family == Family::Data && it.value.is_none());

@@ -10,8 +10,7 @@ use hansa_jepsen_check::workload::{Mix, Workload};
 use super::focus::Focus;
 use super::profile::{Profile, Shape};
 use super::scenario::Scenario;
-use super::transactions::Report;
-use super::{Run, run_scenario, run_with_report};
+use super::{Reports, Run, run_scenario, run_with_report};
 
 /// A mutant to detect in simulated runs.
 #[derive(Clone)]
@@ -108,8 +107,8 @@ impl Candidate {
         self.run_with_report(seed, shape).0
     }
 
-    /// Like [`Candidate::run`], but also returns the run's transactions.
-    pub(crate) fn run_with_report(&self, seed: u64, shape: Option<Shape>) -> (Run, Option<Report>) {
+    /// Like [`Candidate::run`], but also returns the results of the run's additional clients.
+    pub(crate) fn run_with_report(&self, seed: u64, shape: Option<Shape>) -> (Run, Reports) {
         self.run_under(self.rules, seed, shape, self.disk)
     }
 
@@ -120,10 +119,13 @@ impl Candidate {
         seed: u64,
         shape: Option<Shape>,
         disk: fn(&mut Profile),
-    ) -> (Run, Option<Report>) {
+    ) -> (Run, Reports) {
         let setting = self.setting;
         if let Some(scenario) = self.scenario.filter(|_| shape.is_none()) {
-            return (run_scenario(&scenario(seed), rules, disk), None);
+            return (
+                run_scenario(&scenario(seed), rules, disk),
+                Reports::default(),
+            );
         }
         run_with_report(seed, rules, shape.or(self.shape), self.focus, |profile| {
             setting(profile);
@@ -320,6 +322,36 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::RestoreByLogTime
         | Mutant::RestoreDoesNotCount
         | Mutant::IntentsNotRecovered => Some(Focus::Transactions),
+        Mutant::StrongScanQuorumOne
+        | Mutant::StrongScanListsOwnRows
+        | Mutant::StrongScanIgnoresDifference
+        | Mutant::StrongScanIgnoresUnsettled
+        | Mutant::StrongScanIgnoresIntents
+        | Mutant::StrongScanReturnsUnchosen
+        | Mutant::StrongScanPassesReport
+        | Mutant::StrongScanTrustsRestartedVoter
+        | Mutant::StrongClearListsLocally
+        | Mutant::IndexKeepsOldEntry
+        | Mutant::IndexesLosingWrite
+        | Mutant::CopiedRowNotIndexed
+        | Mutant::CollectedRowKeepsEntry
+        | Mutant::ForgottenRowKeepsEntry
+        | Mutant::DamagedRowKeepsEntry
+        | Mutant::MovedShardKeepsEntries
+        | Mutant::DiscardKeepsIndexes
+        | Mutant::IndexPassEndsAfterPage
+        | Mutant::IncompleteIndexQueried
+        | Mutant::IndexIgnoresDamagedRow
+        | Mutant::MissedChangeLeavesIndexComplete
+        | Mutant::IndexMergePassesPart
+        | Mutant::IndexAssignmentIgnored
+        | Mutant::IndexWaitsForOneShard
+        | Mutant::OverwriteLeavesNoMarker
+        | Mutant::LosingWriteLeavesNoMarker
+        | Mutant::FoldedMarkerForgotten
+        | Mutant::MarkersLostAtRestart
+        | Mutant::CopyLeavesIndexFloor
+        | Mutant::BackfillLeavesIndexFloor => Some(Focus::Indexes),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry

@@ -71,6 +71,7 @@ pub(super) enum BackgroundWork {
     Transfer,
     /// A promise has left the node before its sync.
     Promise,
+    IndexPass,
 }
 
 /// A copy of a node's data directory.
@@ -100,6 +101,8 @@ pub struct Node {
     pub(super) collected: Vec<(Row, Stamp)>,
     /// The log entries that its last step has written.
     pub logged: Vec<Write>,
+    /// The rows, index entries and records of indexes that its last step has written or deleted.
+    pub(super) written: Vec<Write>,
     /// Whether it has started with a new store after an eviction.
     pub renewed: bool,
     /// The late rows of the outdated stores that are not merged in yet, oldest first.
@@ -182,6 +185,7 @@ impl Node {
             forgotten: Vec::new(),
             collected: Vec::new(),
             logged: Vec::new(),
+            written: Vec::new(),
             renewed: false,
             aside: VecDeque::new(),
             skew_ms,

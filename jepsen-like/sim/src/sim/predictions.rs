@@ -2,6 +2,9 @@
 //!
 //! The real driver loads the predicted records before it takes a step. A read that was not predicted gives the right result, but makes
 //! the whole node wait for the disk. [`is_excused`] lists the reads that are known and accepted to do so.
+//! `predictions/listings.rs` adds those of index queries and scans.
+
+mod listings;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +18,7 @@ use hansa_consistency::port::{Damaged, Family, Prefetched, Prefetcher, Reader, S
 use hansa_consistency::replica::Replica;
 use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
+use self::listings::Listings;
 use super::disk::Disk;
 
 /// Whether a step for this request, message or task may read records of this family without a prediction.
@@ -65,6 +69,7 @@ pub(super) struct Predictions {
     open_requests: BTreeMap<RequestKey, Loaded>,
     /// The request that the current step starts, if any.
     started: Option<RequestKey>,
+    listings: Listings,
     /// The first read of the current step that was not predicted.
     missed: RefCell<Option<String>>,
     violation: Option<String>,
@@ -80,6 +85,7 @@ impl Predictions {
         disk: &'a Disk,
         is_timer_due: bool,
     ) -> Option<CheckedReader<'a>> {
+        self.listings.begin_step(now, event);
         let mut loader = Loader {
             disk,
             loaded: Loaded::default(),
@@ -213,6 +219,7 @@ impl CheckedReader<'_> {
         let Predictions {
             step,
             open_requests,
+            listings,
             missed,
             ..
         } = self.predictions;
@@ -220,7 +227,11 @@ impl CheckedReader<'_> {
             || open_requests.values().any(|it| it.contains(&key))
             || self.disk.is_unsynced(family, key.1.clone());
         // A prediction cannot follow a damaged record.
-        if !is_in_memory && !self.disk.is_damaged() && !is_excused(self.event, family) {
+        if !is_in_memory
+            && !self.disk.is_damaged()
+            && !is_excused(self.event, family)
+            && !listings.excuses(self.disk, family, &key.1)
+        {
             let text = format!(
                 "a step for `{}` read {key:?}, which was not predicted",
                 self.event

@@ -19,7 +19,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::configuration::Placement;
 use hansa_consistency::conflict::Conflict;
-use hansa_consistency::key::{KeyspaceId, ShardId};
+use hansa_consistency::key::{KeyspaceId, ShardId, is_index_entry};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
@@ -112,7 +112,10 @@ pub(super) fn await_cleanup(world: &mut World) -> Option<String> {
 }
 
 /// Runs the world until `find` finds nothing. Returns the last finding if the time limit passes first.
-fn await_none(world: &mut World, find: impl Fn(&World) -> Option<String>) -> Option<String> {
+pub(super) fn await_none(
+    world: &mut World,
+    find: impl Fn(&World) -> Option<String>,
+) -> Option<String> {
     let limit_us = world.sizes().time_limit_us(WITHIN_US);
     let deadline = world.now_us + limit_us;
     loop {
@@ -124,7 +127,7 @@ fn await_none(world: &mut World, find: impl Fn(&World) -> Option<String>) -> Opt
     }
 }
 
-fn first_at_any_node(
+pub(super) fn first_at_any_node(
     world: &World,
     find: impl Fn(&World, &Node) -> Option<String>,
 ) -> Option<String> {
@@ -176,7 +179,7 @@ fn leftover(world: &World, node: &Node) -> Option<String> {
         .or_else(|| find_record(disk, Family::Ledger, &[], stray_conflict))
 }
 
-/// Describes the first shard that has records on the disk although `may_have` is false.
+/// Describes the first shard that has records on the disk although `may_have` is false. `indexes/entries.rs` checks index entries.
 fn stray_records(disk: &Disk, may_have: impl Fn(ShardId) -> bool) -> Option<String> {
     let rows = [Family::Data, Family::Slot, Family::Log].map(|it| (it, &[][..]));
     let metadata = SHARD_METADATA.map(|it| (Family::Meta, it));
@@ -184,7 +187,7 @@ fn stray_records(disk: &Disk, may_have: impl Fn(ShardId) -> bool) -> Option<Stri
         .chain(metadata)
         .find_map(|(family, prefix)| {
             let mut shards = shards_under(disk, family, prefix).into_iter();
-            let shard = shards.find(|it| !may_have(*it))?;
+            let shard = shards.find(|it| !is_index_entry(&it.prefix()) && !may_have(*it))?;
             let (family, prefix) = (family.name(), prefix.escape_ascii());
             Some(format!(
                 "has records under {family}:{prefix} of {shard:?}, which it does not hold"
@@ -212,7 +215,8 @@ fn old_tombstone(world: &World, node: &Node) -> Option<String> {
     }
     let now = Hlc::from_ms(node.now(world.now_us).wall_ms);
     find_record(&node.disk, Family::Data, &[], |key, record| {
-        let record = Record::from_record(record).ok()?;
+        let record = Record::from_record(record).ok();
+        let record = record.filter(|_| !is_index_entry(key))?;
         let is_tombstone = matches!(record.state, State::Register(_) | State::Element(_))
             && !record.state.is_found(now);
         is_tombstone.then(|| {

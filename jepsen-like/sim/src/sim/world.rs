@@ -40,6 +40,7 @@ use super::clients::{self, Asked, Open, Process};
 use super::faults::{self, Faults};
 use super::fences::Fences;
 use super::forgotten::Forgotten;
+use super::indexes::{self, Indexes};
 use super::invariants::Invariants;
 use super::late_writes::Late;
 use super::loss::Losses;
@@ -133,6 +134,8 @@ pub struct World {
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<Box<Transactions>>,
+    /// `None` if the run has no indexes.
+    pub(super) indexes: Option<Box<Indexes>>,
     /// The log entries that disks lost.
     pub losses: Losses,
     /// The writes that only outdated stores had.
@@ -195,7 +198,7 @@ impl World {
     /// Like [`World::new`], with another number of shards or other batch sizes.
     #[must_use]
     pub fn with_sizes(seed: u64, profile: Profile, rules: Rules, sizes: Sizes) -> World {
-        World::create(seed, profile, rules, sizes, None)
+        World::create(seed, profile, rules, sizes, None, None)
     }
 
     pub(super) fn create(
@@ -204,10 +207,14 @@ impl World {
         rules: Rules,
         sizes: Sizes,
         transactions: Option<transactions::Settings>,
+        indexes: Option<indexes::Settings>,
     ) -> World {
         let mut random = Random::new(seed);
         let mut topology = configure::topology(&profile, sizes.shards);
         if let Some(settings) = &transactions {
+            settings.adapt(&mut topology);
+        }
+        if let Some(settings) = &indexes {
             settings.adapt(&mut topology);
         }
         let topology = Arc::new(topology);
@@ -262,6 +269,7 @@ impl World {
             fences: Fences::default(),
             readers: None,
             transactions: None,
+            indexes: None,
             losses: Losses::default(),
             late: Late::default(),
             renewals: Renewals::default(),
@@ -277,6 +285,9 @@ impl World {
         world.begin_reading(seed);
         if let Some(settings) = transactions {
             world.begin_transactions(seed, settings);
+        }
+        if let Some(settings) = indexes {
+            world.begin_indexes(seed, settings);
         }
         world
     }
@@ -380,6 +391,7 @@ impl World {
             Scheduled::Healed => self.note_healed(),
             Scheduled::Client(event) => self.on_client_event(event),
             Scheduled::Host(node, life, event) => self.on_host_event(node, life, *event),
+            Scheduled::Indexes(event) => self.on_index_event(event),
             Scheduled::Compare => self.compare(),
             Scheduled::Read => self.read_changes(),
             Scheduled::Configure => self.configure(),
@@ -512,6 +524,7 @@ impl World {
     }
 
     fn restart(&mut self, id: NodeId) {
+        self.replace_damaged_disk(id);
         let seed = self.random.below(u64::MAX);
         let kept = self.configuration_at_start(id);
         let topology = kept.as_ref().map_or_else(
@@ -552,6 +565,7 @@ impl World {
         } else if self.profile.configure_us + self.profile.move_us > 0 {
             self.deliver(id, Event::Format(FORMAT_CONFIGURED));
         }
+        self.open_indexes(id);
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {
             // Reconnect only after the peer has learned of the crash, so that the link goes down before it comes up.
@@ -656,6 +670,7 @@ impl World {
         self.late_answered(number, &result);
         self.final_write_answered(number, &result);
         self.transaction_request_answered(number, &result);
+        self.index_request_answered(number, &result);
         if let Some(record) = self.finals.remove(&number) {
             self.finish_final(record, &result);
             return;

@@ -24,6 +24,9 @@ use crate::sim::forgotten::{stamps_collected_by, strong_versions};
 /// The sequence file is synced at least this often even without votes, in microseconds.
 const SEQUENCE_EVERY_US: u64 = 100_000;
 
+/// The key prefix of the records of indexes in the family `meta`.
+const INDEX_RECORDS: &[u8] = b"index/";
+
 /// A closed batch, and the effects that leave when it is synced.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
@@ -86,6 +89,7 @@ impl Node {
         let is_transfer = matches!(&event, Event::Received(it) if matches!(it.message, Message::Transfer(_) | Message::History(_)));
         let (now, mut effects) = (self.now(now_us), Vec::new());
         let is_timer_due = self.wake_us.is_some_and(|it| it <= now_us);
+        self.written.clear();
         let Some(replica) = &mut self.replica else {
             return effects;
         };
@@ -191,6 +195,12 @@ impl Node {
         self.disk.append(writes);
         let entries = writes.iter().filter(|it| it.family == Family::Log);
         self.logged.extend(entries.cloned());
+        let affects_indexes = |it: &&Write| {
+            it.family == Family::Data
+                || (it.family == Family::Meta && it.key.starts_with(INDEX_RECORDS))
+        };
+        self.written
+            .extend(writes.iter().filter(affects_indexes).cloned());
     }
 
     /// Adds the replica's last writes to the open batch, and returns its group on the disk.
@@ -251,6 +261,7 @@ impl BackgroundWork {
             (layout::STAGE, BackgroundWork::Stage),
             (layout::SEALS, BackgroundWork::Seal),
             (layout::HISTORY, BackgroundWork::History),
+            (INDEX_RECORDS, BackgroundWork::IndexPass),
         ];
         if write.family != Family::Meta || write.value.is_none() {
             return None;

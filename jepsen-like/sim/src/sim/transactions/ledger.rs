@@ -190,6 +190,15 @@ impl Ledger {
             .collect()
     }
 
+    /// All writes of the attempt that has committed this version. Empty if a transaction did not write it.
+    pub(in crate::sim) fn committed_with(&self, row: &Row, etag: &Bytes) -> Vec<(&Row, &Bytes)> {
+        let id = self.writers.get(&(row.clone(), etag.clone()));
+        let attempt = id.and_then(|it| self.attempts.get(it));
+        let rows = attempt.into_iter().flat_map(|it| &it.rows);
+        rows.filter_map(|(row, it)| Some((row, it.committed.as_ref()?)))
+            .collect()
+    }
+
     pub(super) fn is_committed(&self, request: usize) -> bool {
         self.commits.contains_key(&request)
     }

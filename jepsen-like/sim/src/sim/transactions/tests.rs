@@ -7,7 +7,7 @@ use crate::sim::profile::Shape;
 use crate::sim::{Run, run_with_report};
 
 fn run(seed: u64) -> (Run, Report) {
-    let (run, report) = run_with_report(
+    let (run, reports) = run_with_report(
         seed,
         Rules::default(),
         Some(Shape::Busy),
@@ -15,7 +15,7 @@ fn run(seed: u64) -> (Run, Report) {
         |_| {},
     );
     assert_eq!(run.violations, [], "seed {seed}");
-    (run, report.unwrap())
+    (run, reports.transactions.unwrap())
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn chance(work: BackgroundWork) -> u64 {
         BackgroundWork::ShardDeletion | BackgroundWork::LossRecovery => 700,
         BackgroundWork::RowCopy | BackgroundWork::TombstoneCollection | BackgroundWork::Stage => 50,
         BackgroundWork::Seal | BackgroundWork::History | BackgroundWork::Transfer => 10,
-        BackgroundWork::Promise => 20,
+        BackgroundWork::Promise | BackgroundWork::IndexPass => 20,
     }
 }
 

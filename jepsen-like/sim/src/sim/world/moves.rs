@@ -327,6 +327,11 @@ impl World {
     /// Records that a disk lost these durable entries. Copies on a new replica do not count yet, because the move may be rolled
     /// back.
     pub fn lose(&mut self, id: NodeId, lost: Vec<LostEntry>) {
+        if let Some(indexes) = &mut self.indexes
+            && self.nodes.get(&id).is_some_and(|it| it.lost_data)
+        {
+            indexes.note_loss(self.now_us);
+        }
         let keeps = |node, shard| {
             self.moves.newest.as_ref().is_none_or(|it| {
                 let placement = Placement::of(&it.topology, &it.moves, shard);

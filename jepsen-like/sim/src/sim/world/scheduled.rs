@@ -5,6 +5,7 @@ use hansa_consistency::replica::BackgroundTask;
 use hansa_consistency::unstable::{Envelope, Refusal, Reply, Request};
 use hansa_jepsen_check::nemesis::Action;
 
+use crate::sim::indexes::IndexEvent;
 use crate::sim::node::Batch;
 use crate::sim::transactions::{ClientEvent, HostEvent};
 
@@ -61,4 +62,6 @@ pub(crate) enum Scheduled {
     Client(ClientEvent),
     /// A node starts or continues a coordinator or a recovery.
     Host(NodeId, u64, Box<HostEvent>),
+    /// An event of a run with indexes.
+    Indexes(IndexEvent),
 }

@@ -29,7 +29,13 @@ impl World {
         if self.profile.evicts {
             self.renewals.received(id, &event);
         }
+        if let Some(indexes) = &mut self.indexes {
+            indexes.before_step(&event, now);
+        }
         let at_once = node.handle(now, event);
+        if let Some(indexes) = &mut self.indexes {
+            indexes.after_step(node, now);
+        }
         let (life, wake) = (node.life, node.wake_us);
         self.losses.observe(node, now);
         if self.profile.evicts {
@@ -159,7 +165,9 @@ impl World {
                 } else {
                     CACHED_TASK_US
                 };
-                let delay_us = self.random.below(longest_us);
+                let indexes = self.indexes.as_mut();
+                let extra_us = indexes.map_or(0, |it| it.task_delay_us(&task));
+                let delay_us = self.random.below(longest_us) + extra_us;
                 self.schedule(delay_us, Scheduled::Task(from, life, task));
             }
             Effect::Recover(attempt) => self.schedule_at_host(0, from, HostEvent::Recover(attempt)),

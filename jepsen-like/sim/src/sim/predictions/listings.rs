@@ -1,0 +1,81 @@
+//! The reads of index queries and scans that the core cannot predict.
+//!
+//! - An index query or a strong scan continues in the steps of unrelated events: after a wait for a session or a staleness bound, after a
+//!   part has failed, and with each further group of strong reads. A listing's own request, the messages about its range and index passes
+//!   are not such events, so their steps are always checked.
+//! - The end of a scan's page depends on the rows that have expired, and only the step knows the time at which it evaluates expiry.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::{Hlc, Now};
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{KeyRange, KeyspaceId};
+use hansa_consistency::port::Family;
+use hansa_consistency::record::Record;
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Command, Event, Message, Request};
+
+use crate::sim::disk::Disk;
+use crate::sim::world::PATIENCE_US;
+
+/// The listings of one node.
+#[derive(Debug, Default)]
+pub(super) struct Listings {
+    /// For each keyspace, a time after the deadlines of its index queries and strong scans. A part can outlive the reply to its query.
+    open_until: BTreeMap<KeyspaceId, Duration>,
+    /// Whether the current step may continue such a request.
+    may_continue: bool,
+    /// The range of the scan that the current step starts.
+    scanned: Option<KeyRange>,
+}
+
+impl Listings {
+    pub(super) fn begin_step(&mut self, now: Now, event: &Event) {
+        self.open_until.retain(|_, until| now.monotonic <= *until);
+        (self.may_continue, self.scanned) = (true, None);
+        match event {
+            Event::Request { request, .. } => self.begin_request(now, request),
+            Event::Received(envelope) => self.begin_message(now, &envelope.message),
+            _ => self.may_continue = !matches!(event, Event::Task(it) if it.name() == "index_task"),
+        }
+    }
+
+    fn begin_message(&mut self, now: Now, message: &Message) {
+        match message {
+            Message::Relayed(envelope) => self.begin_message(now, &envelope.message),
+            Message::Forward { request, .. } => self.begin_request(now, request),
+            Message::ReadRange(_) | Message::RangeReport(_) => self.may_continue = false,
+            _ => {}
+        }
+    }
+
+    fn begin_request(&mut self, now: Now, request: &Request) {
+        match &request.command {
+            Command::Scan(scan) => self.scanned = Some(scan.range.clone()),
+            Command::QueryIndex(_) => {}
+            _ => return,
+        }
+        self.may_continue = false;
+        if self.scanned.is_none() || request.level == Level::Strong {
+            let until = now.monotonic + Duration::from_micros(PATIENCE_US);
+            self.open_until
+                .insert(request.command.shard().keyspace, until);
+        }
+    }
+
+    /// Whether the current step may read this record without a prediction.
+    pub(super) fn excuses(&self, disk: &Disk, family: Family, key: &[u8]) -> bool {
+        let is_in = |keyspace: &KeyspaceId| key.starts_with(&keyspace.0.to_be_bytes());
+        let continues = self.may_continue && self.open_until.keys().any(is_in);
+        let expires =
+            |it: &Bytes| Record::from_record(it).is_ok_and(|it| it.state.expires_at() != Hlc::ZERO);
+        let has_expiry = |range: &KeyRange| {
+            let mut records = disk.raw_data();
+            records.any(|(key, it)| range.start() <= key && key < range.end() && expires(it))
+        };
+        matches!(family, Family::Data | Family::Slot)
+            && (continues || self.scanned.as_ref().is_some_and(has_expiry))
+    }
+}
