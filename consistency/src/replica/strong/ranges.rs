@@ -326,29 +326,25 @@ impl Replica {
         else {
             return Vec::new();
         };
-        // A voter that took no part in a write cannot prove that it is chosen, so most rows need only one report with that proof.
-        let mut own: BTreeMap<&Row, (u64, bool)> = round
-            .own
-            .rows
-            .iter()
-            .map(|it| (&it.row, (digest_of(&it.record), false)))
-            .collect();
-        let mut doubted = BTreeSet::new();
-        for theirs in round
-            .reports
-            .values()
-            .chain([report])
-            .flat_map(|it| &it.rows)
-        {
-            match own.get_mut(&theirs.row) {
-                Some((digest, is_chosen)) if *digest == theirs.digest => {
-                    *is_chosen |= theirs.status == RowStatus::Chosen
-                }
-                _ => drop(doubted.insert(&theirs.row)),
+        let reports = || round.reports.values().chain([report]);
+        let mut doubted: BTreeMap<&Row, Vec<&RowReport>> = BTreeMap::new();
+        for theirs in reports().flat_map(|it| &it.rows) {
+            doubted.entry(&theirs.row).or_default().push(theirs);
+        }
+        for ListedRow { row, record, .. } in &round.own.rows {
+            let (theirs, digest) = (doubted.entry(row).or_default(), digest_of(record));
+            let is_confirmed = theirs.len()
+                == reports()
+                    .filter(|it| it.shards.contains(&row.shard()))
+                    .count()
+                && theirs.iter().all(|it| it.digest == digest)
+                && theirs.iter().any(|it| it.status == RowStatus::Chosen)
+                && record.state.expires_at() == Hlc::ZERO;
+            if is_confirmed {
+                doubted.remove(row);
             }
         }
-        doubted.extend(own.into_iter().filter(|(_, it)| !it.1).map(|(row, _)| row));
-        doubted.into_iter().take(self.batches.range_reads).collect()
+        doubted.into_keys().collect()
     }
 
     /// Starts the next group of strong reads, or replies if no row is left.

@@ -129,7 +129,7 @@ pub(crate) fn options(level: Level) -> Option<RequestOptions> {
 /// Reads all rows of all keyspaces at this level, and returns them in order, one per line.
 pub(crate) async fn rows(kv: &mut KvClient<Channel>, level: Level) -> String {
     let mut lines = Vec::new();
-    // List the keys at level session instead of strong. A strong operation covers only one row, so scans do not support that level.
+    // List the keys at level session instead of strong, because scans have that level only from stored format 4 on.
     let pages = match level {
         Level::Strong => Level::Session,
         level => level,
