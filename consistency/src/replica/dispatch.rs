@@ -35,6 +35,7 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, is_index_entry};
 use crate::layout;
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::unstable::{BackgroundTask, Effect, Envelope, Event, History, Message, TaskKind};
 
@@ -150,15 +151,23 @@ impl Replica {
         if let Event::Received(envelope) = event
             && let Message::Heartbeat(heartbeat) = &envelope.message
             && envelope.cluster == self.topology.cluster
-            && let Some(peer) = self.peers.get(&envelope.from)
+            && let Some(peer) = self.peers.get_mut(&envelope.from)
         {
+            let report = (envelope.start, heartbeat.ping);
+            let is_outdated = report <= peer.newest_clock_report;
+            peer.newest_clock_report = report.max(peer.newest_clock_report);
             let trip = peer.trip_of(heartbeat.echo, now.monotonic);
             // Older releases do not report their clock in heartbeats, so use the message's timestamp.
             let told = HeartbeatTime {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
                 agreed_ms: heartbeat.agreed_ms,
             };
-            if self.time.record_peer_time(envelope.from, told, trip, now) {
+            // The echo of an outdated heartbeat is often forgotten, so `trip` can be far too short. The delay would then look like a
+            // clock that was set back.
+            let is_ignored = is_outdated
+                && self.time.is_contradicted(envelope.from, told, trip, now)
+                && !self.rules.broken(Mutant::OutdatedClockBelieved);
+            if !is_ignored && self.time.record_peer_time(envelope.from, told, trip, now) {
                 self.set_timer(now.monotonic, Timer::Answered);
             }
         }

@@ -175,6 +175,8 @@ pub(crate) struct Peer {
     pub(crate) store: StoreName,
     /// The number and arrival time of the peer's newest heartbeat.
     pub(crate) last_ping: Option<(u64, Duration)>,
+    /// The start number and heartbeat number of the peer's newest clock report. Unlike `last_ping`, it survives a reconnection.
+    pub(crate) newest_clock_report: (u64, u64),
     /// The number and sending time of each heartbeat in flight to the peer.
     pub(crate) pings: VecDeque<(u64, Duration)>,
     /// The newest heartbeat that the peer has echoed in its current run.
@@ -254,6 +256,7 @@ impl Peer {
             applied: PeerProgress::default(),
             store: 0,
             last_ping: None,
+            newest_clock_report: (0, 0),
             pings: VecDeque::new(),
             echoed: 0,
             stated: StatementProgress::default(),

@@ -58,6 +58,17 @@ struct ClockReading {
 }
 
 impl ClockReading {
+    /// The reading from a heartbeat that was sent at most `trip` ago.
+    fn new(told: HeartbeatTime, trip: Duration, now: Now) -> ClockReading {
+        let wall_ms = told.clock_ms;
+        let least = offset(Now { wall_ms, ..now });
+        ClockReading {
+            least,
+            most: least.saturating_add(millis(trip) + 1),
+            at: now.monotonic,
+        }
+    }
+
     /// Combines two readings. If they contradict each other, the clock was set in between, and the newer reading wins.
     fn then(self, newer: ClockReading) -> ClockReading {
         let both = ClockReading {
@@ -183,6 +194,19 @@ impl Time {
         self.regions = topology.regions.values().cloned().collect();
     }
 
+    /// Whether a heartbeat that was sent at most `trip` ago contradicts the known bounds of the peer's clock.
+    pub(crate) fn is_contradicted(
+        &self,
+        peer: NodeId,
+        told: HeartbeatTime,
+        trip: Duration,
+        now: Now,
+    ) -> bool {
+        let reading = ClockReading::new(told, trip, now);
+        let known = self.readings.get(&peer);
+        known.is_some_and(|it| reading.most < it.least || it.most < reading.least)
+    }
+
     /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. Returns whether this node now knows
     /// the clocks of a majority for the first time.
     pub(crate) fn record_peer_time(
@@ -193,12 +217,7 @@ impl Time {
         now: Now,
     ) -> bool {
         let offset_of = |wall_ms| offset(Now { wall_ms, ..now });
-        let least = offset_of(told.clock_ms);
-        let newer = ClockReading {
-            least,
-            most: least.saturating_add(millis(trip) + 1),
-            at: now.monotonic,
-        };
+        let newer = ClockReading::new(told, trip, now);
         let known = self.readings.entry(peer).or_insert(newer);
         *known = known.then(newer);
         self.read_clocks(now);
