@@ -146,6 +146,8 @@ pub(crate) struct Time {
     agreed: ReachedTime,
     /// The upper bound of the current time, as far as this node knows.
     present: Offset,
+    /// How far the time of the last step was behind the wall clock, in milliseconds.
+    lag_ms: u64,
 }
 
 impl Time {
@@ -177,6 +179,7 @@ impl Time {
             reached,
             agreed: stored(if forgets { 0 } else { agreed.ms() }),
             present: offset(now).max(reached.offset),
+            lag_ms: 0,
         };
         // Trust a wall clock that is close to its value before the restart. Otherwise, writes wait for the peers' clocks, provided that the
         // peers form a majority that could overrule this clock.
@@ -319,6 +322,7 @@ impl Time {
             let offset = own.min(gone);
             self.reached = ReachedTime { offset, at: now };
         }
+        self.lag_ms = u64::try_from(self.shown - gone).unwrap_or(0);
         self.present = gone.max(self.reached.offset);
         if !self.rules.broken(Mutant::OwnClockRules) {
             self.present = self.present.max(agreed);
@@ -376,6 +380,12 @@ impl Time {
 }
 
 impl Replica {
+    /// How far the time of the last step was behind the wall clock, in milliseconds. Zero if this node used its wall clock or a later time.
+    #[doc(hidden)]
+    pub fn time_lag_ms(&self) -> u64 {
+        self.time.lag_ms
+    }
+
     /// Whether writes are rejected because this node's clock is so far ahead that they would wait too long.
     pub(crate) fn is_far_ahead(&self) -> bool {
         self.clock.ahead() > Duration::from_millis(CLOCK_WAITED_MS)

@@ -34,7 +34,7 @@ pub(in crate::sim) struct HistoryBound {
     pub(in crate::sim) has_new_nodes: bool,
     /// How far any wall clock or hybrid clock has been ahead of the true time, in milliseconds.
     ahead_ms: u64,
-    /// How far any wall clock has been behind the true time, in milliseconds.
+    /// How far any wall clock or the time of any step has been behind the true time, in milliseconds.
     behind_ms: u64,
 }
 
@@ -78,6 +78,15 @@ impl HistoryBound {
     pub(in crate::sim) fn note_wall_clock(&mut self, wall_ms: u64, now_us: u64) {
         self.note_clock(Hlc::from_ms(wall_ms), now_us);
         self.behind_ms = self.behind_ms.max(true_ms(now_us).saturating_sub(wall_ms));
+    }
+
+    /// Notes the time of a node's last step. A node that distrusts its wall clock uses a time that advances more slowly, and that can fall
+    /// behind every wall clock while the node is cut off.
+    pub(in crate::sim) fn note_step_time(&mut self, node: &Node, now_us: u64) {
+        if let Some(replica) = &node.replica {
+            let wall_ms = node.now(now_us).wall_ms;
+            self.note_wall_clock(wall_ms.saturating_sub(replica.time_lag_ms()), now_us);
+        }
     }
 
     /// Notes a reading of a hybrid clock.

@@ -43,6 +43,7 @@ impl World {
         }
         if let Some(readers) = &mut self.readers {
             readers.facts.note_collections(node, now);
+            readers.history.note_step_time(node, now);
         }
         let work = node.work;
         if now >= node.check_due_us && self.store_violation.is_none() {
