@@ -289,18 +289,18 @@ impl Edge {
         })
     }
 
-    /// Serves a call for a keyspace whose values may be encrypted.
-    pub(super) async fn call_in(
+    /// Serves a call for a keyspace whose values may be encrypted. An `async fn` would keep another copy of `body`.
+    pub(super) fn call_in(
         &self,
         id: Option<KeyspaceId>,
         body: RequestBody,
         within: TransportTimeout,
         room: &BatchCapacity,
-    ) -> Result<Reply, Failure> {
+    ) -> impl Future<Output = Result<Reply, Failure>> {
         match id.filter(|id| self.encrypts(*id)) {
             // Box this large future, so that it does not enlarge the future of every request.
-            Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await,
-            None => self.call(body, within, room).await,
+            Some(id) => Either::Left(Box::pin(self.call_encrypted(id, body, within, room))),
+            None => Either::Right(self.call(body, within, room)),
         }
     }
 
