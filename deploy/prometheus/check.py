@@ -29,6 +29,8 @@ RARE = {
     "hansa_hub_link_errors",
     "hansa_hub_state",
     "hansa_hub_unsent_bytes",
+    "hansa_index_backfilled_rows_total",
+    "hansa_index_incomplete_shards",
     "hansa_peer_shards_behind",
     "hansa_plain_connections",
     "hansa_repair_bytes_total",
