@@ -29,7 +29,7 @@ const NEEDED: [(&str, &str); 2] = [("etcd", "etcd"), ("redis", "redis-server")];
 
 /// Runs the documented commands with the most recently built binaries, in a directory below `target`. Returns true if all commands
 /// exit with code 0.
-pub(crate) fn run(root: &Path, target: &Path, with_benchmarks: bool) -> anyhow::Result<bool> {
+pub(crate) fn run(root: &Path, target: &Path) -> anyhow::Result<bool> {
     let folder = target.join("documented");
     if folder.exists() {
         fs::remove_dir_all(&folder)?;
@@ -43,7 +43,7 @@ pub(crate) fn run(root: &Path, target: &Path, with_benchmarks: bool) -> anyhow::
         let found = commands(&text);
         anyhow::ensure!(!found.is_empty(), "{document} shows no command");
         for words in found {
-            if let Some(why) = left_out(words, with_benchmarks) {
+            if let Some(why) = left_out(words) {
                 println!("not run: hansa-jepsen {words}: {why}");
                 continue;
             }
@@ -109,12 +109,9 @@ fn take_option<'a>(options: &'a str, name: &str) -> (Option<&'a str>, String) {
 }
 
 /// Returns the reason for skipping a command, or `None` if it should run.
-fn left_out(words: &str, with_benchmarks: bool) -> Option<String> {
+fn left_out(words: &str) -> Option<String> {
     if words.contains(TOO_LONG) {
         return Some("it takes many minutes".to_owned());
-    }
-    if !with_benchmarks && words.starts_with("bench") {
-        return Some("left to `cargo xtask release-check`".to_owned());
     }
     let path = env::var_os("PATH").unwrap_or_default();
     let is_there = |program: &str| env::split_paths(&path).any(|it| it.join(program).exists());
@@ -140,11 +137,10 @@ mod tests {
     }
 
     #[test]
-    fn benchmarks_run_only_on_request_and_never_with_their_targets() {
-        assert!(left_out("bench --bars --json", true).is_some());
-        assert!(left_out("bench --mix b", false).is_some());
-        assert_eq!(left_out("bench --mix b", true), None);
-        assert_eq!(left_out("run --time 60", false), None);
+    fn benchmarks_never_run_with_their_targets() {
+        assert!(left_out("bench --bars --json").is_some());
+        assert_eq!(left_out("bench --mix b"), None);
+        assert_eq!(left_out("run --time 60"), None);
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("sites", Live, Call(sites)),
     gate("transactions", Live, Call(transactions)),
     gate("matrix", Live, Call(matrix)),
-    gate("documented", Live, Call(documented_commands)),
+    gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
     gate("lint", Release, Script(".ci/lint/run", &[])),
     gate(
@@ -115,12 +115,13 @@ pub(super) const GATES: &[Gate] = &[
     gate("node-mutants", Release, Call(node_mutants)),
 ];
 
-/// The checks that only the release check runs. The harness and the gate `documented` report their own omissions.
+/// The checks that only the release check runs. The harness reports its own omissions.
 pub(super) const RELEASE_ONLY: &[&str] = &[
     "the tests in a build without mutants",
     "the mutant tests of the canaries, the harness and the node",
     "the mutants outside the sample, and the mutants on real processes",
     "the benchmark tests, and the checkers on very long histories",
+    "the commands on the pages about the harness and the benchmarks",
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
     "the damage sweep beyond its fixed sample",
@@ -168,13 +169,13 @@ const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of this many parts of the matrix.
-const MATRIX_PARTS: u32 = 8;
+const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
 const MUTANT_PARTS: u32 = 16;
 /// The most simulated runs per mutant in a sample. A run takes about a second of CPU time.
 const SAMPLE_RUNS: &str = "40";
 /// The time limit of a sample, in seconds. A mutant may prevent a simulated run from ending.
-const SAMPLE_SECONDS: &str = "300";
+const SAMPLE_SECONDS: &str = "100";
 /// The exit code of `timeout` when the time limit is reached.
 const TIMED_OUT: i32 = 124;
 
@@ -306,8 +307,8 @@ fn check_rules(root: &Path, _: Scope) -> anyhow::Result<bool> {
     tidy::run(root)
 }
 
-fn documented_commands(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    documented::run(root, &target(root), scope == Scope::Full)
+fn documented_commands(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    documented::run(root, &target(root))
 }
 
 /// Runs the acceptance test of edge sites. The release check runs it in full, without and with rebalancing.
