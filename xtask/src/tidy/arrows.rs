@@ -37,7 +37,14 @@ pub(crate) const CRATES: &[CrateRule] = &[
         name: "hansa-consistency",
         ours: &[],
         // Transitive dependencies are checked too; see `CORE_CLOSURE`.
-        outside: Outside::Only(&["base64", "bytes", "crdts", "thiserror", "xxhash-rust"]),
+        outside: Outside::Only(&[
+            "base64",
+            "bytes",
+            "crdts",
+            "siphasher",
+            "thiserror",
+            "xxhash-rust",
+        ]),
     },
     CrateRule {
         name: "hansa-backup",
@@ -249,6 +256,7 @@ pub(crate) const CORE_CLOSURE: &[&str] = &[
     "serde",
     "serde_core",
     "serde_derive",
+    "siphasher",
     "syn",
     "thiserror",
     "thiserror-impl",

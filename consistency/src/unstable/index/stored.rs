@@ -3,10 +3,10 @@
 //! Two background passes work on an index. The *backfill* adds the entries of the rows that existed before the index. The *sweep* deletes
 //! entries that no row has: all entries of a dropped index, and those whose row was lost to damage.
 
-use std::hash::Hasher as _;
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use siphasher::sip::SipHasher24;
 
 use super::{Index, IndexKey};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
@@ -137,14 +137,9 @@ impl StoredIndex {
     }
 
     fn entry_at(&self, matched: &[u8], position: &[u8]) -> Bytes {
-        #[allow(
-            deprecated,
-            reason = "unlike its successor, this hasher is specified to be SipHash 2-4"
-        )]
-        let mut hasher = std::hash::SipHasher::new_with_keys(self.secret.0, self.secret.1);
-        hasher.write(matched);
+        let hasher = SipHasher24::new_with_keys(self.secret.0, self.secret.1);
         let mut key = self.entries_prefix(position.len());
-        key.put_u64(hasher.finish());
+        key.put_u64(hasher.hash(matched));
         key.put_slice(position);
         key.freeze()
     }

@@ -50,7 +50,7 @@ fn json_pointers_find_these_strings() {
         (
             r#"{"\u0061":"\u00e9\n\/\"\ud83d\ude00"}"#,
             "/a",
-            Some("é\n/\"😀"),
+            Some("\u{e9}\n/\"\u{1f600}"),
         ),
         (r#"{"a":"\ud83d"}"#, "/a", None),
         (r#"{"a":"x","b":"\ud83d"}"#, "/a", Some("x")),
