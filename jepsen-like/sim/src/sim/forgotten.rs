@@ -60,6 +60,18 @@ pub(super) fn stamps_collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<
     deletions.filter_map(register).collect()
 }
 
+/// Returns the registers whose tombstones these writes store as retired, with their strong versions.
+pub(super) fn retired_by(writes: &[Write]) -> Vec<(Row, u32)> {
+    let register = |write: &Write| {
+        let row = Row::from_bytes(write.key.clone())?;
+        let stored = Stored::from_record(write.value.as_ref()?).ok()?;
+        let version = stored.state.stamp()?.strong_version;
+        stored.retired.then_some((row, version))
+    };
+    let rows = writes.iter().filter(|it| it.family == Family::Data);
+    rows.filter_map(register).collect()
+}
+
 /// Replaces a version everywhere in a history.
 pub fn replace_version(history: &mut History, was: &str, is: &str) {
     for record in &mut history.records {

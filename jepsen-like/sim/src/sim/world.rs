@@ -143,6 +143,8 @@ pub struct World {
     pub(super) renewals: Renewals,
     /// The tombstones that were collected.
     pub forgotten: Forgotten,
+    /// The tombstones that replicas have retired, which hides them from reads before their removal.
+    pub(super) retired: Forgotten,
     /// The largest lead of a majority of the wall clocks over the true time so far, in milliseconds.
     clocks_ahead_ms: i64,
     /// Rare paths that were taken.
@@ -274,6 +276,7 @@ impl World {
             late: Late::default(),
             renewals: Renewals::default(),
             forgotten: Forgotten::default(),
+            retired: Forgotten::default(),
             clocks_ahead_ms: i64::MIN,
             notes: BTreeMap::new(),
             failures: Vec::new(),

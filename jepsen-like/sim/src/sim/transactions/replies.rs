@@ -169,7 +169,7 @@ impl Transactions {
     /// Adds the values that a request has read to its history entry.
     fn record_values(&mut self, world: &mut World, number: usize, values: &[Observed]) {
         let (request, now_ns) = (&mut self.requests[number], world.now_ns());
-        let mut was_collected = false;
+        let (mut was_collected, mut was_retired) = (false, false);
         for (item, seen) in request.operation.items.iter().zip(values) {
             world.invariants.shown(&item.row, &seen.etag);
             if seen.value.is_some() {
@@ -180,6 +180,10 @@ impl Transactions {
             was_collected |= seen.etag.is_empty()
                 && world
                     .forgotten
+                    .was_collected_since(&item.row, request.invoke_ns);
+            was_retired |= seen.etag.is_empty()
+                && world
+                    .retired
                     .was_collected_since(&item.row, request.invoke_ns);
         }
         // An invalid value becomes one that the checkers reject.
@@ -200,6 +204,10 @@ impl Transactions {
             Some(Body::Snapshot { balances, .. }) => {
                 *balances = values.iter().map(balance_of).collect();
                 self.workload.balances.clone_from(balances);
+                // A retired tombstone is hidden from validation, like a collected tombstone.
+                if was_retired && request.invoke_ns < world.profile.load_us * 1000 {
+                    balances.clear();
+                }
             }
             Some(Body::Transfer(transfer)) => {
                 self.workload.balances[transfer.from as usize] =
@@ -266,7 +274,13 @@ impl Transactions {
             .forgotten
             .version(&read.row, world.now_ns())
             .to_be_bytes();
-        if *etag < read.etag && collected[..] < read.etag[..collected.len()] {
+        // A replica hides a retired tombstone before it removes the row. All replicas had that tombstone by then.
+        let retired = world
+            .retired
+            .version(&read.row, world.now_ns())
+            .to_be_bytes();
+        let is_hidden = etag.is_empty() && retired[..] >= read.etag[..retired.len()];
+        if *etag < read.etag && collected[..] < read.etag[..collected.len()] && !is_hidden {
             self.violations.push(format!(
                 "T4: at {} ms, node {} showed version {etag:x} of {:?} to the session that wrote {:x} ({})",
                 world.now_us / 1000,

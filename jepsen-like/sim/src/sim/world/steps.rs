@@ -6,6 +6,7 @@ use hansa_consistency::replica::BackgroundTask;
 use hansa_consistency::unstable::{Effect, Event};
 
 use super::{CLIENT_US, STORE_CHECK_US, Scheduled, World, fingerprint};
+use crate::sim::forgotten::retired_by;
 use crate::sim::node::Batch;
 use crate::sim::stores;
 use crate::sim::transactions::HostEvent;
@@ -52,6 +53,7 @@ impl World {
         }
         self.forgotten
             .note(now * 1000, std::mem::take(&mut node.forgotten));
+        self.retired.note(now * 1000, retired_by(&node.written));
         self.invariants.transactions.logged(&node.logged);
         self.late
             .logged(now * 1000, &std::mem::take(&mut node.logged));
