@@ -111,6 +111,8 @@ pub struct Node {
     pub skew_ms: i64,
     /// The time of the replica's next timer, in microseconds of run time.
     pub wake_us: Option<u64>,
+    /// When that timer is due. The world postpones `wake_us` to the next microsecond if the timer is already due.
+    timer_due_us: Option<u64>,
     /// When the newest group will be released.
     pub release_us: u64,
     /// The clock value that the current process sends in its first handshake.
@@ -190,6 +192,7 @@ impl Node {
             aside: VecDeque::new(),
             skew_ms,
             wake_us: None,
+            timer_due_us: None,
             release_us: 0,
             greeted: Hlc::ZERO,
             lost_data: false,
@@ -297,6 +300,7 @@ impl Node {
         self.replica = Some(replica);
         self.driver = Driver::new(rules, stored);
         self.wake_us = None;
+        self.timer_due_us = None;
         self.has_requested_votes = false;
         self.stranded = false;
         // Merge progress is saved per page, and all rows of a run fit in one page, so start over.

@@ -88,7 +88,7 @@ impl Node {
     pub(crate) fn handle(&mut self, now_us: u64, event: Event) -> Vec<Effect> {
         let is_transfer = matches!(&event, Event::Received(it) if matches!(it.message, Message::Transfer(_) | Message::History(_)));
         let (now, mut effects) = (self.now(now_us), Vec::new());
-        let is_timer_due = self.wake_us.is_some_and(|it| it <= now_us);
+        let is_timer_due = self.timer_due_us.is_some_and(|it| it <= now_us);
         self.written.clear();
         let Some(replica) = &mut self.replica else {
             return effects;
@@ -158,6 +158,7 @@ impl Node {
                 }
                 Effect::Wake(at) => {
                     self.wake_us = Some(at.saturating_sub(self.boot).as_micros() as u64);
+                    self.timer_due_us = self.wake_us;
                     continue;
                 }
                 Effect::Send { envelope, .. } => {
