@@ -69,6 +69,11 @@ impl Tally {
         self.moved.extend(shards);
     }
 
+    /// Makes log truncation visit a shard whose rows are being copied, even if its logs are empty and do not change.
+    pub(crate) fn note_copy(&mut self, shard: ShardId) {
+        self.held.insert(shard);
+    }
+
     /// One representative shard for each distinct placement.
     pub(crate) fn examples(&self) -> impl Iterator<Item = ShardId> {
         self.examples.iter().copied()

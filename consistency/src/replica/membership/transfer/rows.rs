@@ -316,6 +316,11 @@ impl Replica {
     fn keep_progress(&mut self, shard: ShardId, progress: RowCopy) {
         if let Some(held) = self.shards.get_mut(&shard) {
             held.copy = Some(progress);
+            // A late page can start a copy that no further page continues. Log truncation ends such a copy, which would otherwise block
+            // tombstone collection.
+            if !self.rules.broken(Mutant::IdleCopyNotEnded) {
+                self.tally.note_copy(shard);
+            }
         }
     }
 
