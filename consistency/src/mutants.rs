@@ -905,6 +905,8 @@ rules! {
     ReadOnlyBlocksEmptySlot: Script("a_tombstone_of_a_read_only_replica_does_not_block_an_empty_slot");
     /// A coordinator never forwards its batch to a distant proposer, so it starves while that proposer keeps writing.
     NeverYieldsToDistantOwner: Script("a_write_that_keeps_losing_joins_the_batch_of_a_distant_proposer");
+    /// A region is evicted although a shard that the evicting node does not hold would need a node that has lost data for its quorum.
+    EvictionCountsOnLost: Script("a_region_is_not_evicted_while_a_lost_node_needs_its_votes");
     /// A row copy that a late page starts in a shard with empty logs never ends, and blocks tombstone collection.
     IdleCopyNotEnded: Script("a_copy_that_a_late_page_starts_does_not_block_collection");
     /// A duplicate or reordered heartbeat replaces a newer reading of its sender's clock, so the receiver distrusts its own correct clock.

@@ -26,6 +26,12 @@ impl Replica {
     /// stores later.
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
+        // A node that has lost data does not count for a quorum. It may need the region's votes to recover, and an evicted region would
+        // wait for that node to vote.
+        let is_lost = |node: NodeId| {
+            self.peers.get(&node).is_some_and(|peer| peer.lost)
+                && !self.rules.broken(Mutant::EvictionCountsOnLost)
+        };
         // The first condition rejects a region that is already evicted. It also rejects a region without peers, which is this node's own
         // region or does not exist.
         !nodes().all(|(node, _)| self.is_outdated(*node))
@@ -34,7 +40,7 @@ impl Replica {
             && !self.is_outdated(self.me.node)
             && self.stage().is_none()
             && self.shards.keys().all(|it| self.quorum_reachable(now, *it))
-            && (self.are_quorums(|it| self.stays_without(region, it))
+            && (self.are_quorums(|it| self.stays_without(region, it) && !is_lost(it))
                 || self.rules.broken(Mutant::OnlyHomeEvicted))
     }
 
