@@ -541,7 +541,7 @@ mod tests {
         assert_eq!(check(hansa, setup(3, 1), "e", "session"), None);
         assert_eq!(check(etcd, setup(3, 1), "a", "strong"), None);
         for (database, setup, mix, part) in [
-            (hansa, setup(3, 1), "e", "hansa supports scans"),
+            (hansa, setup(3, 1), "e", "only at level eventual or session"),
             (etcd, setup(3, 1), "incr", "no counters"),
             (etcd, setup(3, 3), "a", "one member"),
             (etcd, setup(4, 1), "a", "3, 5 or 7"),

@@ -150,8 +150,8 @@ fn batches_read_several_current_keys() {
 
 /// The calls of `service Kv` that are not operations in a history. `Pipe` carries the other calls. The simulator checks change streams with
 /// its readers, and `Clear` with the focus `reference`. The command line's tests cover streams and overlaps on real nodes.
-/// `Transact` has its own workloads and histories (`transactions.rs`).
-const NO_OPERATIONS: [&str; 8] = [
+/// `Transact` has its own workloads and histories (`transactions.rs`). The simulator checks indexes with the focus `indexes`.
+const NO_OPERATIONS: [&str; 10] = [
     "Pipe",
     "Changes",
     "Pull",
@@ -160,6 +160,8 @@ const NO_OPERATIONS: [&str; 8] = [
     "Overlap",
     "Clear",
     "Transact",
+    "Indexes",
+    "QueryIndex",
 ];
 
 #[test]
