@@ -887,6 +887,16 @@ rules! {
     ExpiredRecordReused: Script("a_retry_after_the_record_has_expired_is_not_applied");
     /// The prepare of a transaction's record carries the attempt's time instead of the client's.
     RecordUsesAttemptTime: Script("a_retry_after_the_record_has_expired_is_not_applied");
+    /// A transaction takes a unique value without checking that the owner row is unchanged.
+    OwnerNotChecked: Script("racing_regions_cannot_take_one_unique_value");
+    /// A transaction takes a unique value from a row that has given it up, without checking that this row is unchanged.
+    FormerOwnerNotChecked: Script("a_unique_value_is_not_taken_from_a_row_that_has_it_again");
+    /// A write that keeps its unique value does not check that its row is unchanged.
+    KeptValueNotChecked: Script("a_stale_write_does_not_restore_a_unique_value");
+    /// A row that gives up a unique value deletes the owner row, even if that names another row.
+    ForeignOwnerReleased: Script("a_duplicate_does_not_release_the_value_of_its_owner");
+    /// A write that keeps its unique value does not extend the life of the owner row.
+    OwnerNotRenewed: Script("an_owner_row_outlives_its_row");
     /// Recovery finishes a transaction's rows without publishing them, so their entries have no tag.
     RecoveryDoesNotPublish: Script("recovery_commits_a_transaction_that_is_fully_prepared");
     /// A restore dates a transaction's writes by their log entries instead of by their tag.

@@ -627,6 +627,7 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
         | Reason::BundleFull => (Code::FailedPrecondition, None),
         Reason::Overflow | Reason::BelowZero => (Code::OutOfRange, None),
         Reason::ConditionFailed => (Code::Aborted, None),
+        Reason::NotUnique => (Code::AlreadyExists, None),
         // Do not use ABORTED here. Locks and compare-and-set loops take that code as proof that the row has another value.
         Reason::Contended => (Code::Unavailable, after(100)),
         Reason::QuorumUnreachable | Reason::SharesUnreachable => (Code::Unavailable, after(500)),

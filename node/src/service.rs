@@ -34,7 +34,7 @@ mod streams;
 mod topology;
 mod transactions;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::clock::Hlc;
@@ -67,6 +67,8 @@ use crate::wire::request_ids::told;
 
 /// The state that all request handlers of one node share.
 pub struct Edge {
+    /// Lets a handler that has only a reference start a task.
+    this: Weak<Edge>,
     names: LiveNames,
     pub(crate) node: NodeId,
     pub(crate) opened: Opened,
@@ -121,7 +123,8 @@ impl Edge {
     ) -> Arc<Edge> {
         let admin = AdminState::new(&driver);
         let security = SecurityState::open(defaults.dir(), &names, node, &metrics, safeguards);
-        Arc::new(Edge {
+        Arc::new_cyclic(|this| Edge {
+            this: Weak::clone(this),
             names,
             node,
             opened,
@@ -151,6 +154,8 @@ impl Edge {
             Arc::clone(&self).run_members(),
             self.watch_consumers(),
             self.recover_transactions(),
+            self.check_unique_indexes(),
+            self.delete_stale_owner_rows(),
             self.purge_dropped_keyspaces(),
             self.log_lost_keyspaces(),
             self.sweep_subject_keys(),
@@ -214,6 +219,12 @@ impl Edge {
         self.driver.monotonic() + time
     }
 
+    /// An owned handle of this state. The conversion cannot fail while a reference exists.
+    fn shared(&self) -> Result<Arc<Edge>, Failure> {
+        let this = self.this.upgrade();
+        this.ok_or_else(|| Failure::internal("internal error: the node's state was dropped"))
+    }
+
     /// Runs work that may block on the disk in the blocking thread pool.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Edge>,
@@ -224,8 +235,12 @@ impl Edge {
         done.map_err(|error| Failure::internal(error.to_string()))
     }
 
-    /// Serves a request with the core. At an edge site, the request must also follow the rules of the link.
+    /// Serves a request with the core. A write under a unique index becomes a transaction. At an edge site, the request must also follow
+    /// the rules of the link.
     async fn execute(&self, request: Request) -> Result<Reply, Failure> {
+        if self.needs_unique_check(&request)? {
+            return self.write_unique(request).await;
+        }
         match self.link.get() {
             // Box this future, so that it does not enlarge the future of every request.
             Some(link) => Box::pin(self.execute_at_site(link, request)).await,

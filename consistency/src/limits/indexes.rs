@@ -15,6 +15,12 @@ pub const POINTER_BYTES_MAX: usize = 256;
 /// Indexes that cover one row. Each of them can add two writes to a change of the row.
 pub const ROW_INDEXES_MAX: usize = 32;
 
+/// Unique indexes of one keyspace. Each of them can add three rows to the transaction of a write.
+pub const UNIQUE_INDEXES_MAX: usize = 8;
+
+/// Milliseconds by which an owner row outlives its row. The expiry times of both come from the clocks of different steps in one call.
+pub(crate) const OWNER_MARGIN_MS: u64 = 600_000;
+
 /// Indexes of a cluster. All definitions are part of one message.
 pub const CLUSTER_INDEXES_MAX: usize = 4096;
 

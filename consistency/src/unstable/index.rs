@@ -23,6 +23,7 @@
 //! | `json.rs` | Finding the fields in a JSON value |
 //! | `query.rs` | Queries and their pages |
 //! | `stored.rs` | A node's record of an index, and the storage keys of its entries |
+//! | `unique.rs` | The owner rows of unique indexes |
 //! | `verify.rs` | Comparing a store's entries with its rows |
 
 mod field;
@@ -31,6 +32,7 @@ mod query;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod unique;
 mod verify;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -42,11 +44,13 @@ use crate::limits::KEY_BYTES_MAX;
 
 pub use crate::limits::indexes::{
     CLUSTER_INDEXES_MAX, INDEX_FIELDS_MAX, MATCH_BYTES_MAX, ORDER_BYTES_MAX, POINTER_BYTES_MAX,
-    ROW_INDEXES_MAX,
+    ROW_INDEXES_MAX, UNIQUE_INDEXES_MAX,
 };
 pub use field::{FieldKind, IndexField, Source};
 pub use query::{Criteria, IndexPage, IndexQuery, IndexedRow, InvalidCriteria, Selection};
 pub use stored::StoredIndex;
+pub use unique::{UniqueIndex, owner_range};
+pub(crate) use unique::{owner_ttl, time_to_live};
 pub use verify::{Verification, verify};
 
 /// The first byte of every position. It gives the range of all positions an upper bound.

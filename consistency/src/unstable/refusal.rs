@@ -36,6 +36,8 @@ pub enum Reason {
     ConditionFailed,
     /// Transactions kept a row locked, or kept changing it, until the deadline.
     Contended,
+    /// Another row has the same value in a unique index.
+    NotUnique,
     /// No reachable replica of some shard has completed the index.
     IndexBuilding,
     /// No quorum is reachable from here.
@@ -73,7 +75,7 @@ pub enum Reason {
 
 impl Reason {
     /// One variant for each name that clients see. The error reference documents them.
-    pub const ALL: [Reason; 27] = [
+    pub const ALL: [Reason; 28] = [
         Reason::UnknownKeyspace,
         Reason::WrongType,
         Reason::LevelNotSupported,
@@ -86,6 +88,7 @@ impl Reason {
         Reason::BundleFull,
         Reason::ConditionFailed,
         Reason::Contended,
+        Reason::NotUnique,
         Reason::IndexBuilding,
         Reason::QuorumUnreachable,
         Reason::SessionUnavailable,
@@ -142,6 +145,7 @@ impl Reason {
             Reason::BundleFull => "BUNDLE_FULL",
             Reason::ConditionFailed => "CONDITION_FAILED",
             Reason::Contended => "CONTENDED",
+            Reason::NotUnique => "NOT_UNIQUE",
             Reason::IndexBuilding => "INDEX_BUILDING",
             Reason::QuorumUnreachable => "QUORUM_UNREACHABLE",
             Reason::SessionUnavailable => "SESSION_UNAVAILABLE",

@@ -27,6 +27,7 @@
 //! | `register/intent.rs`, `register/strong_value/locks.rs` | The steps on one row |
 //! | `coordinator.rs` | The loop of a call, and step 2 |
 //! | `coordinator/validation.rs` | Step 1, and transactions without writes |
+//! | `coordinator/uniqueness.rs` | The further rows that unique indexes add to a transaction |
 //! | `coordinator/errors.rs` | The errors of a call |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `contention.rs` | Waiting for rows that other requests use |
@@ -47,6 +48,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::index::UniqueIndex;
 use super::{Reason, Refusal, Reply, Request};
 use crate::clock::Hlc;
 use crate::key::{KeyspaceId, Row};
@@ -123,6 +125,11 @@ pub struct Target {
 pub struct Call {
     /// 1 to [`TRANSACTION_ITEMS_MAX`] distinct rows.
     pub targets: Vec<Target>,
+    /// The unique indexes of the targets' keyspaces.
+    pub unique: Vec<UniqueIndex>,
+    /// Whether the targets that are only read also become the owners of their unique values. This is for rows that were written without
+    /// a check, before the index existed or by a restore.
+    pub registers_owners: bool,
     /// The writes that the client's session has seen.
     pub context: Context,
     /// The client's ID for the transaction, which makes a retry safe.
@@ -146,6 +153,8 @@ impl Call {
     pub fn new(targets: Vec<Target>, deadline: Duration) -> Call {
         Call {
             targets,
+            unique: Vec::new(),
+            registers_owners: false,
             context: Context::new(),
             request_id: None,
             digest: 0,
@@ -256,9 +265,9 @@ pub struct Failed {
 pub struct FailedItem {
     /// The target's position.
     pub index: usize,
-    /// The reason from the verdict, or [`Reason::Contended`].
+    /// The reason from the verdict, [`Reason::NotUnique`] or [`Reason::Contended`].
     pub reason: Reason,
-    /// The row, unless it was locked or the outcome comes from an earlier call.
+    /// The row, if the verdict of this call failed it.
     pub current: Option<Observed>,
 }
 

@@ -15,6 +15,8 @@ pub struct SavedIndex {
     key_prefix: String,
     map_field: Option<String>,
     order_unencrypted: bool,
+    #[serde(default)]
+    unique: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -37,6 +39,7 @@ impl SavedIndex {
             key_prefix: String::from_utf8_lossy(&spec.key_prefix).into_owned(),
             map_field: spec.map_field,
             order_unencrypted: spec.order_unencrypted,
+            unique: spec.unique,
         }
     }
 
@@ -49,6 +52,7 @@ impl SavedIndex {
             key_prefix: self.key_prefix.clone().into(),
             map_field: self.map_field.clone(),
             order_unencrypted: self.order_unencrypted,
+            unique: self.unique,
         }
     }
 
@@ -70,6 +74,9 @@ impl SavedIndex {
         }
         if self.order_unencrypted {
             command += " --order-unencrypted";
+        }
+        if self.unique {
+            command += " --unique";
         }
         command
     }
@@ -100,6 +107,7 @@ mod tests {
             key_prefix: "eu/".into(),
             map_field: Some(String::new()),
             order_unencrypted: true,
+            unique: true,
         };
         let saved = SavedIndex::of(&IndexInfo {
             keyspace: "orders".to_owned(),
@@ -110,7 +118,7 @@ mod tests {
         assert_eq!(saved.spec(), spec);
         assert_eq!(
             saved.command(),
-            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted"
+            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique"
         );
     }
 }

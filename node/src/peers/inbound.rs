@@ -446,10 +446,7 @@ impl Peer for PeerService {
         request: Request<v1::PeerVerifyIndexRequest>,
     ) -> Result<Response<v1::PeerVerifyIndexReply>, Status> {
         let (shown, page) = (credentials_of(&request), request.into_inner());
-        // The request does not name its sender, so accept the credentials of any member.
-        let names = self.edge.names();
-        let admits = |name: &str| self.admit(shown.clone(), names.cluster_id(), name);
-        if !names.members().any(|(_, it)| admits(&it.name).is_some()) {
+        if self.admit(shown, &page.cluster_id, &page.node).is_none() {
             return Err(refused_peer(
                 "only nodes of the same cluster may verify an index on the peer port",
             ));

@@ -12,9 +12,11 @@
 //! 2. This file: applying the catalog, and creating and dropping indexes. `topology/indexes.rs` proposes the changes.
 //! 3. `indexes/progress.rs`: listing indexes with each node's progress.
 //! 4. `indexes/verify.rs`: comparing entries with rows on all nodes.
+//! 5. `indexes/unique.rs`: unique indexes.
 
 mod catalog;
 mod progress;
+mod unique;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::catalog::Catalog;
 use self::catalog::{Definition, check_name, with_parts};
+use self::unique::{AppliedUnique, UniqueState};
 use self::verify::Cursors;
 use super::Edge;
 use super::topology::undecided;
@@ -44,6 +47,7 @@ use crate::wire;
 pub(super) struct IndexState {
     applied: RwLock<Arc<AppliedCatalog>>,
     cursors: Cursors,
+    unique: UniqueState,
     /// Set after the warning about unencrypted `order` fields.
     has_warned: OnceLock<()>,
 }
@@ -54,6 +58,8 @@ struct AppliedCatalog {
     catalog: Catalog,
     /// The indexes of each keyspace and part, by name.
     indexes: BTreeMap<KeyspaceId, BTreeMap<String, Arc<Index>>>,
+    /// The unique indexes of each keyspace that has any.
+    unique: BTreeMap<KeyspaceId, Vec<AppliedUnique>>,
 }
 
 impl Edge {
@@ -71,7 +77,7 @@ impl Edge {
 
     /// Puts the catalog of a configuration into effect. The node must already use that configuration's topology.
     pub(super) fn apply_catalog(&self, configuration: &Configuration) {
-        let applied = match self.expand_catalog(configuration) {
+        let mut applied = match self.expand_catalog(configuration) {
             Ok(applied) => applied,
             Err(Failure { message, .. }) => {
                 return tracing::error!(message, "keeping the previous indexes");
@@ -81,8 +87,8 @@ impl Edge {
         if self.safeguards().keys.is_some() && applied.catalog.definitions().any(is_exposed) {
             self.indexes.has_warned.get_or_init(|| {
                 tracing::warn!(
-                    "this node encrypts its store, but an index stores `order` fields from values unencrypted; if those fields \
-                     are confidential, find the index with `hansa index list` and drop it"
+                    "this node encrypts its store, but an index stores `order` fields or hashes of unique values unencrypted; if \
+                     they are confidential, find the index with `hansa index list` and drop it"
                 );
             });
         }
@@ -94,13 +100,20 @@ impl Edge {
             secret: rand::random(),
         });
         let current = self.indexes.applied.write();
-        *current.unwrap_or_else(PoisonError::into_inner) = Arc::new(applied);
+        let mut current = current.unwrap_or_else(PoisonError::into_inner);
+        self.start_enforcing(&current, &mut applied);
+        *current = Arc::new(applied);
     }
 
     fn expand_catalog(&self, configuration: &Configuration) -> Result<AppliedCatalog, Failure> {
         let (names, catalog) = (self.names(), Catalog::of(configuration)?);
         let mut indexes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut unique = BTreeMap::<_, Vec<_>>::new();
         for definition in catalog.definitions() {
+            if let Some(index) = definition.unique_index(&names)? {
+                let all = unique.entry(definition.keyspace()).or_default();
+                all.push(AppliedUnique::new(index));
+            }
             let parts = with_parts(&names, definition.keyspace());
             // A purged keyspace has no regions.
             for id in parts.filter(|it| !names.holders(*it).is_empty()) {
@@ -109,7 +122,11 @@ impl Edge {
                 by_name.insert(definition.name.clone(), index);
             }
         }
-        Ok(AppliedCatalog { catalog, indexes })
+        Ok(AppliedCatalog {
+            catalog,
+            indexes,
+            unique,
+        })
     }
 
     /// Serves `Kv.Indexes`. The caller has checked the permissions.
@@ -155,7 +172,7 @@ impl Edge {
         })
     }
 
-    /// Returns whether the index is new.
+    /// Returns whether the index is new, or its check for duplicates has started again.
     async fn create_index(
         self: &Arc<Edge>,
         principal: &Principal,
@@ -166,11 +183,27 @@ impl Edge {
         let id = self.parent_keyspace(&request.keyspace)?;
         let definition = Definition::new(&self.names(), id, &request.name, spec)?;
         self.check_store_suits(&definition)?;
-        let add = |catalog: &mut Catalog| catalog.add(&self.names(), &definition);
+        if spec.unique {
+            // A keyspace that is linked to a hub also gets rows from there.
+            let left = deadline.saturating_duration_since(Instant::now());
+            self.check_transaction_at_site(&[id], self.after(left))
+                .await?;
+        }
+        let (mut is_new, mut round) = (false, None);
+        let add = move |catalog: &mut Catalog| {
+            if catalog.add(&self.names(), &definition)? {
+                catalog.note_unique_change(&definition, self.unique_switch_ms());
+                is_new = true;
+                return Ok(true);
+            }
+            Ok(!is_new && catalog.repeat_failed_check(&definition, &mut round))
+        };
         let created = within(deadline, self.change_catalog(add));
         let about = request.name.clone();
-        self.recorded(principal, "create_index", Some(id), about, created)
-            .await
+        let created = self.recorded(principal, "create_index", Some(id), about, created);
+        let is_changed = created.await?;
+        self.await_unique_change(id, deadline).await;
+        Ok(is_changed)
     }
 
     /// Returns whether the index existed.
@@ -185,12 +218,18 @@ impl Edge {
         let mut number = None;
         let remove = move |catalog: &mut Catalog| {
             number = number.or(catalog.find(id, &request.name).map(|it| it.number));
-            Ok(number.is_some_and(|it| catalog.remove(it)))
+            let removed = number.and_then(|it| catalog.remove(it));
+            if let Some(removed) = &removed {
+                catalog.note_unique_change(removed, self.unique_switch_ms());
+            }
+            Ok(removed.is_some())
         };
         let dropped = within(deadline, self.change_catalog(remove));
         let about = request.name.clone();
-        self.recorded(principal, "drop_index", Some(id), about, dropped)
-            .await
+        let dropped = self.recorded(principal, "drop_index", Some(id), about, dropped);
+        let is_changed = dropped.await?;
+        self.await_unique_change(id, deadline).await;
+        Ok(is_changed)
     }
 
     /// Looks up a keyspace, and rejects a part.
@@ -211,8 +250,9 @@ impl Edge {
     fn check_store_suits(&self, definition: &Definition) -> Result<(), Failure> {
         let safeguards = self.safeguards();
         if safeguards.keys.is_some() && definition.lacks_unencrypted_consent() {
-            let message = "this cluster uses encryption at rest, but an index stores its `order` fields unencrypted; set \
-                           `order_unencrypted` to accept that, or use `match` fields";
+            let message = "this cluster uses encryption at rest, but an index stores its `order` fields unencrypted, and a unique index \
+                           stores hashes against which a guessed value can be tested; set `order_unencrypted` to accept that, or use an \
+                           index that has only `match` fields and is not unique";
             return Err(Failure::invalid("create.order_unencrypted", message));
         }
         if safeguards.engine == Engine::Sled && !definition.suits_sled() {

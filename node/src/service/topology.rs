@@ -349,6 +349,7 @@ impl Edge {
         self.check_site_topology(names, &next.names)?;
         self.check_force_removal(names, &next.given_up)?;
         self.reject_move_of_lost_keyspace(names, &next.names)?;
+        self.check_unique_keyspaces(&next.names)?;
         Ok(next)
     }
 

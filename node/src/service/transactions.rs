@@ -87,6 +87,8 @@ impl Edge {
         mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
         let caller = Caller::current();
+        let unique = self.unique_indexes_of_call(&call);
+        call.unique.extend(unique);
         let started = self.start_transaction(caller, &call, bytes).await;
         let (mut admitted, latched, capacity) =
             started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
@@ -156,8 +158,13 @@ impl Edge {
             self.hot_keys().note(&Command::Get(target.row.clone()));
         }
         let state = &self.transactions;
-        // The transaction's record counts as one row.
-        let units = call.targets.len() + 1 + bytes / TRANSACTION_UNIT_BYTES;
+        // The transaction's record counts as one row, and so does the owner row of each unique value.
+        let owners = call.targets.iter().map(|target| {
+            let covering = call.unique.iter().filter(|it| it.covers(&target.row));
+            covering.count()
+        });
+        let rows = call.targets.len() + 1 + owners.sum::<usize>();
+        let units = rows + bytes / TRANSACTION_UNIT_BYTES;
         let admitted = state.admission.admit(caller, units, keyspaces)?;
         let left = call.deadline.saturating_sub(self.driver.monotonic());
         let start_by = Instant::now() + left.saturating_sub(TIME_TO_COMMIT.min(left / 2));
@@ -184,7 +191,7 @@ fn size_of_values(values: &[Observed]) -> Result<usize, Failure> {
     let bytes = Observed::total_bytes(values);
     if bytes > TRANSACTION_BYTES_MAX {
         let message = format!(
-            "the rows with a condition, `add` or `read` hold {bytes} bytes, but a transaction can read at most {TRANSACTION_BYTES_MAX}, \
+            "the rows with a condition, `add`, `read` or a unique index hold {bytes} bytes, but a transaction can read at most {TRANSACTION_BYTES_MAX}, \
              so nothing was written; use fewer or smaller rows"
         );
         return Err(Failure::invalid("items", message));

@@ -753,6 +753,10 @@ pub struct QueryIndexRequest {
     /// Level sla is not supported.
     #[prost(message, optional, tag = "10")]
     pub options: ::core::option::Option<RequestOptions>,
+    /// Returns only the duplicates of a unique index: of the rows with equal `match` fields, all except one. It
+    /// requires whole rows, and accepts no `range.limit`.
+    #[prost(bool, tag = "11")]
+    pub duplicates: bool,
 }
 /// One page of an index.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -793,7 +797,7 @@ pub mod indexes_request {
     pub enum Action {
         /// Creates the index, and returns before the existing rows are indexed. Does nothing if the index already
         /// exists with the same definition, and fails with INDEX_EXISTS if the definition differs. Needs a majority of
-        /// regions.
+        /// regions. If a unique index has found duplicates, creating it again repeats its check.
         #[prost(message, tag = "3")]
         Create(super::IndexSpec),
         /// Drops the index. Does nothing if it does not exist. Needs a majority of regions.
@@ -819,10 +823,14 @@ pub struct IndexSpec {
     /// The name of the indexed register field. Required in a map keyspace, and not allowed in a register keyspace.
     #[prost(string, optional, tag = "4")]
     pub map_field: ::core::option::Option<::prost::alloc::string::String>,
-    /// Confirms that `order` fields from values may be stored unencrypted. A cluster with encryption at rest requires
-    /// it for such fields.
+    /// Confirms that `order` fields from values, and hashes of unique values, may be stored unencrypted. A cluster
+    /// with encryption at rest requires it for such an index.
     #[prost(bool, tag = "5")]
     pub order_unencrypted: bool,
+    /// Rejects a write with NOT_UNIQUE if another row has the same `match` fields. It requires `match` fields, and a
+    /// strong_only register keyspace without parts or `encrypted_by`.
+    #[prost(bool, tag = "6")]
+    pub unique: bool,
 }
 /// One field of an index. A row is indexed only if it has all fields, with the right types.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -859,12 +867,25 @@ pub struct IndexInfo {
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<IndexSpec>,
-    /// Whether the index is complete on every node that holds the keyspace and has answered.
+    /// Whether the index is complete on every node that holds the keyspace and has answered. A unique index must also
+    /// have passed its check for duplicates.
     #[prost(bool, tag = "4")]
     pub ready: bool,
     /// The progress on each node that holds the keyspace. The data is at most about a second old.
     #[prost(message, repeated, tag = "5")]
     pub nodes: ::prost::alloc::vec::Vec<IndexNode>,
+    /// Whether a unique index is still checking the existing rows for duplicates.
+    #[prost(bool, tag = "6")]
+    pub checking: bool,
+    /// The nodes for which that check waits. Every node of the cluster must first confirm that it enforces the index.
+    #[prost(string, repeated, tag = "7")]
+    pub waiting_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of duplicates that the last check found. Change or delete them, and create the index again.
+    #[prost(uint64, tag = "8")]
+    pub duplicates: u64,
+    /// The rows that the running check has passed.
+    #[prost(uint64, tag = "9")]
+    pub checked_rows: u64,
 }
 /// The progress of an index on one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1126,11 +1147,11 @@ pub struct FailedItem {
     /// The item's position in the request, starting at 0.
     #[prost(uint32, tag = "1")]
     pub index: u32,
-    /// CONDITION_FAILED, CONTENDED, WRONG_TYPE if the value is not a decimal integer, or OVERFLOW.
+    /// CONDITION_FAILED, CONTENDED, NOT_UNIQUE, WRONG_TYPE if the value is not a decimal integer, or OVERFLOW.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// The row as the transaction found it. Absent for CONTENDED, if a retry got the recorded outcome of an earlier
-    /// call, or if the error would be too large.
+    /// The row as the transaction found it. Absent for CONTENDED and NOT_UNIQUE, if a retry got the recorded outcome
+    /// of an earlier call, or if the error would be too large.
     #[prost(message, optional, tag = "3")]
     pub current: ::core::option::Option<BatchRow>,
 }
@@ -6604,6 +6625,12 @@ pub struct IndexProgress {
     pub complete_shards: u32,
     #[prost(uint64, tag = "5")]
     pub backfilled_rows: u64,
+    /// Whether the index is unique, and all of the node's unfinished and future writes are checked against it.
+    #[prost(bool, tag = "6")]
+    pub enforced: bool,
+    /// As in IndexInfo, on the node that runs the check.
+    #[prost(uint64, tag = "7")]
+    pub checked_rows: u64,
 }
 /// The state of a node's files, for a peer that wants to give up damaged shards and recover them from this node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7119,6 +7146,11 @@ pub struct PeerVerifyIndexRequest {
     /// The `next` of the previous page, or empty for the first page.
     #[prost(bytes = "bytes", tag = "3")]
     pub from: ::prost::bytes::Bytes,
+    /// The caller's cluster ID. It and `node` identify the caller, as in PeerHello.
+    #[prost(string, tag = "4")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub node: ::prost::alloc::string::String,
 }
 /// The result of checking one page of an index.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

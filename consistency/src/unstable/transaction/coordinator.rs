@@ -1,21 +1,22 @@
 //! The coordinator of one call: reads and evaluates the transaction, and tries to commit it until the deadline.
 
 mod errors;
+mod uniqueness;
 mod validation;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::errors::{not_applied, too_old, verdict_error};
+use self::errors::{not_applied, too_old};
 use super::completion::Unfinished;
 use super::contention::{CLAIM_RENEWAL, Claims};
 use super::record::TransactionRecord;
 use super::steps::{Steps, intent_answer};
 use super::{
     Abandoned, AttemptIds, Call, Cleanup, Committed, Ended, Evaluator, Failed, FailedItem, Host,
-    IntentAnswer, IntentStep, Observed, Owner, Prepare, Priority, Recovered, TransactionId,
+    IntentAnswer, IntentStep, Observed, Owner, Prepare, Priority, Recovered, Target, TransactionId,
     TransactionTag, Verdict, Write, Written,
 };
 use crate::clock::Hlc;
@@ -69,6 +70,11 @@ pub async fn transact(
     let mut coordinator = Coordinator {
         steps: Steps::new(host, call.deadline),
         call,
+        targets: call
+            .targets
+            .iter()
+            .map(|it| call.with_unique_read(it))
+            .collect(),
         record,
         is_retry: call.may_be_retry && request_id.is_some(),
         issued: request_id.map(|it| it.issued),
@@ -76,7 +82,7 @@ pub async fn transact(
         turn: None,
         attempts: 0,
         doubts: 0,
-        confirmed: vec![None; call.targets.len()],
+        confirmed: BTreeMap::new(),
         outdated: BTreeSet::new(),
         contended: Vec::new(),
         cleanup: Cleanup {
@@ -98,6 +104,8 @@ pub async fn transact(
 struct Coordinator<'a, H> {
     steps: Steps<'a, H>,
     call: &'a Call,
+    /// The call's targets, followed by the rows that unique indexes have added to the current evaluation.
+    targets: Vec<Target>,
     record: TransactionRecord,
     /// The time in the client's request ID, or else the start time of the first attempt.
     issued: Option<Hlc>,
@@ -109,10 +117,10 @@ struct Coordinator<'a, H> {
     attempts: u32,
     /// The number of attempts that may have committed.
     doubts: u32,
-    /// For each target, the result of its previous strong read.
-    confirmed: Vec<Option<Observed>>,
-    /// The positions and etags of the values that a strong operation has found to be replaced.
-    outdated: BTreeSet<(usize, Bytes)>,
+    /// For each row, the result of its previous strong read.
+    confirmed: BTreeMap<Row, Observed>,
+    /// The rows and etags of the values that a strong operation has found to be replaced.
+    outdated: BTreeSet<(Row, Bytes)>,
     /// The targets that stopped the last round.
     contended: Vec<usize>,
     /// The work that remains if the call ends now.
@@ -128,6 +136,8 @@ struct Evaluation {
     id: Option<TransactionId>,
     /// The new etag of each target. It is empty if the reply to the prepare was lost.
     etags: Vec<Bytes>,
+    /// The name of the unique index that has failed the verdict, if it is known.
+    violated: Option<String>,
 }
 
 impl Evaluation {
@@ -137,6 +147,7 @@ impl Evaluation {
             verdict,
             id,
             etags: Vec::new(),
+            violated: None,
         }
     }
 
@@ -162,7 +173,9 @@ impl<H: Host> Coordinator<'_, H> {
         let may_write = self.call.targets.iter().any(|it| it.writes);
         let (mut validations, mut in_doubt, mut claimed_at) = (0, Vec::new(), None);
         loop {
-            let (values, record) = self.read().await?;
+            self.targets.truncate(self.call.targets.len());
+            let mut values = self.read(0..self.targets.len() + 1).await?;
+            let record = values.pop().unwrap_or_default();
             if let Some(value) = &record.value {
                 return self.replay(value, in_doubt);
             }
@@ -171,6 +184,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
             let verdict = evaluator.evaluate(&values).await?;
             let mut evaluation = Evaluation::new(values, verdict, None);
+            self.check_uniqueness(&mut evaluation).await?;
             // If another attempt could commit, a failure is final only once the record has it.
             let must_record = may_write
                 && (self.is_retry || self.doubts > 0)
@@ -237,10 +251,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// The row of a target, or after the last target, that of the record.
     fn row(&self, at: usize) -> &Row {
-        self.call
-            .targets
-            .get(at)
-            .map_or(&self.record.row, |it| &it.row)
+        self.targets.get(at).map_or(&self.record.row, |it| &it.row)
     }
 
     /// Returns the outcome in the record.
@@ -270,7 +281,7 @@ impl<H: Host> Coordinator<'_, H> {
         let attempt = Abandoned {
             id,
             record: self.record.row.clone(),
-            rows: self.call.targets.iter().map(|it| it.row.clone()).collect(),
+            rows: self.targets.iter().map(|it| it.row.clone()).collect(),
             timeout: self.intent_timeout(evaluation),
         };
         let requests = self.prepares(&attempt, priority, evaluation, record_etag);
@@ -289,7 +300,8 @@ impl<H: Host> Coordinator<'_, H> {
         evaluation.etags = answers.iter().map(new_etag).collect();
         for at in (0..answers.len()).filter(|at| answers[*at] == Ok(IntentAnswer::Stale)) {
             let etag = evaluation.values.get(at).map(|it| it.etag.clone());
-            self.outdated.insert((at, etag.unwrap_or_default()));
+            self.outdated
+                .insert((self.row(at).clone(), etag.unwrap_or_default()));
         }
         if answers.iter().any(|it| self.is_rejection(it)) {
             self.abort(attempt, priority, answers).await?;
@@ -344,9 +356,10 @@ impl<H: Host> Coordinator<'_, H> {
     ) -> Vec<Request> {
         let (id, written) = (attempt.id, self.written_rows(evaluation));
         let prepare = |row: &Row, expect, write: Option<Write>, rows| {
+            // Change streams omit internal rows, so a restore must not expect them.
             let in_keyspace = written
                 .iter()
-                .filter(|it| it.shard().keyspace == row.shard().keyspace);
+                .filter(|it| it.shard().keyspace == row.shard().keyspace && !it.is_internal());
             let owner = Owner {
                 tag: TransactionTag {
                     id,
@@ -373,8 +386,9 @@ impl<H: Host> Coordinator<'_, H> {
             }
         };
         let mut requests = Vec::new();
-        for (at, target) in self.call.targets.iter().enumerate() {
-            let expect = target.reads.then(|| evaluation.values[at].etag.clone());
+        for (at, target) in self.targets.iter().enumerate() {
+            let is_checked = target.reads && !self.skips_check(at, evaluation);
+            let expect = is_checked.then(|| evaluation.values[at].etag.clone());
             let write = evaluation.writes().get(at).cloned().flatten();
             requests.push(prepare(&target.row, expect, write, Vec::new()));
         }
@@ -401,7 +415,7 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     fn written_rows(&self, evaluation: &Evaluation) -> Vec<Row> {
-        let targets = self.call.targets.iter().zip(evaluation.writes());
+        let targets = self.targets.iter().zip(evaluation.writes());
         targets
             .filter(|it| it.1.is_some())
             .map(|it| it.0.row.clone())
@@ -484,15 +498,18 @@ impl<H: Host> Coordinator<'_, H> {
             .id
             .filter(|_| replayed || evaluation.has_writes());
         let Evaluation {
-            values,
+            mut values,
             verdict,
             mut etags,
+            violated,
             ..
         } = evaluation;
+        values.truncate(self.call.targets.len());
         let reply = self.steps.summary.clone();
         let failed = match verdict {
             Verdict::Fail(failed) => failed,
-            Verdict::Commit(writes) => {
+            Verdict::Commit(mut writes) => {
+                writes.truncate(values.len());
                 etags.resize(writes.len(), Bytes::new());
                 let version = |(write, etag): (Option<Write>, Bytes)| {
                     Some(Written {
@@ -519,12 +536,16 @@ impl<H: Host> Coordinator<'_, H> {
         let item = |&(index, reason): &(usize, Reason)| FailedItem {
             index,
             reason,
-            current: values.get(index).cloned(),
+            // A client that may only write a row must not get its value.
+            current: values
+                .get(index)
+                .filter(|_| reason != Reason::NotUnique)
+                .cloned(),
         };
         Err(Failed {
             refusal: Refusal {
                 context: reply.context,
-                ..verdict_error(&failed)
+                ..self.call.verdict_error(&failed, violated.as_deref())
             },
             items: failed.iter().map(item).collect(),
         })

@@ -342,8 +342,9 @@ impl Edge {
         {
             return Ok(());
         }
-        self.merge_durably(policy, deadline, Command::Merge(row, cluster, state))
-            .await
+        let merge = Command::Merge(row.clone(), cluster, state);
+        self.merge_durably(policy, deadline, merge).await?;
+        self.register_restored_row(row, deadline).await
     }
 
     /// Runs a merge, or an atomic write of merges, so that all later strong operations see it.

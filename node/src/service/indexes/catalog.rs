@@ -3,6 +3,9 @@
 //! The configuration has no field for them, so they share the JSON object of the default levels, under the key `indexes`. That key is
 //! absent until the first index is created, which requires stored format 4.
 
+mod unique;
+
+use std::collections::BTreeMap;
 use std::iter::once;
 
 use bytes::Bytes;
@@ -15,6 +18,7 @@ use hansa_consistency::unstable::index::{
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::unique::Uniqueness;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::limits::{CATALOG_BYTES_MAX, NAME_BYTES_MAX};
@@ -26,6 +30,9 @@ pub(in crate::service) struct Catalog {
     /// The number of the newest index, even if that index is dropped.
     last_number: u32,
     definitions: Vec<Definition>,
+    /// For each keyspace that has had a unique index, the Unix time in milliseconds by which the last creation or drop took effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unique_changed_ms: BTreeMap<u16, u64>,
 }
 
 /// One index. It refers to its keyspace by number, so a new keyspace with the same name does not inherit it.
@@ -40,6 +47,8 @@ pub(super) struct Definition {
     key_prefix: String,
     map_field: Option<String>,
     order_unencrypted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unique: Option<Uniqueness>,
 }
 
 /// The source and the type of a field, as in the API.
@@ -106,10 +115,12 @@ impl Definition {
             key_prefix: key_prefix.to_owned(),
             map_field: spec.map_field.clone(),
             order_unencrypted: spec.order_unencrypted,
+            unique: spec.unique.then(Uniqueness::new),
         };
         let validated = definition.index(id)?.validate();
         validated.map_err(|why| Failure::invalid("create", why))?;
         definition.check_keyspace(names)?;
+        definition.check_unique(names)?;
         Ok(definition)
     }
 
@@ -184,12 +195,14 @@ impl Definition {
             key_prefix: self.key_prefix.clone().into(),
             map_field: self.map_field.clone(),
             order_unencrypted: self.order_unencrypted,
+            unique: self.unique.is_some(),
         }
     }
 
-    /// Whether the entries contain parts of values, although the creator has not set `order_unencrypted`.
+    /// Whether storage keys contain parts of values or guessable hashes of them, although the creator has not set `order_unencrypted`.
     pub(super) fn lacks_unencrypted_consent(&self) -> bool {
-        !self.order_unencrypted && self.ordered.iter().any(Field::reads_value)
+        let hashed = self.matched.iter().filter(|_| self.unique.is_some());
+        !self.order_unencrypted && self.ordered.iter().chain(hashed).any(Field::reads_value)
     }
 
     /// Whether every entry has less than 15.5 KiB, which `store/sled.rs` relies on. Escaping can double the length of a field.
@@ -201,6 +214,7 @@ impl Definition {
     fn has_same_entries(&self, other: &Definition) -> bool {
         (&self.matched, &self.ordered) == (&other.matched, &other.ordered)
             && (&self.key_prefix, &self.map_field) == (&other.key_prefix, &other.map_field)
+            && self.unique.is_some() == other.unique.is_some()
     }
 
     /// Whether this index covers all rows that `other` covers.
@@ -260,10 +274,12 @@ impl Catalog {
             None => {}
         }
         // The indexes of purged keyspaces no longer count. This node may not know a keyspace that was appended to a topology file.
-        self.definitions.retain(|it| {
-            let policy = names.topology().keyspace(it.keyspace());
+        let is_kept = |id: u16| {
+            let policy = names.topology().keyspace(KeyspaceId(id));
             policy.is_none_or(|it| !it.regions.is_empty())
-        });
+        };
+        self.definitions.retain(|it| is_kept(it.keyspace));
+        self.unique_changed_ms.retain(|id, _| is_kept(*id));
         let rejected = |limit: String| {
             Failure::change_refused(format!(
                 "{limit}; nothing was changed. Drop an index that you no longer need, or purge a dropped keyspace that has indexes"
@@ -288,6 +304,8 @@ impl Catalog {
                 "the definitions of all indexes can have at most {CATALOG_BYTES_MAX} bytes"
             )));
         }
+        new.check_unique(names)?;
+        self.check_unique_count(names, new.keyspace())?;
         let covering = |rows: &Definition| self.definitions().filter(|it| it.covers(rows)).count();
         let mut affected = self.definitions().filter(|it| new.covers(it));
         if affected.any(|it| covering(it) > ROW_INDEXES_MAX) {
@@ -299,11 +317,10 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Removes an index. Returns whether it existed.
-    pub(super) fn remove(&mut self, number: u32) -> bool {
-        let before = self.definitions.len();
-        self.definitions.retain(|it| it.number != number);
-        self.definitions.len() < before
+    /// Removes an index, and returns it if it existed.
+    pub(super) fn remove(&mut self, number: u32) -> Option<Definition> {
+        let at = self.definitions().position(|it| it.number == number)?;
+        Some(self.definitions.remove(at))
     }
 }
 
@@ -397,7 +414,7 @@ mod tests {
             assert_eq!(Catalog::of(&configuration).unwrap(), catalog);
             let decoded = Chosen::from_bytes(&configuration.default_levels);
             assert_eq!(decoded.unwrap(), levels);
-            assert!(catalog.remove(number));
+            assert!(catalog.remove(number).is_some());
             catalog = Catalog::of(&stored(&catalog)).unwrap();
         }
     }

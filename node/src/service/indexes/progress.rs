@@ -19,7 +19,7 @@ use crate::wire;
 pub(super) type Holders = BTreeMap<NodeId, BTreeMap<KeyspaceId, u32>>;
 
 /// A node's progress by keyspace number and index number, or the reason why it is unknown.
-type NodeProgress = Result<BTreeMap<(u32, u32), v1::IndexProgress>, String>;
+pub(super) type NodeProgress = Result<BTreeMap<(u32, u32), v1::IndexProgress>, String>;
 
 pub(super) fn holders(names: &Names, id: KeyspaceId) -> Holders {
     let (topology, none, mut all) = (names.topology(), Moves::default(), Holders::new());
@@ -68,6 +68,18 @@ fn node_state(
     state
 }
 
+/// The members of the cluster that have not reported an index with this property. `key` is as in [`NodeProgress`].
+pub(super) fn unconfirmed(
+    names: &Names,
+    progress: &BTreeMap<NodeId, NodeProgress>,
+    key: (u32, u32),
+    property: fn(&v1::IndexProgress) -> bool,
+) -> impl Iterator<Item = NodeId> {
+    let report = move |node: &NodeId| progress.get(node)?.as_ref().ok()?.get(&key);
+    let members = names.members().map(|it| it.0);
+    members.filter(move |node| !report(node).is_some_and(property))
+}
+
 impl Edge {
     /// This node's progress in each index that is not dropped.
     pub(in crate::service) fn index_progress(&self) -> Vec<v1::IndexProgress> {
@@ -79,6 +91,8 @@ impl Edge {
                 shards: it.shards as u32,
                 complete_shards: it.complete_shards as u32,
                 backfilled_rows: it.backfilled_rows,
+                enforced: self.is_enforced(it.id),
+                checked_rows: self.checked_rows(it.id),
             })
             .collect()
     }
@@ -129,11 +143,25 @@ impl Edge {
                 };
                 let nodes: Vec<v1::IndexNode> = holders.iter().map(state).collect();
                 let answered = || nodes.iter().filter(|it| it.error.is_empty());
+                let checking = definition.is_checking();
+                let duplicates = definition.unique.and_then(|it| it.duplicates).unwrap_or(0);
+                let key = (parent.0.into(), definition.number);
+                let waiting_for = unconfirmed(&names, progress, key, |it| it.enforced);
+                let reports = progress.values().flatten().filter_map(|it| it.get(&key));
                 listed.push(v1::IndexInfo {
+                    checking,
+                    duplicates,
+                    waiting_for: waiting_for
+                        .filter(|_| checking)
+                        .map(|it| names.node_name(it).to_owned())
+                        .collect(),
+                    checked_rows: reports.map(|it| it.checked_rows).max().unwrap_or(0),
                     keyspace: names.keyspace_name(parent).to_owned(),
                     name: definition.name.clone(),
                     spec: Some(definition.spec()),
-                    ready: answered().next().is_some()
+                    ready: !checking
+                        && duplicates == 0
+                        && answered().next().is_some()
                         && answered().all(|it| it.complete_shards == it.shards),
                     nodes,
                 });
@@ -143,7 +171,7 @@ impl Edge {
         Ok(listed)
     }
 
-    async fn cluster_progress(
+    pub(super) async fn cluster_progress(
         &self,
         names: &Names,
         deadline: Instant,

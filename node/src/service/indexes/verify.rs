@@ -169,7 +169,10 @@ impl Edge {
         let Some(channel) = self.neighbours().get(node).filter(|_| is_reachable) else {
             return unchecked(UNREACHABLE);
         };
+        let names = self.names();
         let request = v1::PeerVerifyIndexRequest {
+            cluster_id: names.cluster_id().to_owned(),
+            node: names.node_name(self.node).to_owned(),
             keyspace: index.keyspace.0.into(),
             index: index.number,
             from: handle,

@@ -62,6 +62,11 @@ impl Edge {
         self.topology.configuration.borrow().clone()
     }
 
+    /// A receiver that is notified whenever a configuration has taken effect.
+    pub(crate) fn watch_configuration(&self) -> watch::Receiver<Option<Arc<Configuration>>> {
+        self.topology.configuration.subscribe()
+    }
+
     /// Puts a newer configuration into effect on this node, including its default consistency levels and indexes. The caller must already
     /// have switched the node to that configuration's topology.
     pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {

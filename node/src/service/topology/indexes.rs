@@ -11,7 +11,7 @@ use crate::service::indexes::Catalog;
 
 impl Edge {
     /// Proposes the result of `edit` until it is in effect on this node. `edit` returns whether it has changed the catalog, and so does
-    /// this function. Even an empty change is proposed, to confirm that this node knew the newest catalog.
+    /// this function. Even an empty or rejected change makes a proposal, to confirm that this node knew the newest catalog.
     pub(in crate::service) async fn change_catalog(
         self: &Arc<Edge>,
         mut edit: impl FnMut(&mut Catalog) -> Result<bool, Failure>,
@@ -22,7 +22,14 @@ impl Edge {
             let known = turn.newest();
             let catalog = known.as_deref().map(Catalog::of).transpose()?;
             let mut catalog = catalog.unwrap_or_default();
-            let is_change = edit(&mut catalog)?;
+            let mut edited = catalog.clone();
+            let is_change = match edit(&mut edited) {
+                Err(_) if !has_proposed => false,
+                result => result?,
+            };
+            if is_change {
+                catalog = edited;
+            }
             if has_proposed && !is_change {
                 return Ok(has_changed);
             }

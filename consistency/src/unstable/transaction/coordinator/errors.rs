@@ -49,12 +49,60 @@ impl<H: Host> Coordinator<'_, H> {
 impl Call {
     /// The error for a call that ran out of time while it waited for the target at `index`, before it sent any step.
     pub fn contended(&self, index: usize) -> Refusal {
+        let row = match self.targets.len() {
+            1 => "the row".to_owned(),
+            _ => format!("the row of items[{index}]"),
+        };
         let message = format!(
-            "earlier transactions kept the row of items[{index}] busy for too long; retry, allow more time, or spread the writes over \
+            "earlier transactions kept {row} busy for too long; retry, allow more time, or spread the writes over \
              more keys"
         );
         let refusal = Refusal::not_applied(Reason::Contended, message);
         self.error(refusal, false, self.may_be_retry)
+    }
+
+    /// The error for a verdict with these failed targets. A failed condition takes precedence, because it may guard the other items.
+    pub(super) fn verdict_error(
+        &self,
+        failed: &[(usize, Reason)],
+        violated: Option<&str>,
+    ) -> Refusal {
+        let reasons = failed.iter().map(|it| it.1);
+        let reason = reasons
+            .min_by_key(|it| *it != Reason::ConditionFailed)
+            .unwrap_or(Reason::ConditionFailed);
+        let mut rest = failed.iter().filter(|it| it.1 == reason);
+        let named = rest.by_ref().take(NAMED_ITEMS_MAX);
+        let named: Vec<String> = named.map(|it| format!("items[{}]", it.0)).collect();
+        let items = match rest.count() {
+            _ if self.targets.len() == 1 => String::new(),
+            0 => format!(" for {}", named.join(", ")),
+            more => format!(" for {} and {more} more", named.join(", ")),
+        };
+        let index = violated.map_or("a unique index".to_owned(), |it| {
+            format!("the unique index `{it}`")
+        });
+        let duplicate = format!("another row has the same value in {index}");
+        let (problem, fix) = match reason {
+            Reason::ConditionFailed => (
+                "the condition was not met",
+                "base the next attempt on the current values",
+            ),
+            Reason::WrongType => (
+                "the value is not a 64-bit decimal integer",
+                "use `add` and `at_least` only on such values",
+            ),
+            Reason::NotUnique => (duplicate.as_str(), "use another value"),
+            Reason::Overflow => ("the sum would overflow 64 bits", "add a smaller amount"),
+            _ => (
+                "the change does not fit the current value",
+                "correct the request",
+            ),
+        };
+        Refusal::not_applied(
+            reason,
+            format!("{problem}{items}, so nothing was written; {fix}"),
+        )
     }
 
     /// Sets whether the transaction may have committed. Like the error of any other write, the result describes only this call, so that the
@@ -81,40 +129,6 @@ pub(super) fn not_applied(refusal: Refusal) -> Refusal {
         applied: Applied::No,
         ..refusal
     }
-}
-
-/// The error for a verdict with these failed targets. A failed condition takes precedence, because it may guard the other items.
-pub(super) fn verdict_error(failed: &[(usize, Reason)]) -> Refusal {
-    let reasons = failed.iter().map(|it| it.1);
-    let reason = reasons
-        .min_by_key(|it| *it != Reason::ConditionFailed)
-        .unwrap_or(Reason::ConditionFailed);
-    let mut rest = failed.iter().filter(|it| it.1 == reason);
-    let named = rest.by_ref().take(NAMED_ITEMS_MAX);
-    let named: Vec<String> = named.map(|it| format!("items[{}]", it.0)).collect();
-    let items = match rest.count() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
-    };
-    let (problem, fix) = match reason {
-        Reason::ConditionFailed => (
-            "the condition was not met",
-            "base the next attempt on the current values",
-        ),
-        Reason::WrongType => (
-            "the value is not a 64-bit decimal integer",
-            "use `add` and `at_least` only on such values",
-        ),
-        Reason::Overflow => ("the sum would overflow 64 bits", "add a smaller amount"),
-        _ => (
-            "the change does not fit the current value",
-            "correct the request",
-        ),
-    };
-    Refusal::not_applied(
-        reason,
-        format!("{problem} for {items}, so nothing was written; {fix}"),
-    )
 }
 
 pub(super) fn too_old() -> Refusal {

@@ -3,6 +3,8 @@
 //! The nearest replicas may return outdated values. The prepares of an attempt detect those values. A transaction without writes needs no
 //! attempt, and compares its values with strong reads instead.
 
+use std::ops::Range;
+
 use super::Coordinator;
 use super::errors::not_applied;
 use crate::key::Row;
@@ -14,38 +16,39 @@ use crate::unstable::transaction::{Host, IntentAnswer, IntentStep, Observed};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 impl<H: Host> Coordinator<'_, H> {
-    /// Reads the targets and the record from the nearest replicas.
-    pub(super) async fn read(&mut self) -> Result<(Vec<Observed>, Observed), Refusal> {
-        let mut read = self.read_targets();
-        read.push(self.call.targets.len());
+    /// Reads the rows at these positions from the nearest replicas. A target that is not read appears as absent.
+    pub(super) async fn read(&mut self, positions: Range<usize>) -> Result<Vec<Observed>, Refusal> {
+        let (first, mut values) = (positions.start, vec![Observed::default(); positions.len()]);
+        let is_read = |at: &usize| self.targets.get(*at).is_none_or(|it| it.reads);
+        let mut read: Vec<usize> = positions.filter(is_read).collect();
         let get = |at: &usize| {
             let command = Command::Get(self.row(*at).clone());
             self.in_session(Request::new(command, Level::Session, self.call.deadline))
         };
         let requests = read.iter().map(get).collect();
         let results = self.steps.send(requests).await;
-        let mut values = vec![Observed::default(); self.call.targets.len() + 1];
         for (at, result) in read.iter().zip(results) {
-            values[*at] = observed(result?)?;
+            values[at - first] = observed(result?)?;
         }
         // The replica that finds a newer version logs it, but a read-only region may not receive that entry for a long time.
         read.retain(|&at| {
-            let is_outdated = |it: &Observed| self.outdated.contains(&(at, it.etag.clone()));
-            if is_outdated(&values[at])
-                && let Some(Some(confirmed)) = self.confirmed.get(at)
+            let (row, value) = (self.row(at), &mut values[at - first]);
+            let is_outdated =
+                |it: &Observed| self.outdated.contains(&(row.clone(), it.etag.clone()));
+            if is_outdated(value)
+                && let Some(confirmed) = self.confirmed.get(row)
             {
-                values[at] = confirmed.clone();
+                *value = confirmed.clone();
             }
-            is_outdated(&values[at])
+            is_outdated(value)
         });
         let strong = self.read_strong(&read).await?;
         for (at, value) in read.into_iter().zip(strong) {
             if let Some(value) = value {
-                values[at] = value;
+                values[at - first] = value;
             }
         }
-        let record = values.pop().unwrap_or_default();
-        Ok((values, record))
+        Ok(values)
     }
 
     /// Reads the rows at these positions at level strong. A locked row gives `None`.
@@ -75,18 +78,21 @@ impl<H: Host> Coordinator<'_, H> {
             {
                 values[at] = strong.clone();
             }
-            let etag = &values[at].etag;
+            let (row, etag) = (self.row(at).clone(), &values[at].etag);
             if strong.as_ref().is_none_or(|it| it.etag != *etag) {
                 self.contended.push(at);
                 self.outdated
-                    .extend(strong.is_some().then(|| (at, etag.clone())));
+                    .extend(strong.is_some().then(|| (row.clone(), etag.clone())));
             }
             // An eventual write or an expiry takes effect only when a strong operation returns it, so it needs two rounds.
             let is_weak = !etag.is_empty() && fence_of(etag).is_none();
             is_ordered &= !is_weak
-                || self.confirmed[at] == strong
+                || self.confirmed.get(&row) == strong.as_ref()
                 || self.steps.broken(Mutant::WeakValueTrusted);
-            self.confirmed[at] = strong;
+            match strong {
+                Some(strong) => self.confirmed.insert(row, strong),
+                None => self.confirmed.remove(&row),
+            };
         }
         Ok(is_ordered && self.contended.is_empty())
     }
@@ -103,7 +109,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// The positions of the targets that are read.
     fn read_targets(&self) -> Vec<usize> {
-        let targets = &self.call.targets;
+        let targets = &self.targets;
         (0..targets.len()).filter(|at| targets[*at].reads).collect()
     }
 }

@@ -71,12 +71,20 @@ impl Edge {
         }
         let query = query_of(target, queried, &request)?;
         let options = self.scan_options(target, request.options.clone(), within)?;
+        let unique = request
+            .duplicates
+            .then(|| self.index_of_duplicates(&queried.index, &request));
+        let unique = unique.transpose()?;
         // Only a listing passes the other fields of a map.
         let hiding =
             projection.filter(|it| query.listed.is_some() && it.hides_rows(queried.keys()));
         let (size, token) = (request.page_size, &request.page_token);
         let page = self.fitting_page(target, &query, hiding, size, token, &options);
-        let page = page.await?;
+        let mut page = page.await?;
+        if let Some(unique) = unique {
+            self.retain_duplicates(target, &unique, &options, &mut page.rows)
+                .await?;
+        }
         Ok(v1::QueryIndexReply {
             header: page.header,
             rows: page.rows,

@@ -1,0 +1,102 @@
+//! The *owner rows* of unique indexes.
+//!
+//! An owner row is an internal register. It is named after a hash of some `match` fields, and contains the storage key of the row that
+//! has those fields. If a row has a unique value, the owner row of that value names the row. The reverse need not hold, because the row
+//! may have expired or been restored. `transaction/coordinator/uniqueness.rs` maintains the owner rows.
+//!
+//! ```text
+//! name = 00 "unique" | index number u32 | hash of the match fields u128
+//! ```
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use siphasher::sip128::SipHasher24;
+
+use super::Index;
+use crate::clock::Hlc;
+use crate::key::{Row, ShardId};
+use crate::limits::TTL_MS_MAX;
+use crate::limits::indexes::OWNER_MARGIN_MS;
+use crate::register::Expect;
+use crate::request::Level;
+use crate::unstable::{Command, Request};
+
+/// An index in which no two rows may have equal `match` fields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UniqueIndex {
+    /// The name, for error messages.
+    pub name: String,
+    /// The definition. Its keyspace must be a register keyspace that accepts only strong writes.
+    pub index: Index,
+    /// The key of the hash, which is the same on all nodes. It is random, so that clients cannot choose values that collide.
+    pub salt: (u64, u64),
+    /// The number of the keyspace's shards.
+    pub shards: u16,
+    /// The keyspace's default time to live.
+    pub default_ttl: Option<Duration>,
+}
+
+impl UniqueIndex {
+    /// Whether the row can be in the index.
+    pub fn covers(&self, row: &Row) -> bool {
+        let has_prefix = |it: &Bytes| it.starts_with(&self.index.key_prefix);
+        row.shard().keyspace == self.index.id.keyspace
+            && row.parts().is_some_and(|it| has_prefix(&it.partition))
+    }
+
+    /// The owner row for a value of `row`, or `None` if the index does not include that value.
+    pub fn owner_of(&self, row: &Row, value: Option<&Bytes>) -> Option<Row> {
+        let id = self.index.id;
+        let value = value.filter(|_| row.shard().keyspace == id.keyspace)?;
+        let matched = self.index.key_of(row, value)?.matched;
+        let hasher = SipHasher24::new_with_keys(self.salt.0, self.salt.1);
+        let hash = hasher.hash(&matched).as_u128();
+        let shard = ShardId {
+            keyspace: id.keyspace,
+            index: (hash % u128::from(self.shards)) as u16,
+        };
+        Some(owner_row(shard, id.number, hash))
+    }
+
+    /// A request that makes a scanned row the owner of its value, or `None` if the index does not include the value. It is cheaper than a
+    /// transaction, but fails its condition if the owner row exists. The row may have changed since, which does no harm.
+    pub fn first_registration(
+        &self,
+        row: &Row,
+        value: &Bytes,
+        (now, expires_at): (Hlc, Hlc),
+        deadline: Duration,
+    ) -> Option<Request> {
+        let owner = self.owner_of(row, Some(value))?;
+        let command = Command::CompareAndSet(owner, Expect::Absent, Some(row.as_bytes().clone()));
+        Some(Request {
+            ttl: owner_ttl(time_to_live(expires_at, now)),
+            ..Request::new(command, Level::Strong, deadline)
+        })
+    }
+}
+
+fn owner_row(shard: ShardId, number: u32, hash: u128) -> Row {
+    let name = [&b"\0unique"[..], &number.to_be_bytes(), &hash.to_be_bytes()];
+    Row::internal(shard, &name.concat())
+}
+
+/// The storage keys of a shard's owner rows in the indexes with these numbers.
+pub fn owner_range(shard: ShardId, numbers: Range<u32>) -> Range<Bytes> {
+    let first = |number| owner_row(shard, number, 0).as_bytes().clone();
+    first(numbers.start)..first(numbers.end)
+}
+
+/// The time to live of an owner row, given that of its row. `None` means that a row never expires.
+pub(crate) fn owner_ttl(row: Option<Duration>) -> Option<Duration> {
+    let ttl = row? + Duration::from_millis(OWNER_MARGIN_MS);
+    (ttl <= Duration::from_millis(TTL_MS_MAX)).then_some(ttl)
+}
+
+/// The remaining life of a value at the time `now`, or `None` if the value never expires.
+pub(crate) fn time_to_live(expires_at: Hlc, now: Hlc) -> Option<Duration> {
+    let left = Duration::from_millis(expires_at.ms().saturating_sub(now.ms()));
+    (expires_at != Hlc::ZERO).then_some(left)
+}

@@ -1,0 +1,209 @@
+//! Adds the owner rows of unique indexes (`index/unique.rs`) to a transaction.
+//!
+//! A write *takes* the owner row of its new value, and *releases* that of its old value. If the owner row names another row, the
+//! transaction also reads that row, and fails if the row still has the value. All of these rows become targets, so the transaction is
+//! serializable with every other write of the value. The record depends only on the client's targets, so a retry finds it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Coordinator, Evaluation};
+use crate::clock::Hlc;
+use crate::key::Row;
+use crate::mutants::Mutant;
+use crate::unstable::index::{UniqueIndex, owner_ttl, time_to_live};
+use crate::unstable::transaction::{Call, Host, Observed, Target, Verdict, Write};
+use crate::unstable::{Reason, Refusal};
+
+/// The number of other rows that are read at once. The reads end at the first duplicate, because each row can have the maximum size.
+const RIVALS_AT_ONCE: usize = 8;
+
+/// What a transaction does with one unique value.
+struct OwnerChange<'a> {
+    index: &'a UniqueIndex,
+    /// The position of the target that takes the value, and the time to live of the owner row.
+    taker: Option<(usize, Option<Duration>)>,
+    /// The rows that give up the value.
+    releasers: Vec<Row>,
+}
+
+/// The changes of a transaction, by owner row.
+type OwnerChanges<'a> = BTreeMap<Row, OwnerChange<'a>>;
+
+impl Call {
+    /// Makes a target read its row if a unique index covers the row, because the old value determines the owner rows.
+    pub(super) fn with_unique_read(&self, target: &Target) -> Target {
+        let is_covered = self.unique.iter().any(|it| it.covers(&target.row));
+        Target {
+            reads: target.reads || is_covered,
+            ..target.clone()
+        }
+    }
+}
+
+impl<'a, H: Host> Coordinator<'a, H> {
+    /// Extends a successful evaluation by its owner rows, or replaces its verdict with a failure.
+    pub(super) async fn check_uniqueness(
+        &mut self,
+        evaluation: &mut Evaluation,
+    ) -> Result<(), Refusal> {
+        let Evaluation {
+            values,
+            verdict: Verdict::Commit(writes),
+            ..
+        } = evaluation
+        else {
+            return Ok(());
+        };
+        let (changes, mut failed) = self.owner_changes(values, writes);
+        let first_owner = self.targets.len();
+        self.add_targets(changes.keys().cloned(), values).await?;
+        writes.resize(self.targets.len(), None);
+        // Each taker, and the row that the owner row names instead.
+        let mut rivals = Vec::new();
+        for (at, change) in (first_owner..).zip(changes.values()) {
+            let owner = values[at].value.clone().and_then(Row::from_bytes);
+            writes[at] = self.owner_write(change, owner.as_ref(), &values[at]);
+            if let (Some((taker, _)), Some(owner)) = (change.taker, owner)
+                && owner != *self.row(taker)
+            {
+                rivals.push((at, change.index, taker, owner));
+            }
+        }
+        for some in rivals.chunks(RIVALS_AT_ONCE) {
+            let rows: BTreeSet<Row> = some.iter().map(|it| it.3.clone()).collect();
+            self.add_targets(rows.into_iter(), values).await?;
+            for (owner, index, taker, rival) in some {
+                let value = self.value_after(rival, values, writes);
+                if index.owner_of(rival, value).as_ref() == Some(self.row(*owner)) {
+                    failed.insert(*taker, index);
+                }
+            }
+            if !failed.is_empty() {
+                break;
+            }
+        }
+        writes.resize(self.targets.len(), None);
+        if let Some(index) = failed.values().next() {
+            evaluation.violated = Some(index.name.clone());
+            let failed = failed.into_keys().map(|at| (at, Reason::NotUnique));
+            evaluation.verdict = Verdict::Fail(failed.collect());
+        }
+        Ok(())
+    }
+
+    /// Returns the changes, and the targets that take the same value as an earlier target.
+    fn owner_changes(
+        &self,
+        values: &[Observed],
+        writes: &mut [Option<Write>],
+    ) -> (OwnerChanges<'a>, BTreeMap<usize, &'a UniqueIndex>) {
+        let (mut changes, mut failed) = (OwnerChanges::new(), BTreeMap::new());
+        let call: &'a Call = self.call;
+        for (at, (current, write)) in values.iter().zip(writes).enumerate() {
+            let row = self.row(at);
+            for index in call.unique.iter().filter(|it| it.covers(row)) {
+                let old = index.owner_of(row, current.value.as_ref());
+                let (new, ttl) = match write {
+                    Some(write) => {
+                        // Apply the default here, so that the row cannot get another one than its owner rows.
+                        let default = index.default_ttl.filter(|_| write.value.is_some());
+                        write.ttl = write.ttl.or(default);
+                        (index.owner_of(row, write.value.as_ref()), write.ttl)
+                    }
+                    None if call.registers_owners => {
+                        let now = self.steps.summary.hlc;
+                        (old.clone(), time_to_live(current.expires_at, now))
+                    }
+                    None => continue,
+                };
+                let expires = ttl.is_some() || current.expires_at != Hlc::ZERO;
+                let renews = expires && !self.steps.broken(Mutant::OwnerNotRenewed);
+                if write.is_some() && old == new && !renews {
+                    continue;
+                }
+                let unchanged = || OwnerChange {
+                    index,
+                    taker: None,
+                    releasers: Vec::new(),
+                };
+                if let Some(old) = old.filter(|it| Some(it) != new.as_ref()) {
+                    let change = changes.entry(old).or_insert_with(unchanged);
+                    change.releasers.push(row.clone());
+                }
+                if let Some(new) = new {
+                    let change = changes.entry(new).or_insert_with(unchanged);
+                    if change.taker.get_or_insert((at, owner_ttl(ttl))).0 != at {
+                        failed.insert(at, index);
+                    }
+                }
+            }
+        }
+        (changes, failed)
+    }
+
+    /// The write of an owner row that now names `owner`, unless the transaction fails.
+    fn owner_write(
+        &self,
+        change: &OwnerChange<'_>,
+        owner: Option<&Row>,
+        current: &Observed,
+    ) -> Option<Write> {
+        let Some((taker, ttl)) = change.taker else {
+            // A duplicate from before the index can give up a value that another row owns.
+            let is_released = change.releasers.contains(owner?)
+                || self.steps.broken(Mutant::ForeignOwnerReleased);
+            let (value, ttl) = (None, None);
+            return is_released.then_some(Write { value, ttl });
+        };
+        let row = self.row(taker);
+        let is_current = owner == Some(row) && ttl.is_none() && current.expires_at == Hlc::ZERO;
+        let value = Some(row.as_bytes().clone());
+        (!is_current).then_some(Write { value, ttl })
+    }
+
+    /// Makes distinct rows targets and reads them, unless they already are targets.
+    async fn add_targets(
+        &mut self,
+        rows: impl Iterator<Item = Row>,
+        values: &mut Vec<Observed>,
+    ) -> Result<(), Refusal> {
+        let first = self.targets.len();
+        for row in rows {
+            if self.targets.iter().all(|it| it.row != row) {
+                let (reads, writes) = (true, row.is_internal());
+                self.targets.push(Target { row, reads, writes });
+            }
+        }
+        values.extend(self.read(first..self.targets.len()).await?);
+        Ok(())
+    }
+
+    /// The value that a target has if the transaction commits.
+    fn value_after<'v>(
+        &self,
+        row: &Row,
+        values: &'v [Observed],
+        writes: &'v [Option<Write>],
+    ) -> Option<&'v Bytes> {
+        let at = self.targets.iter().position(|it| it.row == *row)?;
+        match writes.get(at) {
+            Some(Some(write)) => write.value.as_ref(),
+            _ => values[at].value.as_ref(),
+        }
+    }
+
+    /// Whether a mutant omits the etag condition of the target at this position.
+    pub(super) fn skips_check(&self, at: usize, evaluation: &Evaluation) -> bool {
+        self.steps.broken(match self.call.targets.get(at) {
+            Some(target) if target.reads || evaluation.values.len() > self.call.targets.len() => {
+                return false;
+            }
+            Some(_) => Mutant::KeptValueNotChecked,
+            None if self.row(at).is_internal() => Mutant::OwnerNotChecked,
+            None => Mutant::FormerOwnerNotChecked,
+        })
+    }
+}

@@ -1,0 +1,199 @@
+//! Unique indexes. The core's transactions keep values unique (`consistency/src/unstable/index/unique.rs`), and this directory makes sure
+//! that every row passes through one.
+//!
+//! A new index takes effect in three steps:
+//!
+//! 1. Each node that learns of the index checks all later writes against it.
+//! 2. Each node reports the index as *enforced* once its earlier, unchecked writes have ended.
+//! 3. After all nodes have done so, one node *checks* the existing rows: it makes each row the owner of its value, and counts the
+//!    duplicates. It stores the result in the catalog.
+//!
+//! # Reading order
+//!
+//! 1. This file: steps 1 and 2.
+//! 2. `unique/writes.rs`: running a write of one row as a transaction.
+//! 3. `unique/check.rs`: step 3, and restored rows.
+//! 4. `unique/duplicates.rs`: listing the duplicates.
+//! 5. `unique/sweep.rs`: deleting the owner rows of dropped indexes.
+
+mod check;
+mod duplicates;
+mod sweep;
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
+use hansa_consistency::unstable::transaction::Call;
+use hansa_consistency::unstable::{Command, Reason, Refusal, Request};
+use tokio::time::{Instant, sleep_until};
+
+use super::AppliedCatalog;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::settings::Names;
+
+/// How long a write can still take effect after its deadline. An acceptor starts to recover an unfinished write after two seconds.
+const LATE_WRITES: Duration = Duration::from_secs(4);
+
+/// The time in which a decided change of the catalog reaches all connected nodes.
+const SWITCH: Duration = Duration::from_secs(1);
+
+/// The part of an [`Edge`] that enforces unique indexes.
+#[derive(Default)]
+pub(super) struct UniqueState {
+    /// The latest deadline of any write that a unique index could cover, in milliseconds on the monotonic clock. Keyspaces share the
+    /// entries, which can only delay a check.
+    last_deadlines: [AtomicU64; 32],
+    /// The progress of the checks that this node runs.
+    checked_rows: Mutex<BTreeMap<IndexId, u64>>,
+    /// Held while a restored duplicate starts a new check.
+    restarting: tokio::sync::Mutex<()>,
+}
+
+impl UniqueState {
+    fn last_deadline(&self, keyspace: KeyspaceId) -> &AtomicU64 {
+        &self.last_deadlines[usize::from(keyspace.0) % self.last_deadlines.len()]
+    }
+}
+
+/// A unique index that is in effect on this node.
+pub(super) struct AppliedUnique {
+    index: UniqueIndex,
+    /// The time on the monotonic clock by which all unchecked writes have ended.
+    enforced_from: Duration,
+}
+
+impl AppliedUnique {
+    pub(super) fn new(index: UniqueIndex) -> AppliedUnique {
+        AppliedUnique {
+            index,
+            enforced_from: Duration::MAX,
+        }
+    }
+}
+
+impl AppliedCatalog {
+    fn unique_index(&self, id: IndexId) -> Option<&AppliedUnique> {
+        let all = self.unique.get(&id.keyspace)?;
+        all.iter().find(|it| it.index.index.id == id)
+    }
+}
+
+impl Edge {
+    /// Determines when the indexes of `next` are enforced. The caller holds the lock of the applied catalog, so no write can start.
+    pub(super) fn start_enforcing(&self, current: &AppliedCatalog, next: &mut AppliedCatalog) {
+        for new in next.unique.values_mut().flatten() {
+            let id = new.index.index.id;
+            let last = self.indexes.unique.last_deadline(id.keyspace);
+            new.enforced_from = match (current.unique_index(id), last.load(Ordering::Relaxed)) {
+                (Some(known), _) => known.enforced_from,
+                (None, 0) => Duration::ZERO,
+                (None, ms) => Duration::from_millis(ms) + LATE_WRITES,
+            };
+        }
+    }
+
+    pub(super) fn is_enforced(&self, id: IndexId) -> bool {
+        let applied = self.applied_catalog();
+        let index = applied.unique_index(id);
+        index.is_some_and(|it| it.enforced_from <= self.driver.monotonic())
+    }
+
+    /// Registers a write that ends by `deadline`, and then reads the catalog. Any index that `read` misses waits for the write.
+    fn begin_write<T>(
+        &self,
+        keyspace: KeyspaceId,
+        deadline: Duration,
+        read: impl FnOnce(&AppliedCatalog) -> T,
+    ) -> T {
+        let applied = self.indexes.applied.read();
+        let applied = applied.unwrap_or_else(PoisonError::into_inner);
+        let last = self.indexes.unique.last_deadline(keyspace);
+        last.fetch_max(deadline.as_millis() as u64, Ordering::Relaxed);
+        read(&applied)
+    }
+
+    /// The unique indexes of the keyspaces that a transaction writes.
+    pub(in crate::service) fn unique_indexes_of_call(&self, call: &Call) -> Vec<UniqueIndex> {
+        let written = call.targets.iter().filter(|it| it.writes);
+        let keyspaces: BTreeSet<_> = written.map(|it| it.row.shard().keyspace).collect();
+        let mut all = Vec::new();
+        for id in keyspaces {
+            self.begin_write(id, call.deadline, |applied| {
+                let unique = applied.unique.get(&id).into_iter().flatten();
+                all.extend(unique.map(|it| it.index.clone()));
+            });
+        }
+        all
+    }
+
+    /// Whether a request is a write that a unique index covers, and must therefore run as a transaction.
+    pub(in crate::service) fn needs_unique_check(
+        &self,
+        request: &Request,
+    ) -> Result<bool, Failure> {
+        let row = match &request.command {
+            // The core rejects weaker writes in a keyspace that has a unique index.
+            Command::Put(row, _) | Command::Delete(row) | Command::CompareAndSet(row, ..)
+                if request.level == Level::Strong && !row.is_internal() =>
+            {
+                row
+            }
+            // A restore registers its rows afterwards.
+            Command::Merge(row, ..) => {
+                return self.begin_write(row.shard().keyspace, request.deadline, |_| Ok(false));
+            }
+            _ => return Ok(false),
+        };
+        let id = row.shard().keyspace;
+        let (is_covered, changed_ms) = self.begin_write(id, request.deadline, |applied| {
+            let mut unique = applied.unique.get(&id).into_iter().flatten();
+            let is_covered = unique.any(|it| it.index.covers(row));
+            (is_covered, applied.catalog.unique_changed_ms(id))
+        });
+        // A transaction and a plain write remember their request IDs in different places.
+        let retried = request.request_id.filter(|_| request.retry_of.is_some());
+        if retried.is_some_and(|it| changed_ms > Some(it.issued.ms())) {
+            let message = "a unique index of the keyspace was created or dropped after this request ID was issued, so the write may \
+                           already have been applied; read the key to check. For a new write, use a new request ID";
+            let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
+            return Err(Failure::from_refusal(self.names().cluster(), refusal));
+        }
+        Ok(is_covered)
+    }
+
+    /// The Unix time by which a change that is proposed now is in effect on all connected nodes.
+    pub(super) fn unique_switch_ms(&self) -> u64 {
+        self.hlc().ms() + SWITCH.as_millis() as u64
+    }
+
+    /// Waits until that time for the keyspace's last change, so that the client's next writes find the change in every region.
+    pub(super) async fn await_unique_change(&self, keyspace: KeyspaceId, deadline: Instant) {
+        let changed_ms = self.applied_catalog().catalog.unique_changed_ms(keyspace);
+        let left = changed_ms.map_or(0, |it| it.saturating_sub(self.hlc().ms()));
+        if left > 0 {
+            sleep_until(deadline.min(Instant::now() + Duration::from_millis(left))).await;
+        }
+    }
+
+    /// Rejects a topology in which a keyspace with a unique index would accept weaker writes.
+    pub(in crate::service) fn check_unique_keyspaces(&self, next: &Names) -> Result<(), Failure> {
+        let applied = self.applied_catalog();
+        let mut all = applied.catalog.definitions();
+        match all.find(|it| it.check_unique(next).is_err()) {
+            Some(index) => Err(Failure::change_refused(format!(
+                "keyspace `{}` has the unique index `{}`, so it must stay strong_only and cannot get parts; nothing was changed. \
+                 Drop the index first",
+                next.keyspace_name(index.keyspace()),
+                index.name
+            ))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Deletes the owner rows of dropped unique indexes. The first replica of each shard finds them in its store.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::{Moves, Placement};
+use hansa_consistency::key::{Row, ShardId};
+use hansa_consistency::port::Family;
+use hansa_consistency::record::Record;
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::index::owner_range;
+use hansa_consistency::unstable::{Command, Request};
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::store::View;
+
+/// The time between two sweeps. A node that learns late of a drop can write further owner rows until then.
+const SWEEP_EVERY: Duration = Duration::from_secs(300);
+
+/// The rows that are deleted concurrently.
+const BATCH_ROWS: usize = 128;
+
+/// The time limit of one batch.
+const BATCH_WITHIN: Duration = Duration::from_secs(20);
+
+impl Edge {
+    /// Sweeps after each change of the configuration and periodically, until the future is dropped.
+    pub(crate) async fn delete_stale_owner_rows(self: &Arc<Edge>) {
+        let mut configuration = self.watch_configuration();
+        loop {
+            if let Err(failure) = self.sweep_owner_rows().await {
+                tracing::warn!(
+                    reason = failure.reason,
+                    why = failure.message,
+                    "cannot delete the data of a dropped unique index; retrying later"
+                );
+            }
+            let _ = timeout(SWEEP_EVERY, configuration.changed()).await;
+        }
+    }
+
+    async fn sweep_owner_rows(self: &Arc<Edge>) -> Result<(), Failure> {
+        let mut ranges = self.stale_owner_ranges();
+        while !ranges.is_empty() {
+            let view = self.driver.durable_view().await;
+            let view = view.map_err(|it| Failure::from_refusal(self.names().cluster(), it))?;
+            let read = self.blocking(move |_| (next_batch(&*view, &mut ranges), ranges));
+            let (batch, rest) = read.await?;
+            ranges = rest;
+            let deadline = self.after(BATCH_WITHIN);
+            let delete =
+                |row| self.execute(Request::new(Command::Delete(row), Level::Strong, deadline));
+            try_join_all(batch?.into_iter().map(delete)).await?;
+        }
+        Ok(())
+    }
+
+    fn stale_owner_ranges(&self) -> Vec<Range<Bytes>> {
+        let (names, none, mut ranges) = (self.names(), Moves::default(), Vec::new());
+        let (topology, moves) = (names.topology(), names.moves().unwrap_or(&none));
+        for (keyspace, numbers) in self.applied_catalog().catalog.dropped_numbers() {
+            for index in 0..topology.keyspace(keyspace).map_or(0, |it| it.shards) {
+                let shard = ShardId { keyspace, index };
+                if Placement::of(topology, moves, shard)
+                    .holders()
+                    .nodes()
+                    .next()
+                    == Some(self.node)
+                {
+                    ranges.push(owner_range(shard, numbers.clone()));
+                }
+            }
+        }
+        ranges
+    }
+}
+
+/// Removes keys from the ranges until it has found a batch of rows that have a value.
+fn next_batch(view: &dyn View, ranges: &mut Vec<Range<Bytes>>) -> Result<Vec<Row>, Failure> {
+    let mut rows = Vec::new();
+    while rows.len() < BATCH_ROWS
+        && let Some(range) = ranges.pop()
+    {
+        let scanned = view.scan(
+            Family::Data,
+            &range.start,
+            Some(&range.end),
+            &mut |key, stored| {
+                let key = Bytes::copy_from_slice(key);
+                if rows.len() == BATCH_ROWS {
+                    ranges.push(key..range.end.clone());
+                    return ControlFlow::Break(());
+                }
+                if Record::from_record(&stored).is_ok_and(|it| it.state.is_found(Hlc::ZERO)) {
+                    rows.extend(Row::from_bytes(key));
+                }
+                ControlFlow::Continue(())
+            },
+        );
+        scanned.map_err(|it| Failure::internal(it.to_string()))?;
+    }
+    Ok(rows)
+}
