@@ -96,8 +96,17 @@ impl IndexSpec {
         self
     }
 
-    /// Confirms that `order` fields from values may be stored unencrypted. A cluster with encryption
-    /// at rest requires this for such fields.
+    /// Makes a write fail with `NOT_UNIQUE` if another row has the same `match` fields.
+    ///
+    /// The index needs `match` fields, and a `strong_only` register keyspace without parts or
+    /// `encrypted_by`. Uniqueness is guaranteed once the index is ready.
+    pub fn unique(mut self) -> IndexSpec {
+        self.0.unique = true;
+        self
+    }
+
+    /// Confirms that `order` fields from values, and hashes of unique values, may be stored
+    /// unencrypted. A cluster with encryption at rest requires this for such an index.
     pub fn order_unencrypted(mut self) -> IndexSpec {
         self.0.order_unencrypted = true;
         self

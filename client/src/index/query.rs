@@ -131,6 +131,13 @@ impl IndexQuery {
         self
     }
 
+    /// Returns only the duplicates of a [unique](crate::IndexSpec::unique) index: of the rows with
+    /// equal `match` fields, all except one. The server rejects a limit, keys only and a count.
+    pub fn duplicates(mut self) -> IndexQuery {
+        self.0.duplicates = true;
+        self
+    }
+
     fn range(&mut self) -> &mut v1::Range {
         self.0.range.get_or_insert_default()
     }
