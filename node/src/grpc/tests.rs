@@ -15,6 +15,7 @@ mod links;
 mod pipes;
 mod traces;
 mod transactions;
+mod unique;
 mod wishes;
 
 use std::net::SocketAddr;

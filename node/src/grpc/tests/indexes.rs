@@ -45,29 +45,32 @@ impl Running {
     /// Creates an index, and waits until it is complete.
     pub(super) async fn create_index(&self, keyspace: &str, name: &str, spec: Value) {
         let mut request = json!({"keyspace": keyspace, "name": name});
-        let list = request.clone();
         request["create"] = spec;
         call(self, "indexes", &request).await.unwrap();
-        let is_ready = async || {
-            let listed = call(self, "indexes", &list).await.unwrap();
-            listed["indexes"][0]["ready"] == true
-        };
-        until(is_ready).await;
+        self.until(async || self.listed_index(keyspace, name).await["ready"] == true)
+            .await;
+    }
+
+    pub(super) async fn listed_index(&self, keyspace: &str, name: &str) -> Value {
+        let request = json!({"keyspace": keyspace, "name": name});
+        call(self, "indexes", &request).await.unwrap()["indexes"][0].take()
+    }
+
+    /// Tests a condition after each status of the driver, until it holds.
+    pub(super) async fn until(&self, holds: impl AsyncFn() -> bool) {
+        let mut driver = self.edge.driver.clone();
+        let waited = async { while !holds().await && driver.next_status().await {} };
+        let waited = tokio::time::timeout(Duration::from_secs(60), waited).await;
+        waited.unwrap();
     }
 }
 
-async fn until(holds: impl AsyncFn() -> bool) {
-    let waited = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let waited = tokio::time::timeout(Duration::from_secs(60), waited).await;
-    waited.unwrap();
-}
-
 /// Makes a call of `Kv`. Returns its reply, or the reason of its error.
-async fn call(node: &Running, name: &str, request: &Value) -> Result<Value, &'static str> {
+pub(super) async fn call(
+    node: &Running,
+    name: &str,
+    request: &Value,
+) -> Result<Value, &'static str> {
     static MESSAGES: std::sync::LazyLock<Messages> =
         std::sync::LazyLock::new(|| Messages::new().unwrap());
     let piped: v1::PipeRequest = MESSAGES
@@ -82,7 +85,11 @@ async fn call(node: &Running, name: &str, request: &Value) -> Result<Value, &'st
 }
 
 /// The keys of all pages of a scan or a query. A page has at most one row.
-async fn keys(node: &Running, name: &str, mut request: Value) -> Result<Vec<String>, &'static str> {
+pub(super) async fn keys(
+    node: &Running,
+    name: &str,
+    mut request: Value,
+) -> Result<Vec<String>, &'static str> {
     let mut keys = Vec::new();
     request["page_size"] = 1.into();
     loop {
@@ -172,7 +179,7 @@ async fn index_queries_follow_parts_grants_and_erasures() {
     node.edge.erase(&principal, erase, None).await.unwrap();
     let first = json!({"keyspace": "patients", "index": "sorted", "range": {"limit": 1}});
     let first = async || call(&node, "query_index", &first).await.unwrap()["rows"][0].take();
-    until(async || first().await["key"] == "de/2").await;
+    node.until(async || first().await["key"] == "de/2").await;
     assert_eq!(first().await["value"], "same");
 
     let text = r#"roles.r = [{ may = ["scan"], keyspace = "profiles", prefix = "fr/" }]

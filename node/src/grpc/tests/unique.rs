@@ -1,0 +1,194 @@
+//! Tests of unique indexes on one node. The core's scripts and the harness cover races between regions.
+
+use std::ops::ControlFlow;
+
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{Row, ShardId};
+use hansa_consistency::port::Family;
+use hansa_consistency::record::Record;
+use hansa_consistency::unstable::index::owner_range;
+use hansa_proto::v1::admin_client::AdminClient;
+use serde_json::{Value, json};
+
+use super::indexes::{call, keys};
+use super::*;
+
+const USERS: &str = r#"
+[[keyspaces]]
+name = "users"
+type = "register"
+mixing = "strong_only"
+shards = 1
+"#;
+
+async fn start() -> Running {
+    let node = run(&format!("{ALONE}{USERS}")).await;
+    node.allow_indexes().await;
+    let edge = Arc::clone(&node.edge);
+    tokio::spawn(async move {
+        tokio::join!(edge.check_unique_indexes(), edge.delete_stale_owner_rows());
+    });
+    node
+}
+
+fn spec() -> Value {
+    json!({"match": [{"source": "/email", "type": "string"}], "unique": true})
+}
+
+fn user(email: &str) -> String {
+    json!({"email": email}).to_string()
+}
+
+async fn put(node: &Running, key: &str, email: &str) -> Result<Value, &'static str> {
+    let put = json!({"keyspace": "users", "key": key, "value": user(email), "options": {"deadline_ms": 3000}});
+    call(node, "put", &put).await
+}
+
+/// The number of owner rows that have a value.
+async fn owner_rows(node: &Running) -> usize {
+    let keyspace = node.edge.names().keyspace("users").unwrap().0;
+    let range = owner_range(ShardId { keyspace, index: 0 }, 0..u32::MAX);
+    let (view, mut count) = (node.edge.driver.durable_view().await.unwrap(), 0);
+    let mut visit = |key: &[u8], stored: bytes::Bytes| {
+        assert!(Row::from_bytes(key.to_vec().into()).unwrap().is_internal());
+        count += usize::from(
+            Record::from_record(&stored)
+                .unwrap()
+                .state
+                .is_found(Hlc::ZERO),
+        );
+        ControlFlow::Continue(())
+    };
+    view.scan(Family::Data, &range.start, Some(&range.end), &mut visit)
+        .unwrap();
+    count
+}
+
+#[tokio::test]
+async fn unique_index_checks_every_kind_of_write() {
+    let node = start().await;
+    let create = json!({"keyspace": "profiles", "name": "email", "create": spec()});
+    assert_eq!(call(&node, "indexes", &create).await, Err("INVALID"));
+    node.create_index("users", "email", spec()).await;
+    let again = json!({"keyspace": "users", "name": "email", "create": spec()});
+    let again = call(&node, "indexes", &again).await.unwrap();
+    assert_eq!(
+        (&again["changed"], &again["indexes"][0]["ready"]),
+        (&json!(false), &json!(true))
+    );
+
+    let first = put(&node, "a", "x").await.unwrap();
+    assert_ne!(first["etag"], "");
+    put(&node, "a", "x").await.unwrap();
+    assert_eq!(put(&node, "b", "x").await, Err("NOT_UNIQUE"));
+    let insert =
+        json!({"keyspace": "users", "key": "b", "value": user("x"), "expect_absent": true});
+    assert_eq!(
+        call(&node, "compare_and_set", &insert).await,
+        Err("NOT_UNIQUE")
+    );
+    let stale = v1::CompareAndSetRequest {
+        keyspace: "users".into(),
+        key: "a".into(),
+        expect: Some(Expect::ExpectAbsent(true)),
+        ..Default::default()
+    };
+    let status = node.kv().await.compare_and_set(stale).await.unwrap_err();
+    let details = status.get_details_error_info().unwrap();
+    assert_eq!(details.reason, "CONDITION_FAILED");
+    assert!(details.metadata.contains_key("etag") && details.metadata.contains_key("current"));
+    assert!(!details.metadata.contains_key("failed_items"));
+    let weak = json!({"keyspace": "users", "key": "b", "value": user("x"), "options": {"level": "eventual"}});
+    assert_eq!(call(&node, "put", &weak).await, Err("STRONG_ONLY"));
+
+    // Rows that are not indexed do not conflict.
+    for key in ["c", "d"] {
+        let malformed = json!({"keyspace": "users", "key": key, "value": "{\"email\":"});
+        call(&node, "put", &malformed).await.unwrap();
+    }
+    put(&node, "b", "y").await.unwrap();
+    let transact = async |writes: [(&str, &str); 2]| {
+        let items =
+            writes.map(|(key, email)| json!({"keyspace": "users", "key": key, "put": user(email)}));
+        call(&node, "transact", &json!({"items": items}))
+            .await
+            .map(drop)
+    };
+    assert_eq!(transact([("a", "y"), ("b", "x")]).await, Ok(()));
+    assert_eq!(transact([("c", "z"), ("d", "z")]).await, Err("NOT_UNIQUE"));
+    let query = json!({"keyspace": "users", "index": "email", "match": ["y"], "options": {"level": "strong"}});
+    assert_eq!(keys(&node, "query_index", query).await.unwrap(), ["a"]);
+
+    for (name, key, email) in [("delete", "a", "y"), ("clear", "b", "x")] {
+        call(&node, name, &json!({"keyspace": "users", "key": key}))
+            .await
+            .unwrap();
+        put(&node, "c", email).await.unwrap();
+    }
+    node.until(async || owner_rows(&node).await == 1).await;
+    let drop = json!({"keyspace": "users", "name": "email", "drop": true});
+    call(&node, "indexes", &drop).await.unwrap();
+    put(&node, "d", "x").await.unwrap();
+    node.until(async || owner_rows(&node).await == 0).await;
+}
+
+#[tokio::test]
+async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_restore() {
+    let node = start().await;
+    for (key, email) in [("a", "x"), ("b", "x"), ("c", "y")] {
+        put(&node, key, email).await.unwrap();
+    }
+    let create = json!({"keyspace": "users", "name": "email", "create": spec()});
+    let checked = async || {
+        node.until(async || node.listed_index("users", "email").await["checking"] == false)
+            .await;
+        let query = json!({"keyspace": "users", "index": "email", "duplicates": true});
+        let duplicates = keys(&node, "query_index", query).await.unwrap();
+        let listed = node.listed_index("users", "email").await;
+        assert_eq!(
+            listed["duplicates"].to_string().trim_matches('"'),
+            duplicates.len().to_string()
+        );
+        assert_eq!(listed["ready"], duplicates.is_empty());
+        duplicates
+    };
+    call(&node, "indexes", &create).await.unwrap();
+    let duplicates = checked().await;
+    assert!(duplicates == ["a"] || duplicates == ["b"], "{duplicates:?}");
+    assert_eq!(put(&node, "d", "y").await, Err("NOT_UNIQUE"));
+    put(&node, &duplicates[0], "z").await.unwrap();
+    assert_eq!(put(&node, "d", "x").await, Err("NOT_UNIQUE"));
+    assert_eq!(
+        call(&node, "indexes", &create).await.unwrap()["changed"],
+        true
+    );
+    assert!(checked().await.is_empty());
+
+    let source = run(&format!("{ALONE}{USERS}").replace("alone", "source")).await;
+    for (key, email) in [("e", "y"), ("f", "w")] {
+        put(&source, key, email).await.unwrap();
+    }
+    let read = v1::ReadShardRequest {
+        keyspace: "users".into(),
+        ..Default::default()
+    };
+    let pages = AdminClient::new(channel(source.clients).await)
+        .read_shard(read)
+        .await;
+    let page = pages
+        .unwrap()
+        .into_inner()
+        .message()
+        .await
+        .unwrap()
+        .unwrap();
+    let merge = v1::MergePageRequest {
+        keyspace: "users".into(),
+        page: page.page,
+        check: page.check,
+    };
+    let mut admin = AdminClient::new(channel(node.clients).await);
+    admin.merge_page(merge).await.unwrap();
+    assert_eq!(put(&node, "d", "w").await, Err("NOT_UNIQUE"));
+    assert_eq!(checked().await, ["e"]);
+}
