@@ -4,7 +4,9 @@
 //! This could happen during failover from the home region. Each node's handshake lists the regions that may serve each
 //! restricted keyspace or key prefix.
 
+use bytes::Bytes;
 use hansa_proto::v1::pipe_request::Body;
+use hansa_proto::v1::range::{Lower, Upper};
 use hansa_proto::v1::{Hello, QueryIndexRequest, ScanRequest, TransactItem};
 
 use crate::error::{Applied, Error, ErrorKind};
@@ -30,37 +32,71 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
         Body::Pull(_) | Body::Ack(_) => check_key(b""),
         Body::Consumers(_) | Body::Indexes(_) => Ok(()),
         Body::Overlap(it) => check_key(&it.key).and(check_key(&it.other_key)),
-        Body::Scan(it) if !it.key.is_empty() => check_key(&it.key),
-        Body::Scan(ScanRequest {
-            start_after: Some(after),
-            ..
-        })
-        | Body::QueryIndex(QueryIndexRequest {
-            start_after: Some(after),
-            ..
-        }) => check_key(&after.key),
-        Body::QueryIndex(_) => {
-            // Only nodes know which parts an index covers, so the region of any part may receive the query.
-            let mut homes = hello.homes.iter();
-            match homes.any(|it| it.keyspace == keyspace && it.regions.contains(&hello.region)) {
-                true => Ok(()),
-                false => check_key(b""),
-            }
+        Body::Scan(it) => of_scan(hello, it),
+        Body::QueryIndex(it) => of_index_query(hello, it),
+    }
+}
+
+fn of_scan(hello: &Hello, scan: &ScanRequest) -> Result<(), Error> {
+    let check_key = |key: &[u8]| of_key(hello, &scan.keyspace, key);
+    let prefix = &scan.key_prefix;
+    let start = scan.start_after.as_ref().map(|it| &it.key);
+    start.map_or(Ok(()), |it| check_key(it))?;
+    if !scan.key.is_empty() {
+        return check_key(&scan.key);
+    }
+    let spans_parts = hello.homes.iter().any(|it| {
+        it.keyspace == scan.keyspace && it.prefix != *prefix && it.prefix.starts_with(prefix)
+    });
+    // The start determines the part of the first page. Only nodes know which part a later page belongs to.
+    let is_started = start.is_some_and(|it| it.starts_with(prefix));
+    match is_started || (spans_parts && !scan.page_token.is_empty()) {
+        true => Ok(()),
+        false => check_key(prefix),
+    }
+}
+
+/// The client does not know which fields of an index are the partition key, so it treats every value of a query as one.
+fn of_index_query(hello: &Hello, query: &QueryIndexRequest) -> Result<(), Error> {
+    let (keyspace, values) = (&query.keyspace, values_of(query));
+    if values.is_empty() {
+        // Only nodes know which parts an index covers, so the region of any part may receive the query.
+        let mut homes = hello.homes.iter().filter(|it| it.keyspace == *keyspace);
+        return match homes.any(|it| it.regions.is_empty() || it.regions.contains(&hello.region)) {
+            true => Ok(()),
+            false => of_key(hello, keyspace, b""),
+        };
+    }
+    let mut homes = values.iter().map(|it| home_regions(hello, keyspace, it));
+    let Some(regions) = homes.find(|it| !it.is_empty() && !it.contains(&hello.region)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "a value of this query could be a key of `{keyspace}` that must stay in {}: connect to a node there, and query the \
+         parts of other regions by their own names",
+        regions.join(", ")
+    );
+    Err(denied(message, regions.to_vec()))
+}
+
+/// The values of a query that are not empty.
+fn values_of(query: &QueryIndexRequest) -> Vec<&Bytes> {
+    let mut values: Vec<&Bytes> = query.r#match.iter().chain(&query.order).collect();
+    values.push(&query.prefix);
+    if let Some(range) = &query.range {
+        if let Some(Lower::Gte(bound) | Lower::Gt(bound)) = &range.lower {
+            values.push(bound);
         }
-        Body::Scan(it) => {
-            let mut parts = hello
-                .homes
-                .iter()
-                .filter(|home| home.keyspace == keyspace && home.prefix != it.key_prefix);
-            // Only nodes know which part a later page belongs to.
-            match !it.page_token.is_empty()
-                && parts.any(|home| home.prefix.starts_with(&it.key_prefix))
-            {
-                true => Ok(()),
-                false => check_key(&it.key_prefix),
-            }
+        if let Some(Upper::Lte(bound) | Upper::Lt(bound)) = &range.upper {
+            values.push(bound);
         }
     }
+    if let Some(start) = &query.start_after {
+        values.push(&start.key);
+        values.extend(&start.order);
+    }
+    values.retain(|it| !it.is_empty());
+    values
 }
 
 /// The regions that may serve a key. Empty if the key is not restricted.
@@ -98,7 +134,7 @@ fn of_items(hello: &Hello, items: &[TransactItem]) -> Result<(), Error> {
             common.join(", ")
         ),
     };
-    Err(Error::new(ErrorKind::Denied, Applied::No, "RESIDENCY", message).with_regions(common))
+    Err(denied(message, common))
 }
 
 fn of_key(hello: &Hello, keyspace: &str, key: &[u8]) -> Result<(), Error> {
@@ -110,8 +146,9 @@ fn of_key(hello: &Hello, keyspace: &str, key: &[u8]) -> Result<(), Error> {
         "these keys of `{keyspace}` are served only in {}: connect to a node there",
         regions.join(", ")
     );
-    Err(
-        Error::new(ErrorKind::Denied, Applied::No, "RESIDENCY", message)
-            .with_regions(regions.to_vec()),
-    )
+    Err(denied(message, regions.to_vec()))
+}
+
+fn denied(message: String, regions: Vec<String>) -> Error {
+    Error::new(ErrorKind::Denied, Applied::No, "RESIDENCY", message).with_regions(regions)
 }

@@ -1,20 +1,37 @@
 // Keeps a request from being sent to a region that may not have its rows. A node there would reject the request, but the key
 // and the value would already have left the allowed regions.
 
-import { HansaError } from "./errors.js";
-import type { Hello, Home } from "./generated/hansa/v1/kv_pb.js";
+import { amend, HansaError } from "./errors.js";
+import type { Hello, Home, QueryIndexRequest } from "./generated/hansa/v1/kv_pb.js";
 import { EMPTY, type RequestBody } from "./wire.js";
 
 /** Returns an error if the request must not go to the node that sent this handshake. */
 export function checkResidency(hello: Hello, body: RequestBody): HansaError | undefined {
   if (body.case === "consumers" || body.case === "indexes") return undefined;
-  if (body.case !== "transact")
-    return checkKeys(hello, body.value.keyspace, (homes) => keysOf(body, homes, hello.region));
+  if (body.case === "queryIndex") return checkIndexQuery(hello, body.value);
+  if (body.case !== "transact") return checkKeys(hello, body.value.keyspace, (homes) => keysOf(body, homes));
   for (const { keyspace, key } of body.value.items) {
     const error = checkKeys(hello, keyspace, () => [key]);
     if (error) return error;
   }
   return undefined;
+}
+
+/** The client does not know which fields of an index are the partition key, so it treats every value of a query as one. */
+function checkIndexQuery(hello: Hello, query: QueryIndexRequest): HansaError | undefined {
+  const { keyspace, match, order, prefix, range, startAfter } = query;
+  const start = startAfter ? [startAfter.key, ...startAfter.order] : [];
+  const bounds = [range?.lower.value ?? EMPTY, range?.upper.value ?? EMPTY];
+  const values = [...match, ...order, prefix, ...bounds, ...start].filter((it) => it.length > 0);
+  if (values.length === 0) {
+    // Only a node knows which parts an index covers, so any region that serves a part may get the query.
+    return checkKeys(hello, keyspace, (homes) => (homes.some((it) => allows(hello, it.regions)) ? [] : [EMPTY]));
+  }
+  const error = checkKeys(hello, keyspace, () => values);
+  if (!error) return undefined;
+  const problem = `a value of this query could be a key of \`${keyspace}\` that must stay in ${error.regions.join(", ")}`;
+  const fix = "connect to a node there, and query the parts of other regions by their own names";
+  return amend(error, { description: `${problem}: ${fix}` });
 }
 
 function checkKeys(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint8Array[]): HansaError | undefined {
@@ -23,7 +40,7 @@ function checkKeys(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint
   homes.sort((a, b) => b.prefix.length - a.prefix.length);
   for (const key of keys(homes)) {
     const regions = homes.find((it) => startsWith(key, it.prefix))?.regions ?? [];
-    if (regions.length > 0 && !regions.includes(hello.region)) {
+    if (!allows(hello, regions)) {
       const description = `these keys of \`${keyspace}\` are served only in ${regions.join(", ")}: connect to a node there`;
       return new HansaError({ kind: "denied", applied: "no", reason: "RESIDENCY", description, regions });
     }
@@ -31,10 +48,13 @@ function checkKeys(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint
   return undefined;
 }
 
+function allows(hello: Hello, regions: string[]): boolean {
+  return regions.length === 0 || regions.includes(hello.region);
+}
+
 function keysOf(
-  body: Exclude<RequestBody, { case: "consumers" | "indexes" | "transact" }>,
+  body: Exclude<RequestBody, { case: "consumers" | "indexes" | "queryIndex" | "transact" }>,
   homes: Home[],
-  region: string,
 ): Uint8Array[] {
   switch (body.case) {
     case "batchGet":
@@ -46,14 +66,12 @@ function keysOf(
       return [EMPTY];
     case "changes":
       return [body.value.key.length > 0 ? body.value.key : body.value.keyPrefix];
-    case "queryIndex": {
-      if (body.value.startAfter) return [body.value.startAfter.key];
-      // Only a node knows which parts an index covers, so any region that serves a part may get the query.
-      return homes.some((it) => it.regions.length === 0 || it.regions.includes(region)) ? [] : [EMPTY];
-    }
     case "scan": {
       const { key, keyPrefix, pageToken, startAfter } = body.value;
-      if (startAfter) return [key, startAfter.key].filter((it) => it.length > 0);
+      if (startAfter) {
+        const otherPrefix = startsWith(startAfter.key, keyPrefix) ? EMPTY : keyPrefix;
+        return [key, startAfter.key, otherPrefix].filter((it) => it.length > 0);
+      }
       if (key.length > 0) return [key];
       const hasParts = homes.some((it) => it.prefix.length > keyPrefix.length && startsWith(it.prefix, keyPrefix));
       // Only a node knows which part a later page belongs to.

@@ -17,25 +17,49 @@ def violation(hello: pb.Hello, request: pb.PipeRequest) -> HansaError | None:
     """Returns the error if the request may not go to the node that sent this handshake."""
     if not hello.homes or _wire.body_name(request) in ("consumers", "indexes"):
         return None
-    if request.HasField("query_index") and not request.query_index.HasField("start_after"):
-        # Only the nodes know which parts an index covers, so any region that serves a part may get the query.
-        keyspace = request.query_index.keyspace
-        homes = [it for it in hello.homes if it.keyspace == keyspace]
-        if all(it.prefix for it in homes) or not all(it.regions for it in homes):
-            return None
-        return _check(hello, keyspace, dict.fromkeys(region for it in homes for region in it.regions))
+    if request.HasField("query_index"):
+        return _of_index_query(hello, request.query_index)
     for keyspace, key in _rows(hello, request):
-        homes = [it for it in hello.homes if it.keyspace == keyspace]
-        home = max((it for it in homes if key.startswith(it.prefix)), key=lambda it: len(it.prefix), default=None)
-        if home is not None and (error := _check(hello, keyspace, home.regions)):
+        if error := _of_key(hello, keyspace, key):
             return error
     return None
 
 
-def _check(hello: pb.Hello, keyspace: str, regions: Collection[str]) -> HansaError | None:
-    if not regions or hello.region in regions:
+def _of_index_query(hello: pb.Hello, query: pb.QueryIndexRequest) -> HansaError | None:
+    """The client does not know which fields of an index are the partition key, so it treats every value as one."""
+    keyspace, start = query.keyspace, query.start_after
+    bounds = query.range.gte, query.range.gt, query.range.lte, query.range.lt
+    values = [it for it in (*query.match, *query.order, query.prefix, *bounds, start.key, *start.order) if it]
+    if not values:
+        # Only the nodes know which parts an index covers, so any region that serves a part may get the query.
+        serves_a_part = any(it.keyspace == keyspace and _allows(hello, it.regions) for it in hello.homes)
+        return None if serves_a_part else _of_key(hello, keyspace, b"")
+    for value in values:
+        if not _allows(hello, regions := _home_regions(hello, keyspace, value)):
+            problem = f"a value of this query could be a key of `{keyspace}` that must stay in {', '.join(regions)}"
+            fix = "connect to a node there, and query the parts of other regions by their own names"
+            return _denied(f"{problem}: {fix}", regions)
+    return None
+
+
+def _of_key(hello: pb.Hello, keyspace: str, key: bytes) -> HansaError | None:
+    if _allows(hello, regions := _home_regions(hello, keyspace, key)):
         return None
     message = f"these keys of `{keyspace}` are served only in {', '.join(regions)}: connect to a node there"
+    return _denied(message, regions)
+
+
+def _home_regions(hello: pb.Hello, keyspace: str, key: bytes) -> Collection[str]:
+    """Returns the regions that may serve a key, or no regions if the key is not restricted."""
+    homes = (it for it in hello.homes if it.keyspace == keyspace and key.startswith(it.prefix))
+    return max(homes, key=lambda it: len(it.prefix), default=pb.Home()).regions
+
+
+def _allows(hello: pb.Hello, regions: Collection[str]) -> bool:
+    return not regions or hello.region in regions
+
+
+def _denied(message: str, regions: Collection[str]) -> HansaError:
     error = DeniedError("RESIDENCY", message)
     error.regions = tuple(regions)
     return error
@@ -59,10 +83,9 @@ def _keys(request: pb.PipeRequest, homes: list[pb.Home]) -> list[bytes]:
             return [b""]
         case "overlap":
             return [request.overlap.key, request.overlap.other_key]
-        case "query_index":
-            return [request.query_index.start_after.key]
         case "scan" if request.scan.HasField("start_after"):
-            return [it for it in (request.scan.key, request.scan.start_after.key) if it]
+            start, prefix = request.scan.start_after.key, request.scan.key_prefix
+            return [it for it in (start, request.scan.key, b"" if start.startswith(prefix) else prefix) if it]
         case "scan" if not request.scan.key:
             prefix = request.scan.key_prefix
             # Only the nodes know which part a later page belongs to.
