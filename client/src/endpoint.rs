@@ -294,7 +294,11 @@ impl Endpoint {
         // These errors are outcomes. A stalled node can still return the others.
         if let None
         | Some(
-            "CONDITION_FAILED" | "CONTENDED" | "QUORUM_UNREACHABLE" | "SESSION_UNAVAILABLE",
+            "CONDITION_FAILED"
+            | "NOT_UNIQUE"
+            | "CONTENDED"
+            | "QUORUM_UNREACHABLE"
+            | "SESSION_UNAVAILABLE",
         ) = reason
         {
             self.lock().stalls.completed(class, Instant::now());

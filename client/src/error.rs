@@ -38,7 +38,8 @@ impl Applied {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The request or a client setting is invalid and must be corrected. Nothing was applied.
+    /// The request or a client setting must be corrected, or the data does not allow the request, as
+    /// with `NOT_UNIQUE`. Nothing was applied.
     Invalid,
     /// The caller is not authenticated or not allowed to make the request. Nothing was applied.
     Denied,
@@ -212,12 +213,14 @@ impl Error {
         self
     }
 
-    /// Whether the servers have evaluated the request against its rows and rejected it. At level
-    /// strong, they record this outcome under the request ID.
-    pub(crate) fn is_outcome(&self) -> bool {
+    /// Whether the servers have evaluated the request against its rows, and have recorded this
+    /// rejection under the request ID. They do so at level strong.
+    pub(crate) fn is_outcome(&self, is_strong: bool) -> bool {
         match self.reason() {
-            "CONDITION_FAILED" => true,
-            "WRONG_TYPE" | "OVERFLOW" => !self.failed_items().is_empty(),
+            // Only a strong write gets this error, even if the request names no level.
+            "NOT_UNIQUE" => true,
+            "CONDITION_FAILED" => is_strong,
+            "WRONG_TYPE" | "OVERFLOW" => is_strong && !self.failed_items().is_empty(),
             _ => false,
         }
     }

@@ -104,10 +104,9 @@ impl CallProgress {
     /// Converts the last attempt's error to the call's error, which must show whether an earlier attempt may have been
     /// applied.
     ///
-    /// A failed condition is the exception. At level strong, the servers agree on that outcome and store it under the
-    /// request ID, so it is the outcome of every attempt.
+    /// A stored rejection, such as a failed condition, is the exception: it is the outcome of every attempt.
     fn of_call(&self, safety: RetrySafety, error: Error) -> Error {
-        let is_outcome = safety == RetrySafety::Strong && error.is_outcome();
+        let is_outcome = error.is_outcome(safety == RetrySafety::Strong);
         match self.unknown.load(Ordering::Relaxed) && !is_outcome {
             true => error.after_unknown(),
             false => error,
@@ -719,9 +718,11 @@ impl<'a> CallExecution<'a> {
             return refused(AttemptFailure::NotSent, elsewhere);
         }
         residency::check(hello, &self.plan.body).map_err(|error| {
-            match error.regions().is_empty() {
-                true => (AttemptFailure::RejectedPermanently, error),
-                false => (AttemptFailure::RejectedByNode, error),
+            // A region must also satisfy the previous `RESIDENCY` error of the call.
+            let previous = self.residency.as_ref().unwrap_or(&error).regions();
+            match error.regions().iter().any(|it| previous.contains(it)) {
+                true => (AttemptFailure::RejectedByNode, error),
+                false => (AttemptFailure::RejectedPermanently, error),
             }
         })?;
         match (&self.first, place) {

@@ -71,7 +71,7 @@ pub struct Seen {
     /// The name of the node that received the request.
     pub node: String,
     /// The operation: `get`, `put`, `delete`, `compare_and_set`, `update`, `atomic`, `scan`,
-    /// `clear`, `transact`, `batch_get` or `members`.
+    /// `clear`, `transact`, `batch_get`, `members`, `query_index` or `indexes`.
     pub command: &'static str,
     /// The requested consistency level.
     pub level: Consistency,

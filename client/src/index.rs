@@ -129,6 +129,10 @@ impl Client {
     /// rows in the background. Until [`list_indexes`](Client::list_indexes) reports the index as
     /// ready, a query can fail with `INDEX_BUILDING`.
     ///
+    /// A [unique](IndexSpec::unique) index does not become ready if existing rows are
+    /// [duplicates](crate::IndexQuery::duplicates). Change or delete those rows, and create the
+    /// index again. That call repeats the check and returns true.
+    ///
     /// # Errors
     ///
     /// Fails with `INDEX_EXISTS` if the index exists with a different definition. The call needs a

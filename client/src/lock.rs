@@ -18,8 +18,10 @@ use self::lease::{Lease, usable_part};
 use crate::client::{Client, DEADLINE_MAX, TTL_MIN};
 use crate::consistency::Consistency;
 use crate::error::{Applied, Error, ErrorKind};
+use crate::fence::Fenced;
 use crate::key::Key;
 use crate::operations::Expect;
+use crate::reply::Written;
 
 /// The lease of a lock that does not set one.
 const LEASE_DEFAULT: Duration = Duration::from_secs(10);
@@ -184,8 +186,8 @@ impl Register {
         Ok(found.value.is_some() && found.bytes() != Some(&self.value))
     }
 
-    /// Stores the holder's value for one lease if the condition holds. Returns the write's fencing number.
-    async fn write(&self, expect: Expect, time: Duration) -> Result<Option<u64>, Error> {
+    /// Stores the holder's value for one lease if the condition holds.
+    async fn write(&self, expect: Expect, time: Duration) -> Result<Fenced<Written>, Error> {
         let LockBuilder {
             client,
             keyspace,
@@ -195,7 +197,7 @@ impl Register {
         } = &self.options;
         let call = client.cas(keyspace, key.clone(), expect, Some(self.value.clone()));
         let call = call.ttl(*lease).deadline(time.min(DEADLINE_MAX));
-        Ok(call.fenced().await?.fence)
+        call.fenced().await
     }
 
     /// Deletes the register if it still has the holder's value. Returns whether it had.
@@ -270,15 +272,23 @@ impl Claim {
         // The future may be dropped while the write is in flight.
         let was_stored = std::mem::replace(&mut self.may_be_stored, true);
         let sent = Instant::now();
-        match self.register.write(expect, time).await {
-            Ok(Some(fence)) if sent.elapsed() < usable => Ok((fence, sent)),
-            Ok(Some(_)) => Err(Error::new(
+        let written = self.register.write(expect, time).await;
+        match written.map(|it| (it.fence, it.reply.etag)) {
+            Ok((Some(fence), _)) if sent.elapsed() < usable => Ok((fence, sent)),
+            Ok((Some(_), _)) => Err(Error::new(
                 ErrorKind::Unavailable,
                 Applied::Maybe,
                 "DEADLINE_EXCEEDED",
                 "the lease ran out before the reply arrived: use a longer lease",
             )),
-            Ok(None) => Err(Error::new(
+            // Under a unique index, a retried write has no version. The next attempt gets one by renewing.
+            Ok((None, etag)) if etag.is_empty() => Err(Error::new(
+                ErrorKind::Indeterminate,
+                Applied::Maybe,
+                "UNKNOWN_OUTCOME",
+                "the reply with the fencing number was lost, so the lock is being released: try again",
+            )),
+            Ok((None, _)) => Err(Error::new(
                 ErrorKind::Invalid,
                 Applied::Maybe,
                 "NOT_SERVED",

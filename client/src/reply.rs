@@ -261,6 +261,9 @@ pub enum Checked {
 pub struct Written {
     /// The row's version immediately after the write. After an [`Atomic`](crate::Atomic) write,
     /// this is the bundle's version in a bundle keyspace and empty in other keyspaces.
+    ///
+    /// Under a [unique index](crate::IndexSpec::unique), it is empty if a lost message made the
+    /// client or the node retry. Read the row at level strong in that case.
     pub etag: Etag,
     /// The counter's value on the serving replica immediately after the write.
     pub total: Option<i64>,

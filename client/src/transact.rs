@@ -44,6 +44,7 @@ use crate::wire;
 ///
 /// * `CONDITION_FAILED`: [`Error::failed_items`] lists the items with their current values.
 /// * `CONTENDED`: other transactions kept some rows locked until the deadline.
+/// * `NOT_UNIQUE`: another row has the same value in a [unique index](crate::IndexSpec::unique).
 /// * `WRONG_TYPE`, `OVERFLOW`: a row is not a register, or its value does not allow the arithmetic.
 /// * `NOT_SERVED`: the nodes are too old to run transactions.
 #[derive(Clone, Debug)]

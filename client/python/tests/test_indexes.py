@@ -2,11 +2,13 @@
 
 from decimal import Decimal
 
+import grpc
 import pytest
 
 import hansa
 
 STATUS = hansa.IndexField("/status", "string")
+BOUNDS = ("gte", "gt", "lte", "lt")
 
 
 def test_values_are_sent_exactly(fakes, connect, background):
@@ -83,18 +85,48 @@ def test_query_goes_only_to_regions_that_serve_the_keyspace(fakes, connect, back
         {"keyspace": "whole", "regions": ["us"]},
         {"keyspace": "parts", "regions": ["us"]},
         {"keyspace": "parts", "prefix": b"eu/", "regions": ["eu"]},
+        {"keyspace": "open", "prefix": b"us/", "regions": ["us"]},
     ]
     eu, us = fakes.add("eu-1", homes=homes), fakes.add("us-1", homes=homes)
     client = connect()
     for items, node in (
         (client.query_index("whole", "i", "ada"), us),
-        (client.query_index("parts", "i", "ada"), eu),
+        (client.query_index("parts", "i"), eu),
+        (client.query_index("parts", "i", "ada"), us),
+        (client.query_index("open", "i", "ada"), eu),
+        (client.query_index("open", "i", ["ada", "us/ada"], start_after=hansa.StartAfter("bob")), us),
+        (client.query_index("open", "i", start_after=hansa.StartAfter("bob", order="us/ada")), us),
+        *((client.query_index("open", "i", **{it: "us/ada"}), us) for it in ("order", "prefix", *BOUNDS)),
+        (client.scan("open", key_prefix="us/ada", start_after=hansa.StartAfter("bob")), us),
         (client.query_index("parts", "i", "ada", start_after=hansa.StartAfter("us/ada")), us),
         (client.scan("parts", start_after=hansa.StartAfter("eu/ada")), eu),
     ):
         call, request = background(list, items), fakes.next()
         request.reply(**{"position_applied": True} if request.message.HasField("scan") else {})
         assert (request.node, call.result()) == (node, [])
+
+    # The page belongs to a part whose region must not get the value.
+    call = background(list, client.query_index("parts", "i", "ada"))
+    fakes.next().reject("RESIDENCY", grpc.StatusCode.PERMISSION_DENIED, regions=["eu"])
+    assert "must stay in us" in call.exception().message and fakes.inbox.empty()
+
+
+def test_not_unique_is_final_and_resolves_an_unknown_outcome(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().put, "k", "a", "v")
+    fakes.next().break_stream()
+    fakes.next().reject("NOT_UNIQUE", grpc.StatusCode.ALREADY_EXISTS)
+    error = call.exception()
+    assert (type(error), error.applied, error.temporary) == (hansa.NotUniqueError, "no", False)
+
+
+def test_listing_has_the_state_of_a_unique_index(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().list_indexes)
+    state = {"checking": True, "waiting_for": ("us-1",), "checked_rows": 7, "duplicates": 2}
+    fakes.next().reply(indexes=[{"spec": {"unique": True}, **state}])
+    [index] = call.result()
+    assert index.unique and {it: getattr(index, it) for it in state} == state
 
 
 def test_create_is_repeated_elsewhere_after_a_broken_connection(fakes, connect, background):

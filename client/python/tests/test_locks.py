@@ -209,9 +209,20 @@ def test_block_reports_nothing_after_an_explicit_release(fakes, client, backgrou
 def test_reply_without_a_fence_is_released(fakes, client, background):
     call = background(client.lock("k", "a").acquire)
     request = first_write(fakes)
-    request.reply()
+    request.reply(etag=b"1")
     assert call.exception().reason == "NOT_SERVED"
     expect_release(fakes, request.body.value)
+
+
+def test_reply_without_a_version_gets_its_fence_from_a_renewal(fakes, client, background):
+    lock = client.lock("k", "a", lease=LEASE, wait=PATIENCE)
+    call = background(lock.acquire)
+    first = first_write(fakes)
+    first.reply()
+    conflict(first_write(fakes), first.body.value)
+    renewal = fakes.next()
+    renewal.reply(fence=8)
+    assert call.result() and (renewal.body.expect_value, lock.fence) == (first.body.value, 8)
 
 
 def test_closing_the_client_ends_the_lock(fakes, client, background):

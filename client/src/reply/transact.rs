@@ -53,11 +53,12 @@ pub struct FailedItem {
     pub key: Key,
     /// The name of the item's map field.
     pub field: Option<Bytes>,
-    /// `CONDITION_FAILED`, `CONTENDED`, `OVERFLOW`, or `WRONG_TYPE` for a value that is not a
-    /// decimal integer.
+    /// `CONDITION_FAILED`, `CONTENDED`, `NOT_UNIQUE`, `OVERFLOW`, or `WRONG_TYPE` for a value that
+    /// is not a decimal integer.
     pub reason: String,
     /// The row as the transaction found it. `None` means unknown, not absent: the row was locked,
-    /// a retry got a recorded outcome, or the values were too large for the error.
+    /// the reason is `NOT_UNIQUE`, a retry got a recorded outcome, or the values were too large for
+    /// the error.
     pub current: Option<ItemRow>,
 }
 

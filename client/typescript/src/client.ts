@@ -232,7 +232,8 @@ export class Client extends Operations {
    * Creates an index, and returns before the existing rows are indexed. `listIndexes` reports the progress.
    *
    * Returns false if the index already exists with this definition, perhaps from an earlier attempt of this call. If its
-   * definition differs, the error is `INDEX_EXISTS`.
+   * definition differs, the error is `INDEX_EXISTS`. If a unique index has found duplicates, the call repeats its check and
+   * returns true.
    */
   @asyncCall
   async createIndex(

@@ -27,7 +27,13 @@ const TRACEPARENT_LENGTH_MAX = 512;
 /** Other reads wait for changes, concern one node or are expensive. */
 const HEDGED = new Set(["get", "batchGet", "scan", "members", "queryIndex"]);
 /** These errors show that a node completes writes. A stalled node can still return the others. */
-const WRITE_OUTCOMES = new Set(["CONDITION_FAILED", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"]);
+const WRITE_OUTCOMES = new Set([
+  "CONDITION_FAILED",
+  "NOT_UNIQUE",
+  "CONTENDED",
+  "QUORUM_UNREACHABLE",
+  "SESSION_UNAVAILABLE",
+]);
 
 export type Operation = wire.RequestBody["case"];
 export type BodyInit = NonNullable<MessageInitShape<typeof pb.PipeRequestSchema>["body"]>;
@@ -369,8 +375,8 @@ class Call {
   async #write(endpoint: Endpoint, writeClass: WriteClass): Promise<wire.ReplyBody> {
     const pipe = await this.#connect(endpoint, this.#scope);
     const { node } = pipe.hello;
-    // A healthy node can take seconds for a clear, so its duration says nothing about other writes.
-    const health = this.plan.effect === "clear" ? new WriteHealth() : endpoint.writes[writeClass];
+    // A healthy node can take seconds for a clear or a change of indexes, which says nothing about other writes.
+    const health = ["clear", "indexes"].includes(this.body.case) ? new WriteHealth() : endpoint.writes[writeClass];
     const roundTripMs = endpoint.roundTripMs ?? 0;
     const [wasUnknown, firstBefore] = [this.#isUnknown, this.#first];
     let sentAt = Infinity;
@@ -422,7 +428,9 @@ class Call {
     // At level strong, a failed condition is stored under the request ID, so it is the outcome of every attempt.
     // A transaction also stores that a value was not a usable integer.
     const isBadInteger = ["WRONG_TYPE", "OVERFLOW"].includes(error.reason) && error.failedItems.length > 0;
-    const isOutcome = (error.reason === "CONDITION_FAILED" || isBadInteger) && this.#level === "strong";
+    const isStored = (error.reason === "CONDITION_FAILED" || isBadInteger) && this.#level === "strong";
+    // Only a strong write gets NOT_UNIQUE, even if the request names no level.
+    const isOutcome = isStored || error.reason === "NOT_UNIQUE";
     this.#isUnknown = wasUnknown && !isOutcome;
     this.#first = firstBefore;
     if (error.reason === "INVALID" && this.#resetClock(endpoint, reply.value.serverHlc)) {
@@ -465,7 +473,11 @@ class Call {
       throw new FailedAttempt("notSent", unreachable(why));
     }
     const residency = checkResidency(pipe.hello, this.body);
-    if (residency) throw new FailedAttempt("node", residency);
+    if (residency) {
+      // A region must also satisfy the previous RESIDENCY error of the call.
+      const hasRegion = residency.regions.some((it) => this.#residency?.regions.includes(it) ?? true);
+      throw new FailedAttempt(hasRegion ? "node" : "permanent", residency);
+    }
     if (this.#first && this.#target === "sameNode" && this.#first.node !== node) {
       throw new FailedAttempt("permanent", unreachable(`cannot retry: another node has taken over ${endpoint.url}`));
     }

@@ -26,7 +26,12 @@ export interface IndexSpec {
   keyPrefix?: Bytes;
   /** In a map keyspace, the name of the indexed register field. */
   mapField?: string;
-  /** With encryption at rest, confirms that `order` fields from values are stored unencrypted. */
+  /**
+   * Makes a write fail with `NOT_UNIQUE` if another row has the same `match` fields. It needs a `strong_only` register
+   * keyspace. Uniqueness is guaranteed once the index is ready.
+   */
+  unique?: boolean;
+  /** With encryption at rest, confirms that `order` fields from values, and hashes of unique values, are stored unencrypted. */
   orderUnencrypted?: boolean;
 }
 
@@ -39,10 +44,22 @@ export interface IndexInfo {
     order: IndexField[];
     keyPrefix: Buffer;
     mapField: string | undefined;
+    unique: boolean;
     orderUnencrypted: boolean;
   };
-  /** Whether the index is complete on every node that holds the keyspace and has answered. */
+  /**
+   * Whether the index is complete on every node that holds the keyspace and has answered. A unique index must also have passed
+   * its check for duplicates.
+   */
   ready: boolean;
+  /** Whether a unique index is still checking the existing rows for duplicates. */
+  checking: boolean;
+  /** The nodes that must confirm the unique index before the check starts. */
+  waitingFor: string[];
+  /** The rows that the running check has passed. */
+  checkedRows: number;
+  /** The number of duplicates that the last check found. Change or delete them, and create the index again. */
+  duplicates: number;
   nodes: IndexNode[];
 }
 
@@ -129,7 +146,8 @@ export function startAfter(given: StartAfter | null | undefined) {
 
 /** @internal */
 export function spec(given: IndexSpec) {
-  const { match = [], order = [], keyPrefix, mapField, orderUnencrypted } = exactOptions("the index's spec", [given]);
+  const checked = exactOptions("the index's spec", [given]);
+  const { match = [], order = [], keyPrefix, mapField, unique, orderUnencrypted } = checked;
   const fields = (list: readonly IndexField[], name: string) =>
     Array.from(wire.list(list, name), (it) => {
       const { source, type } = exactOptions("an index field", [it]);
@@ -140,12 +158,14 @@ export function spec(given: IndexSpec) {
     order: fields(order, "order"),
     keyPrefix: wire.optionalBytes(keyPrefix, "keyPrefix"),
     mapField: mapField === undefined ? undefined : text(mapField, "mapField"),
+    unique: wire.flag(unique, "unique"),
     orderUnencrypted: wire.flag(orderUnencrypted, "orderUnencrypted"),
   };
 }
 
 /** @internal */
-export function info({ keyspace, name, spec, ready, nodes }: pb.IndexInfo): IndexInfo {
+export function info(index: pb.IndexInfo): IndexInfo {
+  const { keyspace, name, spec, ready, checking, waitingFor, nodes } = index;
   if (!spec) throw wire.badReply(false);
   const field = ({ source, type }: pb.IndexField) => ({ source, type }) as IndexField;
   return {
@@ -156,9 +176,14 @@ export function info({ keyspace, name, spec, ready, nodes }: pb.IndexInfo): Inde
       order: spec.order.map(field),
       keyPrefix: wire.buffer(spec.keyPrefix),
       mapField: spec.mapField,
+      unique: spec.unique,
       orderUnencrypted: spec.orderUnencrypted,
     },
     ready,
+    checking,
+    waitingFor,
+    checkedRows: Number(index.checkedRows),
+    duplicates: Number(index.duplicates),
     nodes: nodes.map(({ node, region, shards, completeShards, backfilledRows, error }) => ({
       node,
       region,
@@ -180,6 +205,6 @@ export function addPage(total: IndexVerification | undefined, page: pb.IndexVeri
     missing: sum("missing"),
     entries: sum("entries"),
     stale: sum("stale"),
-    error: page.error || total?.error,
+    error: total?.error ?? (page.error || undefined),
   };
 }

@@ -57,8 +57,8 @@ class Register {
     return row.value && !row.value.equals(this.value) ? row : undefined;
   }
 
-  /** Stores the value with a new lease. Returns the fencing number, or 0 if the reply has none. */
-  store(expectsOwn: boolean, parent: Scope, deadlineMs?: number): Promise<bigint> {
+  /** Stores the value with a new lease. */
+  store(expectsOwn: boolean, parent: Scope, deadlineMs?: number): Promise<pb.CompareAndSetReply> {
     return this.#swap(expectsOwn, { value: this.value, ttlMs: BigInt(this.leaseMs) }, parent, deadlineMs);
   }
 
@@ -84,7 +84,7 @@ class Register {
       { case: "compareAndSet", value: { keyspace: this.origin.keyspace, key: this.key, expect, ...next } },
       { effect: "write", level: "strong", options: { level: pb.Level.STRONG }, parent, deadlineMs },
     );
-    return reply.header?.fence ?? 0n;
+    return reply;
   }
 }
 
@@ -142,9 +142,15 @@ export class Lock {
         try {
           if (!expectsOwn) await throwIfTaken(register, wasTaken, isLast, scope);
           const sentAt = performance.now();
-          const fence = await register.store(expectsOwn, scope);
+          const { header, etag } = await register.store(expectsOwn, scope);
+          const fence = header?.fence ?? 0n;
           mayBeStored = true;
           scope.throwIfEnded();
+          // Under a unique index, a retried write has no version. The next attempt gets one by renewing.
+          if (fence === 0n && etag.length === 0) {
+            const description = "the reply with the fencing number was lost, so the lock is being released: try again";
+            throw new HansaError({ kind: "indeterminate", applied: "maybe", reason: "UNKNOWN_OUTCOME", description });
+          }
           if (fence === 0n) {
             const why = "the reply has no fencing number: use a register keyspace, and upgrade all nodes";
             throw invalid(why, undefined, "NOT_SERVED");

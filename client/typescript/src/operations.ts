@@ -144,6 +144,7 @@ export abstract class Operations {
       match: indexes.values(match, "match"),
       order: indexes.optionalValues(options.order, "order"),
       prefix: wire.optionalBytes(options.prefix, "prefix"),
+      duplicates: wire.flag(options.duplicates, "duplicates"),
       startAfter: indexes.startAfter(options.startAfter),
     };
     const [body, ranged] = [{ case: "queryIndex", value } as const, indexes.withEncodedBounds(options)];

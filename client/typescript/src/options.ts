@@ -158,8 +158,8 @@ export const SHAPES = {
   queryIndex: {
     ...LIST,
     at: 3,
-    has: [...RANGE, "order", "prefix", "keysOnly", "fields", "startAfter"],
-    narrowing: ALL_FIELDS,
+    has: [...RANGE, "order", "prefix", "duplicates", "keysOnly", "fields", "startAfter"],
+    narrowing: { ...ALL_FIELDS, duplicates: { effect: "also returns the rows that are not duplicates" } },
     advice: {
       ...every(
         ["filter", "key", "keyPrefix", "sort", "sortPrefix"],
@@ -331,6 +331,8 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
   ["descending", /^(desc(ending)?|reversed?|order(by)?)$/, "`query`, `members` and `fields` take `descending`"],
   ["pageToken", /^((next)?pagetoken(text)?|cursor|offset|skip)$/, "`query` and the other lists take `pageToken`"],
   ["filter", /^(filter|where|match|pattern)$/, "select rows with the prefixes and bounds of `query` or `scan`"],
+  ["duplicates", /^(only)?dup(licate|e)?s?(only)?$/, "only `queryIndex` takes `duplicates`"],
+  ["unique", /^(is)?unique$/, "only the spec of `createIndex` takes `unique`"],
   ["keyspace", /^keyspace$/, "pass the keyspace as an argument"],
   ["key", /^(keys?|pk|partition(key)?)$/, "pass the partition key as an argument, as in `query(keyspace, key)`"],
   ["keyPrefix", /^(key|partition)prefix$/, "`scan`, `partitionKeys` and `changes` take `keyPrefix`"],
@@ -406,7 +408,7 @@ const EXACT = {
   "a write in a transaction": [...ROW, "ttlMs"],
   "`commit`": [...CALL, "repeat"],
   "`transaction`": CALL,
-  "the index's spec": ["match", "order", "keyPrefix", "mapField", "orderUnencrypted"],
+  "the index's spec": ["match", "order", "keyPrefix", "mapField", "unique", "orderUnencrypted"],
   "an index field": ["source", "type"],
   "`startAfter`": ["key", "sort", "order"],
 };

@@ -180,6 +180,11 @@ export interface IndexQueryOptions extends PageOptions, ProjectionOptions, Start
   order?: IndexValues;
   /** Does not apply to numbers. */
   prefix?: Bytes;
+  /**
+   * Returns only the duplicates of a unique index: of the rows with equal `match` fields, all except one. It does not allow
+   * `limit`, `keysOnly` or a count.
+   */
+  duplicates?: boolean;
   /** The inclusive lower bound. */
   gte?: IndexValue;
   /** The exclusive lower bound. */
@@ -284,7 +289,7 @@ export interface Found extends Content {
 export interface FailedItem {
   /** The item's position in the transaction, starting at 0. */
   index: number;
-  /** `CONDITION_FAILED`, `CONTENDED`, `WRONG_TYPE` or `OVERFLOW`. */
+  /** `CONDITION_FAILED`, `CONTENDED`, `NOT_UNIQUE`, `WRONG_TYPE` or `OVERFLOW`. */
   reason: string;
   /** The row as the transaction found it. Undefined if the node did not return it, which does not mean that it is absent. */
   current: Found | undefined;
@@ -315,7 +320,7 @@ export interface Overlap {
 }
 
 export interface Written {
-  /** The row's version after the write. */
+  /** The row's version after the write. Under a unique index, a retry can return neither it nor `fence`. */
   etag: Buffer;
   /** The value of a counter or quota after the write, or the estimate of a distinct count. */
   total: bigint | undefined;

@@ -267,10 +267,15 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return list("rows", () => on.query(...at(), args.read("sort_prefix", ...rows)));
     case "query_index":
       return list("rows", () =>
-        on.queryIndex(keyspace(), args.get("index"), args.get("match") ?? [], args.read("order", "prefix", ...rows)),
+        on.queryIndex(
+          keyspace(),
+          args.get("index"),
+          args.get("match") ?? [],
+          args.read("order", "prefix", "duplicates", ...rows),
+        ),
       );
     case "create_index": {
-      const spec = args.options<hansa.IndexSpec>("match", "order", "key_prefix", "map_field");
+      const spec = args.options<hansa.IndexSpec>("match", "order", "key_prefix", "map_field", "unique");
       return { changed: await client.createIndex(keyspace(), args.get("name"), spec) };
     }
     case "list_indexes":

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { create } from "@bufbuild/protobuf";
+import * as grpc from "@grpc/grpc-js";
 
 import { HomeSchema } from "../src/generated/hansa/v1/kv_pb.js";
 import { connect, oneNode, script, startNode, type Request } from "./fake.js";
@@ -44,6 +45,9 @@ test("invalid arguments are not sent", TIMEOUT, async (t) => {
     () => client.queryIndex("k", "i", undefined as never),
     () => client.queryIndex("k", "i", [], { match: ["open"] } as never),
     () => client.queryIndex("k", "i", [], { keyPrefix: "a" } as never),
+    () => client.queryIndex("k", "i", [], { duplicate: true } as never),
+    () => client.queryIndex("k", "i", [], { duplicates: "yes" } as never),
+    () => client.createIndex("k", "i", { match: [STATUS] }, { unique: true } as never),
     () => client.createIndex("k", "i", { match: "/status" } as never),
     () => client.createIndex("k", "i", { match: ["/status"] } as never),
     () => client.createIndex("k", "i", { match: [STATUS], orderBy: [STATUS] } as never),
@@ -92,19 +96,55 @@ test("a query goes only to regions that serve the keyspace", TIMEOUT, async (t) 
     { keyspace: "whole", regions: ["west"] },
     { keyspace: "parts", regions: ["west"] },
     { keyspace: "parts", prefix: Buffer.from("east/"), regions: ["east"] },
+    { keyspace: "open", prefix: Buffer.from("west/"), regions: ["west"] },
   ].map((it) => create(HomeSchema, it));
   const client = await connect(t, [east, west]);
   await client.queryIndex("whole", "i", "ada").toArray();
   await client.queryIndex("parts", "i", "ada", { startAfter: { key: "west/ada" } }).toArray();
+  await client.queryIndex("open", "i", ["ada", "west/ada"], { startAfter: { key: "bob" } }).toArray();
+  await client.queryIndex("open", "i", [], { startAfter: { key: "bob", order: "west/ada" } }).toArray();
+  for (const option of ["order", "prefix", "gte", "gt", "lte", "lt"]) {
+    await client.queryIndex("open", "i", [], { [option]: "west/ada" }).toArray();
+  }
+  script([west], (it) => it.succeed({ positionApplied: true }));
+  await client.scan("open", { keyPrefix: "west/ada", startAfter: { key: "bob" } }).toArray();
+  // The page belongs to a part whose region must not get the value.
+  script([west], (it) => it.reject("RESIDENCY", { regions: ["east"] }));
+  const error = await failure(client.queryIndex("parts", "i", "ada").toArray(), { reason: "RESIDENCY" });
+  assert.match(error.message, /must stay in west/);
   assert.equal(east.requests.length, 0);
   west.handle = (it) => it.reject("NOT_HERE");
-  await client.queryIndex("parts", "i", "ada").toArray();
+  await client.queryIndex("parts", "i", []).toArray();
   east.handle = (it) => it.succeed({ positionApplied: true });
   await client.scan("parts", { startAfter: { key: "east/ada" } }).toArray();
   assert.deepEqual(
     east.requests.map((it) => it.body.case),
     ["queryIndex", "scan"],
   );
+});
+
+test("NOT_UNIQUE is final and resolves an unknown outcome", TIMEOUT, async (t) => {
+  const [client, node] = await oneNode(t);
+  script(
+    [node],
+    (it) => it.break(),
+    (it) => it.reject("NOT_UNIQUE", { code: grpc.status.ALREADY_EXISTS }),
+  );
+  await failure(client.put("k", "a", "v"), { reason: "NOT_UNIQUE", kind: "invalid", applied: "no", attempts: 2 });
+});
+
+test("a listing has the state of a unique index", TIMEOUT, async (t) => {
+  const [client, node] = await oneNode(t);
+  const sent = { spec: { unique: true }, checking: true, waitingFor: ["west-1"], checkedRows: 7n, duplicates: 2n };
+  node.handle = (it) => it.succeed({ indexes: [sent] });
+  const states = (await client.listIndexes()).map((it) => [
+    it.spec.unique,
+    it.checking,
+    it.waitingFor,
+    it.checkedRows,
+    it.duplicates,
+  ]);
+  assert.deepEqual(states, [[true, true, ["west-1"], 7, 2]]);
 });
 
 test("a creation is repeated elsewhere after a broken connection", TIMEOUT, async (t) => {

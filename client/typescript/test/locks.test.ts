@@ -101,8 +101,17 @@ describe("locks", TIMEOUT, () => {
     cancel.abort();
     await cancelled;
     assert.ok(isRelease(await received(node, 1), first));
+    script([node], (it) => it.succeed({ etag: Buffer.of(1) }));
     await failure(client.lock("k", "a"), { reason: "NOT_SERVED" });
     assert.ok(isRelease(await received(node, 3), await received(node, 2)));
+  });
+
+  test("a reply without a version gets its fence from a renewal", async (t) => {
+    const [client, node] = await freeNode(t);
+    const isOwn = (it: Request) => conflict(it, cas(it).value);
+    const requests = script([node], (it) => it.succeed(), isOwn, grant(8n));
+    const lock = await client.lock("k", "a", { leaseMs });
+    assert.deepEqual([lock.fence, cas(requests[2]).expect.value], [8n, cas(requests[0]).value]);
   });
 
   test("a waiter writes nothing while the lock is held", async (t) => {

@@ -339,26 +339,32 @@ class AsyncClient(AsyncOperations):
         order: Sequence[IndexField] = (),
         key_prefix: Data = b"",
         map_field: str | None = None,
+        unique: bool = False,
         order_unencrypted: bool = False,
         timeout: Duration | None = None,
     ) -> bool:
         """Creates an index, and returns before the existing rows are indexed. `list_indexes` reports the progress.
 
         Returns false if the index already exists with this definition, perhaps from an earlier attempt of this call.
-        If its definition differs, the error is `INDEX_EXISTS`.
+        If its definition differs, the error is `INDEX_EXISTS`. If a unique index has found duplicates, the call
+        repeats its check and returns true.
 
         Args:
             match: Up to 4 fields that a query compares for equality.
             order: Up to 4 fields by which the results are sorted.
             key_prefix: Limits the index to partition keys with this prefix.
             map_field: In a map keyspace, the name of the indexed register field.
-            order_unencrypted: With encryption at rest, confirms that `order` fields from values are stored unencrypted.
+            unique: Makes a write raise NotUniqueError if another row has the same `match` fields. It needs a
+                `strong_only` register keyspace. Uniqueness is guaranteed once the index is ready.
+            order_unencrypted: With encryption at rest, confirms that `order` fields from values, and hashes of unique
+                values, are stored unencrypted.
         """
         spec = pb.IndexSpec(
             match=_indexes.encode_fields(match, "match"),
             order=_indexes.encode_fields(order, "order"),
             key_prefix=to_bytes(key_prefix),
             map_field=map_field,
+            unique=unique,
             order_unencrypted=order_unencrypted,
         )
         return await self._core.change_index(pb.IndexesRequest(keyspace=keyspace, name=name, create=spec), timeout)

@@ -42,7 +42,7 @@ _HLC_COUNTER_BITS = 16
 # Other reads wait for changes, are expensive, or concern a single node.
 _HEDGED = ("get", "batch_get", "scan", "members", "query_index")
 # A stalled node can still return other errors. The empty reason stands for success.
-_WRITE_OUTCOMES = ("", "CONDITION_FAILED", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
+_WRITE_OUTCOMES = ("", "CONDITION_FAILED", "NOT_UNIQUE", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 _CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
 # The advice after an unknown outcome, for requests that have no request ID.
 _CALL_AGAIN = {
@@ -155,7 +155,9 @@ class Call:
         is_stored = error.reason == "CONDITION_FAILED" or (
             error.reason in ("WRONG_TYPE", "OVERFLOW") and bool(error.failed_items)
         )
-        is_outcome = self.effect is Effect.ONCE and self.level == "strong" and is_stored
+        is_strong = self.effect is Effect.ONCE and self.level == "strong"
+        # Only a strong write gets NOT_UNIQUE, even if the request names no level.
+        is_outcome = (is_strong and is_stored) or error.reason == "NOT_UNIQUE"
         if self.unknown and error.applied == "no" and not is_outcome:
             last = error
             message = f"{self._advice}; the last attempt failed: {last.message} ({last.reason})"
@@ -285,7 +287,9 @@ class Call:
             message = f"this endpoint is in region `{hello.region}`, but the client is restricted to its home region"
             raise AttemptFailed(Failure.ENDPOINT, unreachable(message))
         if violation := _residency.violation(hello, self.request):
-            raise AttemptFailed(Failure.ENDPOINT, violation)
+            # A region must also satisfy the previous RESIDENCY error of the call.
+            is_hopeless = set(violation.regions).isdisjoint((self._residency or violation).regions)
+            raise AttemptFailed(Failure.PERMANENT if is_hopeless else Failure.ENDPOINT, violation)
         if first and self._target is Target.SAME_NODE and first.node != hello.node:
             raise AttemptFailed(Failure.PERMANENT, unreachable("a different node has taken over this address"))
         if self._no_quorum and hello.region in self._cut_off:
@@ -413,8 +417,8 @@ class Call:
     async def _write(self, endpoint: Endpoint) -> pb.PipeReply:
         assert self._write_class is not None
         pipe = await self._connect(endpoint)
-        # A healthy node can take seconds for a clear, so its duration says nothing about other writes.
-        health = WriteHealth() if self.effect is Effect.CLEAR else endpoint.writes[self._write_class]
+        # A healthy node can take seconds for a clear or a change of indexes, which says nothing about other writes.
+        health = WriteHealth() if self._name in ("clear", "indexes") else endpoint.writes[self._write_class]
         round_trip = endpoint.round_trip or 0
         unknown_before = self.unknown
         sent_at = 0.0

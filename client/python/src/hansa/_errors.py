@@ -91,6 +91,10 @@ class InvalidError(HansaError):
     """The request or a client setting must be corrected, or the data does not allow the request."""
 
 
+class NotUniqueError(InvalidError):
+    """Another row has the same value in a unique index. Nothing was applied."""
+
+
 class DeniedError(HansaError):
     """The caller is not authenticated or not allowed to make the request."""
 
@@ -167,6 +171,8 @@ def from_status(code: int, reason: str, message: str, applied: Applied) -> Hansa
         # This failed precondition is the node's, so there is nothing to correct in the request.
         case _ if reason in ("CLOCK_OUT_OF_BOUNDS", "SITE_DIVERGED"):
             kind = UnavailableError
+        case _ if reason == "NOT_UNIQUE":
+            kind = NotUniqueError
         case 3 | 5 | 6 | 9 | 11 | 12:
             kind = InvalidError
         case 7 | 16:

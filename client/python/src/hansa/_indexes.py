@@ -75,7 +75,12 @@ def info(message: pb.IndexInfo) -> IndexInfo:
         key_prefix=spec.key_prefix,
         map_field=spec.map_field if spec.HasField("map_field") else None,
         order_unencrypted=spec.order_unencrypted,
+        unique=spec.unique,
         ready=message.ready,
+        checking=message.checking,
+        waiting_for=tuple(message.waiting_for),
+        checked_rows=message.checked_rows,
+        duplicates=message.duplicates,
         nodes=nodes,
     )
 
@@ -83,5 +88,5 @@ def info(message: pb.IndexInfo) -> IndexInfo:
 def add_page(total: IndexVerification | None, page: pb.IndexVerification) -> IndexVerification:
     """Adds one page of a node's verification to its earlier pages."""
     counts = {it: getattr(page, it) + getattr(total, it, 0) for it in ("rows", "missing", "entries", "stale")}
-    error = page.error or (total.error if total else None)
+    error = (total.error if total else None) or page.error or None
     return IndexVerification(node=page.node, region=page.region, error=error, **counts)

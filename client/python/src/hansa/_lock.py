@@ -17,7 +17,7 @@ from typing import Self
 
 from . import _wire
 from ._core import TIMEOUT_MAX, Core
-from ._errors import ConflictError, HansaError, InvalidError, UnavailableError, invalid, naming
+from ._errors import ConflictError, HansaError, IndeterminateError, InvalidError, UnavailableError, invalid, naming
 from ._fork import ProcessId, process_id
 from ._retry import Effect
 from ._signatures import checked
@@ -185,11 +185,11 @@ class AsyncLock:
                             await self._require_free(value)
                         sent, was_stored, may_be_stored = time.monotonic(), may_be_stored, True
                         try:
-                            fence = await self._store(value, value if expects_own else None)
+                            written = await self._store(value, value if expects_own else None)
                         except HansaError as error:
                             may_be_stored = was_stored or error.applied == "maybe"
                             raise
-                        self._start_tenure(value, sent, fence)
+                        self._start_tenure(value, sent, written)
                     except HansaError as error:
                         if isinstance(error, ConflictError):
                             is_own = error.current is None or error.current.value == value
@@ -229,7 +229,12 @@ class AsyncLock:
             error.etag, error.current = row.etag, row
             raise error
 
-    def _start_tenure(self, value: bytes, sent: float, fence: int) -> None:
+    def _start_tenure(self, value: bytes, sent: float, written: pb.CompareAndSetReply) -> None:
+        fence = written.header.fence
+        # Under a unique index, a retried write has no version. The next attempt gets one by renewing.
+        if not fence and not written.etag:
+            message = "the reply with the fencing number was lost, so the lock is being released: try again"
+            raise IndeterminateError("UNKNOWN_OUTCOME", message, "maybe")
         if not fence:
             message = "the reply has no fencing number: use a register keyspace, and upgrade all nodes"
             raise InvalidError("NOT_SERVED", message)
@@ -267,8 +272,10 @@ class AsyncLock:
         row = (await self._core.read(request, None, level=level))[0].get
         return Lookup(found=row.found, fence=row.header.fence or None, **_wire.content(row))
 
-    async def _store(self, value: bytes | None, expected: bytes | None, timeout: float | None = None) -> int:
-        """Writes or deletes the register if it has the expected value. Returns the fencing number, or 0."""
+    async def _store(
+        self, value: bytes | None, expected: bytes | None, timeout: float | None = None
+    ) -> pb.CompareAndSetReply:
+        """Writes or deletes the register if it has the expected value."""
         body = pb.CompareAndSetRequest(
             keyspace=self._keyspace,
             key=self._key,
@@ -280,7 +287,7 @@ class AsyncLock:
             body.expect_absent = True
         request = pb.PipeRequest(compare_and_set=body)
         reply, _ = await self._core.write(request, None, Effect.ONCE, "strong", timeout=timeout)
-        return reply.compare_and_set.header.fence
+        return reply.compare_and_set
 
     async def _delete(self, value: bytes) -> bool:
         try:

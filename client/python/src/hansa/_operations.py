@@ -240,6 +240,7 @@ class AsyncOperations:
         *,
         order: IndexValue | Sequence[IndexValue] = (),
         prefix: Data = b"",
+        duplicates: bool = False,
         start_after: StartAfter | None = None,
         fields: Iterable[str] | None = None,
         keys_only: bool = False,
@@ -255,6 +256,8 @@ class AsyncOperations:
             match: One value for each `match` field. A single value needs no list. Without values, the query lists all
                 indexed rows. If the index has `match` fields, that has the order and the cost of a scan.
             order: Values for the leading `order` fields. `prefix` and the bounds apply to the next field.
+            duplicates: Returns only the duplicates of a unique index: of the rows with equal `match` fields, all
+                except one. It does not allow `limit`, `keys_only` or a count.
         """
         body = pb.QueryIndexRequest(
             keyspace=keyspace,
@@ -262,6 +265,7 @@ class AsyncOperations:
             match=_indexes.encode_values(match, "match"),
             order=_indexes.encode_values(order, "order"),
             prefix=to_bytes(prefix),
+            duplicates=duplicates,
             start_after=_indexes.encode_start(start_after),
             page_size=page_size,
             options=_wire.field_options(fields),

@@ -246,7 +246,7 @@ class FailedItem:
     index: int
     """The item's position in the transaction, starting at 0."""
     reason: str
-    """`CONDITION_FAILED`, `CONTENDED`, `WRONG_TYPE` or `OVERFLOW`."""
+    """`CONDITION_FAILED`, `CONTENDED`, `NOT_UNIQUE`, `WRONG_TYPE` or `OVERFLOW`."""
     current: Lookup | None
     """The row as the transaction found it. None if the node did not return it, which does not mean that it is absent."""
 
@@ -286,7 +286,7 @@ class OverlapResult:
 @dataclass(frozen=True, kw_only=True)
 class WriteResult:
     etag: bytes
-    """The row's version immediately after the write."""
+    """The row's version immediately after the write. Under a unique index, a retry can return neither it nor `fence`."""
     total: int | None
     """The value of a counter, quota or distinct count immediately after the write."""
     fence: int | None
@@ -451,8 +451,20 @@ class IndexInfo:
     key_prefix: bytes
     map_field: str | None
     order_unencrypted: bool
+    unique: bool
     ready: bool
-    """Whether the index is complete on every node that holds the keyspace and has answered."""
+    """Whether the index is complete on every node that holds the keyspace and has answered.
+
+    A unique index must also have passed its check for duplicates.
+    """
+    checking: bool
+    """Whether a unique index is still checking the existing rows for duplicates."""
+    waiting_for: tuple[str, ...]
+    """The nodes that must confirm the unique index before the check starts."""
+    checked_rows: int
+    """The rows that the running check has passed."""
+    duplicates: int
+    """The number of duplicates that the last check found. Change or delete them, and create the index again."""
     nodes: tuple[IndexNode, ...]
 
 

@@ -42,6 +42,9 @@ fn spec(arguments: &mut Arguments) -> IndexSpec {
     for mut it in arguments.list("order") {
         spec = spec.order_field(it.text("source"), index_type(it.text("type")));
     }
+    if arguments.flag("unique") {
+        spec = spec.unique();
+    }
     spec = set(
         spec,
         arguments.optional_text("key_prefix"),
@@ -60,7 +63,12 @@ fn info(index: &IndexInfo) -> Json {
     json!({
         "keyspace": index.keyspace,
         "name": index.name,
+        "unique": spec.unique,
         "ready": index.ready,
+        "checking": index.checking,
+        "waiting_for": index.waiting_for,
+        "checked_rows": index.checked_rows,
+        "duplicates": index.duplicates,
         "match": spec.r#match.iter().map(field).collect::<Json>(),
         "order": spec.order.iter().map(field).collect::<Json>(),
         "key_prefix": String::from_utf8_lossy(&spec.key_prefix),
@@ -98,6 +106,9 @@ pub(super) fn query(arguments: &mut Arguments) -> IndexQuery {
     query = set(query, arguments.take("gt").map(value), IndexQuery::gt);
     query = set(query, arguments.take("lte").map(value), IndexQuery::lte);
     query = set(query, arguments.take("lt").map(value), IndexQuery::lt);
+    if arguments.flag("duplicates") {
+        query = query.duplicates();
+    }
     if let Some(mut after) = arguments.take("start_after").map(Arguments::of) {
         query = query.start_after(key(&mut after), values(&mut after, "order"));
     }

@@ -501,7 +501,7 @@ class ScanReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ..., range_applied: bool = ..., count: _Optional[int] = ..., position_applied: bool = ...) -> None: ...
 
 class QueryIndexRequest(_message.Message):
-    __slots__ = ("keyspace", "index", "match", "order", "prefix", "range", "page_size", "page_token", "start_after", "options")
+    __slots__ = ("keyspace", "index", "match", "order", "prefix", "range", "page_size", "page_token", "start_after", "options", "duplicates")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     MATCH_FIELD_NUMBER: _ClassVar[int]
@@ -512,6 +512,7 @@ class QueryIndexRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     START_AFTER_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATES_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     index: str
     match: _containers.RepeatedScalarFieldContainer[bytes]
@@ -522,7 +523,8 @@ class QueryIndexRequest(_message.Message):
     page_token: bytes
     start_after: StartAfter
     options: RequestOptions
-    def __init__(self, keyspace: _Optional[str] = ..., index: _Optional[str] = ..., match: _Optional[_Iterable[bytes]] = ..., order: _Optional[_Iterable[bytes]] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., start_after: _Optional[_Union[StartAfter, _Mapping]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+    duplicates: bool
+    def __init__(self, keyspace: _Optional[str] = ..., index: _Optional[str] = ..., match: _Optional[_Iterable[bytes]] = ..., order: _Optional[_Iterable[bytes]] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., start_after: _Optional[_Union[StartAfter, _Mapping]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., duplicates: bool = ...) -> None: ...
 
 class QueryIndexReply(_message.Message):
     __slots__ = ("header", "rows", "next_page_token", "count")
@@ -555,18 +557,20 @@ class IndexesRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., create: _Optional[_Union[IndexSpec, _Mapping]] = ..., drop: bool = ..., verify: bool = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
 
 class IndexSpec(_message.Message):
-    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted")
+    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted", "unique")
     MATCH_FIELD_NUMBER: _ClassVar[int]
     ORDER_FIELD_NUMBER: _ClassVar[int]
     KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
     MAP_FIELD_FIELD_NUMBER: _ClassVar[int]
     ORDER_UNENCRYPTED_FIELD_NUMBER: _ClassVar[int]
+    UNIQUE_FIELD_NUMBER: _ClassVar[int]
     match: _containers.RepeatedCompositeFieldContainer[IndexField]
     order: _containers.RepeatedCompositeFieldContainer[IndexField]
     key_prefix: bytes
     map_field: str
     order_unencrypted: bool
-    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ...) -> None: ...
+    unique: bool
+    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ..., unique: bool = ...) -> None: ...
 
 class IndexField(_message.Message):
     __slots__ = ("source", "type")
@@ -589,18 +593,26 @@ class IndexesReply(_message.Message):
     def __init__(self, indexes: _Optional[_Iterable[_Union[IndexInfo, _Mapping]]] = ..., changed: bool = ..., verification: _Optional[_Union[IndexVerification, _Mapping]] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
 
 class IndexInfo(_message.Message):
-    __slots__ = ("keyspace", "name", "spec", "ready", "nodes")
+    __slots__ = ("keyspace", "name", "spec", "ready", "nodes", "checking", "waiting_for", "duplicates", "checked_rows")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     READY_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
+    CHECKING_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATES_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_ROWS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     name: str
     spec: IndexSpec
     ready: bool
     nodes: _containers.RepeatedCompositeFieldContainer[IndexNode]
-    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., spec: _Optional[_Union[IndexSpec, _Mapping]] = ..., ready: bool = ..., nodes: _Optional[_Iterable[_Union[IndexNode, _Mapping]]] = ...) -> None: ...
+    checking: bool
+    waiting_for: _containers.RepeatedScalarFieldContainer[str]
+    duplicates: int
+    checked_rows: int
+    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., spec: _Optional[_Union[IndexSpec, _Mapping]] = ..., ready: bool = ..., nodes: _Optional[_Iterable[_Union[IndexNode, _Mapping]]] = ..., checking: bool = ..., waiting_for: _Optional[_Iterable[str]] = ..., duplicates: _Optional[int] = ..., checked_rows: _Optional[int] = ...) -> None: ...
 
 class IndexNode(_message.Message):
     __slots__ = ("node", "region", "shards", "complete_shards", "backfilled_rows", "error")
