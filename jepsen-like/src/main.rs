@@ -32,6 +32,7 @@ Examples:
   hansa-jepsen sdk                        Test SDK clients during faults and node replacement
   hansa-jepsen sites --rebalance          Test edge sites through a long outage
   hansa-jepsen transactions               Test transactions across keys during faults and rebalancing
+  hansa-jepsen indexes                    Test secondary indexes during faults, rebalancing and a restore
   hansa-jepsen bench --target hansa,etcd  Compare throughput, latency and resource use with etcd
   hansa-jepsen bench repair               Measure the cost of comparing two replicas
   hansa-jepsen check history.jsonl        Check a history from any source
@@ -64,6 +65,8 @@ enum Command {
     Sites(commands::features::SitesArgs),
     /// Test transactions across keys on real processes, during faults and rebalancing.
     Transactions(commands::features::TransactionsArgs),
+    /// Test secondary indexes, unique values and strong scans on real processes, during faults, rebalancing and a restore.
+    Indexes(commands::features::FeaturesArgs),
     /// Measure throughput and latency, and compare them with etcd or Redis.
     ///
     /// With --bars, exits with code 1 if a performance target is missed. See docs/internals/benchmarks.md.
@@ -148,6 +151,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Transactions(commands::transactions::TransactionsArgs),
+    /// Measure the cost of secondary indexes and of strong range queries, and compare index queries with MongoDB.
+    ///
+    /// Exits with code 1 if a performance target is missed.
+    Indexes(commands::indexes::IndexesArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -171,6 +178,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Streams(args)) => commands::streams::streams(&args),
         Some(Part::Sites(args)) => commands::sites::sites(&args),
         Some(Part::Transactions(args)) => commands::transactions::transactions(&args),
+        Some(Part::Indexes(args)) => commands::indexes::indexes(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
@@ -188,6 +196,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Sdk(args) => commands::features::sdk(args),
         Command::Sites(args) => commands::features::sites(args),
         Command::Transactions(args) => commands::features::transactions(args),
+        Command::Indexes(args) => commands::features::indexes(args),
         Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),

@@ -6,12 +6,14 @@
 //! | [`plan`] | The cluster and the steps of a run |
 //! | [`scenario`] | Executes a step, and then waits until all properties hold |
 //! | [`scaling`] | Removes and adds nodes during a fault |
+//! | [`faults`] | The steps that the transaction run and the index run share |
 //! | [`checks`] | The properties, as pure functions |
 //! | [`clients`] | Writers, readers and access probes that run in the background |
 //! | [`cli`] | Operator commands, and retries |
 //! | [`sdk`] | The SDK run, which has its own steps, clients and properties on the same cluster |
 //! | [`sites`] | The site run, which tests edge sites and their hub |
 //! | [`transactions`] | The transaction run, which tests transactions across keys |
+//! | [`indexes`] | The index run, which tests secondary indexes, unique values and strong scans |
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,6 +29,8 @@ use crate::target::hansa::HansaTarget;
 mod checks;
 mod cli;
 mod clients;
+mod faults;
+pub(crate) mod indexes;
 mod plan;
 mod scaling;
 mod scenario;
@@ -52,7 +56,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The options of a run.
 #[derive(Debug)]
 pub(crate) struct Options {
-    /// Selects the random steps, and the requests of the SDK run and the transaction run.
+    /// Selects the random steps, and the requests of the SDK run, the transaction run and the index run.
     pub(crate) seed: u64,
     /// The number of random steps that follow the fixed steps.
     pub(crate) random_steps: usize,
@@ -118,20 +122,8 @@ pub(crate) async fn run(options: &Options) -> Result<bool> {
         return Ok(false);
     }
     let began = Instant::now();
-    let layout = Layout {
-        nodes_per_region: 1,
-        ..LAYOUT
-    };
-    let passed = match options.start_cluster(RESTORED, layout, KEYSPACES).await {
-        Ok(target) => {
-            let restored = restore(options, &target, &record).await;
-            finish(options, target, restored.context("Restore")).await
-        }
-        Err(error) => {
-            println!("FAILED Restore: {error:#}");
-            false
-        }
-    };
+    let check = async |target: &HansaTarget| restore(options, target, &record).await;
+    let passed = check_restore(options, KEYSPACES, check).await;
     if passed {
         print_step("Restore", began, record.backed_up);
     }
@@ -154,6 +146,28 @@ async fn play(options: &Options, target: &mut HansaTarget, record: &Shared<Recor
 fn print_step(name: &str, began: Instant, writes: usize) {
     let seconds = began.elapsed().as_secs_f64();
     println!("ok {seconds:>6.1} s {writes:>6} writes  {name}");
+}
+
+/// Runs `restore` on an empty cluster with one node per region. Prints a failure, and returns whether nothing failed.
+async fn check_restore(
+    options: &Options,
+    keyspaces: &str,
+    restore: impl AsyncFnOnce(&HansaTarget) -> Result<()>,
+) -> bool {
+    let layout = Layout {
+        nodes_per_region: 1,
+        ..LAYOUT
+    };
+    match options.start_cluster(RESTORED, layout, keyspaces).await {
+        Ok(target) => {
+            let restored = restore(&target).await;
+            finish(options, target, restored.context("Restore")).await
+        }
+        Err(error) => {
+            println!("FAILED Restore: {error:#}");
+            false
+        }
+    }
 }
 
 /// Restores the backup into an empty cluster, and checks that it has every write that preceded the backup.

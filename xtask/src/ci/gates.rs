@@ -82,6 +82,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("sdk", Live, Harness(SDK)),
     gate("sites", Live, Call(sites)),
     gate("transactions", Live, Call(transactions)),
+    gate("indexes", Live, Call(indexes)),
     gate("matrix", Live, Call(matrix)),
     gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
@@ -124,6 +125,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the commands on the pages about the harness and the benchmarks",
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
+    "the index run with random steps",
     "the damage sweep beyond its fixed sample",
     "rustdoc for crates other than the SDK and the core",
 ];
@@ -211,6 +213,16 @@ const SITES: &[&str] = &[
 
 /// The options that all transaction runs share.
 const TRANSACTIONS: &[&str] = &["transactions", "--seed", "1", "--replace"];
+
+/// The fixed steps of the index run.
+const INDEXES: &[&str] = &[
+    "indexes",
+    "--seed",
+    "1",
+    "--out",
+    "target/jepsen-indexes",
+    "--replace",
+];
 
 /// Real processes for one minute.
 const RUN: &[&str] = &[
@@ -328,6 +340,15 @@ fn transactions(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         .args(["--out", "target/jepsen-transactions"]);
     if scope == Scope::Full {
         command.args(["--random-steps", "40"]);
+    }
+    succeeds(&mut command)
+}
+
+fn indexes(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let mut command = harness(root);
+    command.args(INDEXES);
+    if scope == Scope::Full {
+        command.args(["--random-steps", "20"]);
     }
     succeeds(&mut command)
 }

@@ -36,6 +36,8 @@ pub(super) struct Cli {
     certs: PathBuf,
     /// The working directory of the commands.
     folder: PathBuf,
+    /// The value of `--timeout`.
+    pub(super) timeout: &'static str,
 }
 
 impl Cli {
@@ -46,6 +48,7 @@ impl Cli {
             url: cluster.url(node.context("no node is running")?),
             certs: cluster.certs_folder(),
             folder: folder.to_owned(),
+            timeout: "20s",
         })
     }
 
@@ -56,7 +59,7 @@ impl Cli {
             .args(arguments.split_whitespace())
             .args([
                 "--timeout",
-                "20s",
+                self.timeout,
                 "--endpoint",
                 self.url.as_str(),
                 "--certs",

@@ -1,21 +1,23 @@
 //! The clients of a feature run. Each runs in a background task, which stops when its owner is dropped.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures_util::future::join_all;
 use hansa_client::{
-    Applied, Certs, Changes, Client, Consistency, Consumer, Cursor, Error, ErrorKind, Key,
+    Applied, Certs, Changes, Client, Consistency, Consumer, Cursor, Error, ErrorKind, Item, Key,
 };
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::checks::{self, Answer, Outcome, Progress, Record, Scope, Violation, Write};
-use super::cli::{RETRY_PAUSE, retry};
-use super::plan::{CANARY, ORDERS, PATIENTS, nodes_serving};
+use super::cli::{Cli, RETRY_PAUSE, retry};
+use super::plan::{CANARY, LAYOUT, ORDERS, PATIENTS, nodes_serving};
 use crate::cluster::Cluster;
 
 /// The pause between two writes of one writer.
@@ -29,6 +31,12 @@ const PULL_WAIT: Duration = Duration::from_secs(1);
 
 /// The acknowledgment timeout of the consumer. It is short, so that a lost reply delays the run only briefly.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The access rules of [`connect_apps`].
+const APP_RULES: &str = r#"
+roles.app = [{ may = ["read", "write"] }]
+users.app = { roles = ["app"] }
+"#;
 
 /// State that background tasks update.
 pub(super) type Shared<T> = Arc<Mutex<T>>;
@@ -54,6 +62,39 @@ pub(super) async fn connect(
         builder = builder.endpoint(region, cluster.url(node));
     }
     builder.build().await
+}
+
+/// Applies access rules, and returns a client for each node, which fails over to the other regions. `folder` is the directory of `cli`.
+pub(super) async fn connect_apps(
+    cluster: &Cluster,
+    cli: &Cli,
+    folder: &Path,
+    keyspace: &str,
+) -> Result<Vec<Client>> {
+    fs::write(folder.join("access.toml"), APP_RULES)?;
+    cli.succeed("access apply access.toml --yes").await?;
+    let token = cli.token("app").await?.secret;
+    let mut clients = Vec::new();
+    for node in 0..LAYOUT.nodes() {
+        let home = LAYOUT.region_of(node);
+        let mut nodes = vec![node];
+        nodes.extend((0..LAYOUT.nodes()).filter(|it| LAYOUT.region_of(*it) != home));
+        // A node rejects the token until it has received the new rules.
+        let connected = retry(async || {
+            let client = connect(cluster, &token, home, &nodes).await?;
+            let read = Item::new(keyspace, "probe").read();
+            client.transact().item(read).await?;
+            Ok(client)
+        });
+        clients.push(connected.await?);
+    }
+    Ok(clients)
+}
+
+/// Returns whether a fault or contention can explain an error.
+pub(super) fn is_expected(error: &Error) -> bool {
+    use ErrorKind::{Corrupt, Denied, Internal, Invalid};
+    !matches!(error.kind(), Corrupt | Denied | Internal | Invalid)
 }
 
 /// A client of one keyspace. It fails over to every node that may serve the keyspace.

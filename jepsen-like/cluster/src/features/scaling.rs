@@ -1,4 +1,4 @@
-//! Scales the cluster in and out during a fault. The feature run and the transaction run share these steps.
+//! Scales the cluster in and out during a fault. Several runs share these steps.
 
 use anyhow::Result;
 use hansa_jepsen_check::nemesis::{Action, Wire};

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures_util::future::try_join_all;
-use hansa_client::{
-    Applied, Client, Committed, Consistency, Error, ErrorKind, Expect, Found, Item,
-};
+use hansa_client::{Applied, Client, Committed, Consistency, Error, Expect, Found, Item};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::{
     Access, BankWorkload, Body, ListWorkload, Outcome, decode_list, encode_list,
@@ -18,7 +16,7 @@ use tokio::time::sleep;
 use super::ledger::parse_number;
 use super::log::{Log, REPLAYED};
 use super::plan::{ACCOUNTS, Row};
-use crate::features::clients::{Shared, lock};
+use crate::features::clients::{Shared, is_expected, lock};
 
 /// The deadline of most calls. It outlasts the recovery of an abandoned transaction.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -193,12 +191,6 @@ fn unchanged(found: &Found) -> Expect {
         Some(_) => Expect::Etag(found.etag.clone()),
         None => Expect::Absent,
     }
-}
-
-/// Returns whether a fault or contention can explain an error.
-fn is_expected(error: &Error) -> bool {
-    use ErrorKind::{Corrupt, Denied, Internal, Invalid};
-    !matches!(error.kind(), Corrupt | Denied | Internal | Invalid)
 }
 
 fn items(body: &Body, position: usize, updates: Vec<Option<Update>>) -> Vec<Item> {

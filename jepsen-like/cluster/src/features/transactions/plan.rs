@@ -1,10 +1,9 @@
 //! The rows and the steps of a transaction run.
 
 use hansa_client::Item;
-use hansa_jepsen_check::nemesis::NodeIndex;
-use hansa_jepsen_check::random::Random;
 
-use crate::features::plan::{Fault, LAYOUT, fault, node};
+use crate::features::faults::{self, Step};
+use crate::features::plan::Fault;
 
 /// Each kind of row alternates between these keyspaces.
 pub(super) const KEYSPACES: [&str; 2] = ["even", "odd"];
@@ -23,11 +22,6 @@ type = "register"
 shards = 4
 replicas = 1
 mixing = "strong_only"
-"#;
-
-pub(super) const ACCESS_RULES: &str = r#"
-roles.app = [{ may = ["read", "write"] }]
-users.app = { roles = ["app"] }
 "#;
 
 /// The number of accounts. It is small, so that concurrent transfers often conflict.
@@ -61,34 +55,10 @@ impl Row {
     }
 }
 
-/// An operation on the cluster. Every node coordinates the transactions of its own clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// Kills this node and restarts it with an empty disk.
-    LoseDisk(NodeIndex),
-    /// Kills a node or cuts off a region, and later heals the fault.
-    Fault(Fault),
-    /// Pauses this node with SIGSTOP. It resumes after the other nodes have had time to recover its transactions.
-    Pause(NodeIndex),
-    /// Sets the clocks of a region wrong.
-    Clocks { region: usize, offset_ms: i64 },
-    /// Removes the second node of every region.
-    ScaleIn(Fault),
-    /// Adds the removed nodes again. Always follows [`Step::ScaleIn`].
-    ScaleOut(Fault),
-    /// Kills all nodes, and restarts them.
-    KillAll,
-    /// Stops the load, and checks the final state.
-    Finish,
-}
-
-/// Nodes use a clock that is wrong by less than 500 ms, and replace a worse clock with the time of the other nodes.
-const CLOCK_OFFSETS_MS: [i64; 4] = [-400, 400, -3_600_000, 3_600_000];
-
-/// Returns the fixed steps, then `random_steps` random steps, and finally [`Step::Finish`]. A pair of scaling steps counts as one.
+/// Returns the fixed steps, then `random_steps` random steps, and finally [`Step::Finish`].
 pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
     // The disk is lost first, because a restore rejects the minute before a loss.
-    let mut steps = vec![
+    let fixed = [
         Step::LoseDisk(4),
         Step::Fault(Fault::Kill(1)),
         Step::Pause(2),
@@ -100,20 +70,7 @@ pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
         Step::ScaleOut(Fault::Cut(2)),
         Step::KillAll,
     ];
-    let random = &mut Random::new(seed);
-    for _ in 0..random_steps {
-        match random.below(12) {
-            0 => steps.push(Step::LoseDisk(node(random))),
-            1 => steps.push(Step::KillAll),
-            2 | 3 => steps.push(Step::Pause(node(random))),
-            4 | 5 => steps.extend([Step::ScaleIn(fault(random)), Step::ScaleOut(fault(random))]),
-            6 | 7 => steps.push(Step::Clocks {
-                region: LAYOUT.region_of(node(random)),
-                offset_ms: CLOCK_OFFSETS_MS[random.below(CLOCK_OFFSETS_MS.len() as u64) as usize],
-            }),
-            _ => steps.push(Step::Fault(fault(random))),
-        }
-    }
+    let mut steps = faults::with_random_steps(&fixed, seed, random_steps);
     steps.push(Step::Finish);
     steps
 }

@@ -1,13 +1,10 @@
 //! Executes the steps of a transaction run, and checks the final state.
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
-use hansa_jepsen_check::nemesis::{Action, Clock, Data};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, ListWorkload, Outcome};
 use tokio::task::JoinSet;
@@ -16,18 +13,15 @@ use tokio::time::{sleep, timeout};
 use super::ledger::Ledger;
 use super::load::{App, Method};
 use super::log::Log;
-use super::plan::{ACCESS_RULES, ACCOUNTS, KEYSPACES, Row, Step};
+use super::plan::{ACCOUNTS, KEYSPACES, Row};
 use crate::cluster::Cluster;
 use crate::features::Options;
 use crate::features::cli::{Cli, PATIENCE, retry};
-use crate::features::clients::{Shared, connect, lock};
+use crate::features::clients::{Shared, connect_apps, lock};
+use crate::features::faults::{self, FAULT_TIME, Step};
 use crate::features::plan::LAYOUT;
-use crate::features::scaling::{inject, scale_in, scale_out};
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
-
-/// The shortest fault. It exceeds the two seconds after which the nodes recover an abandoned transaction.
-const FAULT_TIME: Duration = Duration::from_secs(3);
 
 /// The number of lists in use at a time. It is small, so that concurrent transactions often conflict.
 const ACTIVE_LISTS: u64 = 8;
@@ -57,25 +51,7 @@ impl<'a> Scenario<'a> {
         log: &'a Arc<Log>,
     ) -> Result<Scenario<'a>> {
         let cli = Cli::new(target.cluster(), &options.folder)?;
-        fs::write(options.folder.join("access.toml"), ACCESS_RULES)?;
-        cli.succeed("access apply access.toml --yes").await?;
-        let token = cli.token("app").await?.secret;
-        let mut clients = Vec::new();
-        for node in 0..LAYOUT.nodes() {
-            let home = LAYOUT.region_of(node);
-            let mut nodes = vec![node];
-            nodes.extend((0..LAYOUT.nodes()).filter(|it| LAYOUT.region_of(*it) != home));
-            // A node rejects the token until it has received the new rules.
-            let connected = retry(async || {
-                let client = connect(target.cluster(), &token, home, &nodes).await?;
-                client
-                    .transact()
-                    .item(Row::Account(0).item().read())
-                    .await?;
-                Ok(client)
-            });
-            clients.push(connected.await?);
-        }
+        let clients = connect_apps(target.cluster(), &cli, &options.folder, KEYSPACES[0]).await?;
         let app = |node: usize| App {
             number: node as u64,
             client: clients[node].clone(),
@@ -128,57 +104,15 @@ impl<'a> Scenario<'a> {
             .await
             .context("without a fault")?;
         let began = log.now();
-        match step {
-            Step::LoseDisk(node) => {
-                let wipe = Action::Data(node, Data::Wipe);
-                self.fault([Action::Kill(node), wipe, Action::Start(node)])
-                    .await?;
-            }
-            Step::Fault(fault) => {
-                inject(self.target, fault).await?;
-                hold_fault(log).await?;
-            }
-            Step::Pause(node) => self.fault([Action::Pause(node)]).await?,
-            Step::Clocks { region, offset_ms } => {
-                let set = |node| Action::Clock(node, Clock::Offset(offset_ms));
-                self.fault(LAYOUT.nodes_of(region).map(set)).await?;
-            }
-            Step::ScaleIn(fault) => {
-                scale_in(self.target, &self.cli, fault, hold_fault(log)).await?
-            }
-            Step::ScaleOut(fault) => {
-                // A node can join only a cluster whose topology has changed.
-                self.target.cluster_mut().join_from_now_on();
-                scale_out(self.target, &self.cli, fault, hold_fault(log)).await?
-            }
-            Step::KillAll => {
-                for node in 0..LAYOUT.nodes() {
-                    self.target.cluster_mut().act(Action::Kill(node)).await?;
-                }
-            }
-            Step::Finish => self.finish().await?,
+        if step == Step::Finish {
+            self.finish().await?;
         }
-        // Both calls expect all nodes to be members.
-        if !matches!(step, Step::ScaleIn(_)) {
-            self.target.cluster_mut().heal().await?;
-            self.target
-                .catch_up(PATIENCE)
-                .await
-                .map_err(anyhow::Error::msg)?;
-        }
+        faults::execute(self.target, &self.cli, step, hold_fault(log)).await?;
+        faults::await_recovery(self.target, step).await?;
         if matches!(step, Step::LoseDisk(_)) {
             lock(&log.disk_losses).push(began..log.now());
         }
-        let deaths = self.target.deaths();
-        ensure!(deaths.is_empty(), "{}", deaths.join("\n"));
         Ok(())
-    }
-
-    async fn fault(&mut self, actions: impl IntoIterator<Item = Action>) -> Result<()> {
-        for action in actions {
-            self.target.act(action).await?;
-        }
-        hold_fault(self.log).await
     }
 
     /// Stops the load, writes and reads the rows a last time, and compares every region's rows with the history.

@@ -1,0 +1,81 @@
+//! The keyspaces, the indexes and the steps of an index run.
+
+use hansa_client::{IndexSpec, IndexType};
+
+use crate::features::faults::{self, Step};
+use crate::features::plan::Fault;
+
+pub(super) const ITEMS: &str = "items";
+pub(super) const USERS: &str = "users";
+
+/// The keyspaces of the topology file. They have few shards, which keeps a move short.
+pub(super) const KEYSPACES: &str = r#"
+[[keyspaces]]
+name = "items"
+type = "register"
+shards = 4
+replicas = 1
+
+[[keyspaces]]
+name = "users"
+type = "register"
+shards = 4
+replicas = 1
+mixing = "strong_only"
+"#;
+
+/// An index with one `match` field, which is a string.
+pub(super) struct Index {
+    pub(super) keyspace: &'static str,
+    pub(super) name: &'static str,
+    /// The JSON pointer of the `match` field.
+    pub(super) matched: &'static str,
+    /// The JSON pointer of the `order` field, which is a number.
+    pub(super) order: Option<&'static str>,
+    is_unique: bool,
+    /// The values of the `match` field that many writes share.
+    pub(super) values: &'static [&'static str],
+}
+
+pub(super) const BY_COLOR: Index = Index {
+    keyspace: ITEMS,
+    name: "by-color",
+    matched: "/color",
+    order: Some("/rank"),
+    is_unique: false,
+    // One value is a prefix of another.
+    values: &["red", "reddish", "blue"],
+};
+
+pub(super) const BY_NAME: Index = Index {
+    keyspace: USERS,
+    name: "by-name",
+    matched: "/name",
+    order: None,
+    is_unique: true,
+    values: &["ada", "bob", "cem", "dan", "eve"],
+};
+
+pub(super) const INDEXES: [&Index; 2] = [&BY_COLOR, &BY_NAME];
+
+impl Index {
+    pub(super) fn spec(&self) -> IndexSpec {
+        let mut spec = IndexSpec::new().match_field(self.matched, IndexType::String);
+        if let Some(order) = self.order {
+            spec = spec.order_field(order, IndexType::Number);
+        }
+        if self.is_unique { spec.unique() } else { spec }
+    }
+}
+
+/// Returns the fixed steps, followed by `random_steps` random steps.
+pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
+    let fixed = [
+        Step::Fault(Fault::Cut(2)),
+        Step::Fault(Fault::Kill(1)),
+        Step::LoseDisk(4),
+        Step::ScaleIn(Fault::Kill(2)),
+        Step::ScaleOut(Fault::Cut(1)),
+    ];
+    faults::with_random_steps(&fixed, seed, random_steps)
+}
