@@ -7,6 +7,8 @@
 //!      match=FIELD,.. order=FIELD,..   FIELD is SOURCE:TYPE, and SOURCE is a JSON pointer, `value`, `key` or `sort`
 //!      key_prefix=P map_field=NAME     the covered partition keys; the indexed register of a map
 //!      on=NODES                        sends the list only to these nodes
+//!      unique                          all later transactions check the index; a plain write is not checked, like a restore
+//! NODE register_first NAME KEY VALUE   creates the owner row, as if the check of a unique index had scanned this value
 //! drop_index NAME                      drops an index; also: on
 //! announce NODES                       sends the newest list; with version=N, the list after the Nth definition or drop
 //! progress NODE                        prints the state of each index on the node
@@ -18,13 +20,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId, is_index_entry};
-use hansa_consistency::unstable::Event;
+use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::index::{
-    FieldKind, Index, IndexField, IndexId, IndexList, IndexProgress, Source, StoredIndex, verify,
+    FieldKind, Index, IndexField, IndexId, IndexList, IndexProgress, Source, StoredIndex,
+    UniqueIndex, verify,
 };
+use hansa_consistency::unstable::{Event, Request};
 
 use super::cluster::Cluster;
 use super::disk::Disk;
@@ -38,6 +44,8 @@ pub(super) struct Definitions {
     named: BTreeMap<String, Index>,
     /// The indexes after each definition or drop.
     lists: Vec<Vec<Index>>,
+    /// The unique indexes that are not dropped.
+    pub(super) unique: Vec<UniqueIndex>,
 }
 
 impl Definitions {
@@ -56,7 +64,7 @@ impl Definitions {
         })))
     }
 
-    fn define(&mut self, words: &Words<'_>) {
+    fn define(&mut self, words: &Words<'_>, topology: &Topology) {
         let fields = |role| words.list(role).map(field).collect();
         let index = Index {
             id: IndexId {
@@ -69,6 +77,16 @@ impl Definitions {
             ordered: fields("order"),
         };
         index.validate().expect("a valid definition");
+        if words.from(3) == ["unique"] {
+            let keyspace = topology.keyspace(index.id.keyspace).expect("a keyspace");
+            self.unique.push(UniqueIndex {
+                name: words.at(1).to_owned(),
+                index: index.clone(),
+                salt: (1, 2),
+                shards: keyspace.shards,
+                default_ttl: keyspace.ttl,
+            });
+        }
         let mut list = self.lists.last().cloned().unwrap_or_default();
         list.push(index.clone());
         self.lists.push(list);
@@ -80,6 +98,22 @@ impl Definitions {
         let others = self.lists.last().into_iter().flatten();
         let others = others.filter(|it| it.id != id).cloned().collect();
         self.lists.push(others);
+        self.unique.retain(|it| it.index.id != id);
+    }
+
+    /// The request that makes a row the owner of a value that never expires.
+    pub(super) fn first_registration(
+        &self,
+        name: &str,
+        key: &str,
+        value: &str,
+        deadline: Duration,
+    ) -> Request {
+        let index = self.unique.iter().find(|it| it.name == name);
+        let (row, value) = (words::row(key, None).expect("a key"), words::bytes(value));
+        let index = index.expect("a unique index");
+        let request = index.first_registration(&row, &value, (Hlc::ZERO, Hlc::ZERO), deadline);
+        request.expect("an indexed value")
     }
 
     fn name_of(&self, id: IndexId) -> &str {
@@ -109,7 +143,7 @@ pub(super) fn change(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>
     match words.at(0) {
         "index" => {
             words.allow(&["match", "order", "key_prefix", "map_field", "on"]);
-            cluster.indexes.define(words);
+            cluster.indexes.define(words, &cluster.topology);
         }
         "drop_index" => {
             words.allow(&["on"]);

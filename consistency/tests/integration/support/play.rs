@@ -94,6 +94,9 @@ use super::readers::{self, Readers};
 use super::words::{self, ClusterSize, Words};
 use super::{indexes, ranges, render, steps, transactions};
 
+/// The timeout of a request without the option `within`.
+const DEFAULT_WITHIN: Duration = Duration::from_secs(5);
+
 /// A request whose outcome was not shown yet.
 struct Open {
     asked_at: Duration,
@@ -350,6 +353,14 @@ impl Play {
                 words.allow(&["level", "session", "ack", "within", "limit"]);
                 return vec![self.clear(node, words, key)];
             }
+            ["register_first", name, key, value] => {
+                words.allow(&[]);
+                let (indexes, deadline) =
+                    (&self.cluster.indexes, self.cluster.now + DEFAULT_WITHIN);
+                let request = indexes.first_registration(name, key, value, deadline);
+                let id = self.cluster.ask(node, request);
+                return self.await_outcome(id, words, Level::Strong, deadline);
+            }
             _ => words.allow(&options),
         }
         if plain.first() == Some(&"transact") {
@@ -423,6 +434,8 @@ impl Play {
         let options = self.with_options(words, Command::Get(items[0].row.clone()));
         let usual = Call::new(items.iter().map(Item::target).collect(), options.deadline);
         let call = Call {
+            unique: self.cluster.indexes.unique.clone(),
+            registers_owners: plain.windows(2).any(|it| it == [":", "register"]),
             context: options.context.clone(),
             request_id: options.request_id,
             may_be_retry: options.retry_of.is_some(),
@@ -530,7 +543,7 @@ impl Play {
         let session = words.named("session");
         let within = words
             .named("within")
-            .map_or(Duration::from_secs(5), words::duration);
+            .map_or(DEFAULT_WITHIN, words::duration);
         let retry_of = words.named("retry").map(|first| {
             let (node, named) = first.split_once(':').unwrap_or((first, level.name()));
             (self.node(node), words::level(named))

@@ -11,7 +11,7 @@ use hansa_consistency::record::Record;
 use hansa_consistency::register::Bundle;
 use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::index::{IndexPage, IndexedRow};
+use hansa_consistency::unstable::index::{IndexPage, IndexedRow, owner_range};
 use hansa_consistency::unstable::transaction::{Committed, Failed, Item, Observed};
 use hansa_consistency::unstable::{Answer, Refusal, Reply};
 use hansa_consistency::value::State;
@@ -70,10 +70,15 @@ pub(super) fn transaction(items: &[Item], result: &Result<Committed, Failed>) ->
     }
 }
 
-/// A row's partition key, or `record` for the record of a transaction.
+/// A row's partition key, `owner` for an owner row of a unique index, or `record` for the record of a transaction.
 pub(super) fn row_name(row: &Row) -> String {
-    row.parts()
-        .map_or("record".to_owned(), |it| text(&it.partition))
+    match row.parts() {
+        Some(parts) => text(&parts.partition),
+        None if owner_range(row.shard(), 0..u32::MAX).contains(row.as_bytes()) => {
+            "owner".to_owned()
+        }
+        None => "record".to_owned(),
+    }
 }
 
 /// A row's partition key, followed by `@` and its sort key if it has one.
