@@ -201,7 +201,7 @@ pub struct MutantsArgs {
     /// Maximum number of simulated runs per mutant; models run 20 times as many schedules.
     #[arg(long, default_value_t = commands::mutants::FULL_BUDGET)]
     budget: u64,
-    /// Run only the mutants whose name contains this text.
+    /// Run only the mutants whose name contains this text. With a full name, the simulator also searches for a mutant that is left to scripts.
     #[arg(long)]
     pub only: Option<String>,
     /// Search for only one part of the mutants without a script, such as 2/16, in the models and the simulator.

@@ -64,6 +64,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Backups), 30),
     (None, Some(Focus::Transactions), 2),
     (None, Some(Focus::Indexes), 12),
+    (None, Some(Focus::Unique), 12),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -188,6 +189,9 @@ pub(crate) fn sim_with_exports(
             match (&reports.indexes, &reports.transactions) {
                 // The transactions of a run with indexes have no backups, so they cannot reach all minimums.
                 (Some(counts), _) => totals.indexes.merge(counts),
+                (None, Some(report)) if report.counts.has_unique_indexes() => {
+                    totals.unique.merge(&report.counts)
+                }
                 (None, Some(report)) => totals.transactions.merge(&report.counts),
                 (None, None) => {}
             }
@@ -318,6 +322,7 @@ struct Totals {
     steps: u64,
     transactions: transactions::Counts,
     indexes: indexes::Counts,
+    unique: transactions::Counts,
 }
 
 impl Totals {
@@ -355,7 +360,11 @@ impl Totals {
             let kind = if *writes { "writes" } else { "reads" };
             format!("only {done} of {asked} {kind} at level {level:?} succeeded")
         });
-        let shortfalls = [self.transactions.shortfalls(), self.indexes.shortfalls()];
+        let shortfalls = [
+            self.transactions.shortfalls(),
+            self.indexes.shortfalls(),
+            self.unique.shortfalls(),
+        ];
         named.chain(shortfalls.concat()).collect()
     }
 
@@ -374,6 +383,9 @@ impl Totals {
         }
         if !self.indexes.is_empty() {
             println!("indexes: {}", self.indexes);
+        }
+        if !self.unique.is_empty() {
+            println!("unique: {}", self.unique);
         }
         let count = |note: &Note| self.notes.get(note).copied().unwrap_or(0);
         if self.runs >= PROBES_JUDGED_FROM {

@@ -45,7 +45,7 @@
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/reference.rs`: values, expiry, clears and listings match a model of the documented rules.
-//! - `sim/transactions.rs`: transactions are atomic and strictly serializable, and are recovered.
+//! - `sim/transactions.rs`: transactions are atomic and strictly serializable, and are recovered. Unique indexes have no duplicates.
 //! - `sim/indexes.rs`: index entries equal the rows, and index queries and scans keep the guarantees of their levels.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
 //! - `sim/mutants.rs`: deliberate bugs that the checks must detect.

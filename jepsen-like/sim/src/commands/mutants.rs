@@ -56,7 +56,7 @@ pub fn mutants(budget: u64, only: Option<&str>, json: Option<File>) -> anyhow::R
     print_header();
     let mut rows = Vec::new();
     for candidate in &candidates {
-        let row = search(candidate, budget);
+        let row = search(candidate, budget, only == Some(&candidate.name));
         row.print();
         rows.push(row);
     }
@@ -72,11 +72,13 @@ fn print_header() {
     println!("{:<34} {:<44} simulator", "broken rule", "model");
 }
 
-/// Searches for one mutant with the model that knows it, if any, and with the simulator.
-fn search(candidate: &Candidate, budget: u64) -> MutantRow {
+/// Searches for one mutant with the model that knows it, if any, and with the simulator. The simulator skips a mutant that is left to
+/// scripts, unless the user has named it.
+fn search(candidate: &Candidate, budget: u64, is_named: bool) -> MutantRow {
     MutantRow {
         model: search_models(&candidate.name, budget),
-        simulator: (!candidate.is_scripted()).then(|| search_simulator(candidate, budget)),
+        simulator: (is_named || !candidate.is_scripted())
+            .then(|| search_simulator(candidate, budget)),
         processes: None,
         rule: candidate.name.clone(),
     }

@@ -50,6 +50,8 @@ pub enum Focus {
     Transactions,
     /// Clients query indexes and scan at every level, while indexes are created and dropped, and rows and entries are damaged.
     Indexes,
+    /// Clients put, delete and swap a few values under unique indexes, with the faults of `transactions`, while old rows are registered.
+    Unique,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -183,6 +185,7 @@ impl Focus {
             Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
             Focus::Outages => outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
+            Focus::Unique => transactions::setup_unique(profile(&transactions::SHAPES), random),
             Focus::Indexes => indexes::setup(profile(&indexes::SHAPES), random),
             Focus::Backups => match seed % 3 {
                 0 => backup_shapes::idle_regions(profile(&[Shape::Evicting])).into(),

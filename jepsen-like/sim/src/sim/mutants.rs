@@ -3,6 +3,8 @@
 //! Most mutants use the profiles that the seeds select. If a rule guards against a rare situation, its profile makes
 //! that situation more likely. All mutants face the same checkers.
 
+use std::time::Duration;
+
 use hansa_consistency::mutants::{Finder, Mutant, Rules};
 use hansa_jepsen_check::parallel::in_parallel;
 use hansa_jepsen_check::workload::{Mix, Workload};
@@ -86,7 +88,7 @@ impl Candidate {
         rules.chain([Candidate::lying_sync()]).collect()
     }
 
-    /// Returns whether the simulator skips this mutant. Such a mutant needs a specific sequence of faults, which the
+    /// Returns whether the full search skips this mutant in the simulator. Such a mutant needs a specific sequence of faults, which the
     /// core's scripts provide (`consistency/tests/integration/scripts.rs`).
     #[must_use]
     pub fn is_scripted(&self) -> bool {
@@ -245,6 +247,12 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         },
         // Only the sole replica of a region records a gap.
         Mutant::RenewalHidesLoss => |profile| (profile.replicas, profile.seals) = (1, false),
+        Mutant::CollectedRowKeepsEntry | Mutant::ForgottenRowKeepsEntry => |profile| {
+            // Tombstones that were written under a clock far in the future are not collected during the run.
+            if profile.faults.astray == 0 {
+                profile.retention.deleted = Duration::from_millis(1);
+            }
+        },
         _ => setting_for_streams(mutant),
     }
 }
@@ -352,6 +360,11 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::MarkersLostAtRestart
         | Mutant::CopyLeavesIndexFloor
         | Mutant::BackfillLeavesIndexFloor => Some(Focus::Indexes),
+        Mutant::OwnerNotChecked
+        | Mutant::FormerOwnerNotChecked
+        | Mutant::KeptValueNotChecked
+        | Mutant::ForeignOwnerReleased
+        | Mutant::OwnerNotRenewed => Some(Focus::Unique),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
@@ -440,7 +453,13 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::SlotScanEndsAfterBatch => Some(Shape::Flapping),
         Mutant::LostSlotsKeptAfterBatch => Some(Shape::TailLosing),
         Mutant::LogEachStart => Some(Shape::Old),
-        _ if focus_for(mutant) == Some(Focus::Transactions) => Some(Shape::Busy),
+        // A replica must have received an owner row, but not yet the row that it names.
+        Mutant::FormerOwnerNotChecked => Some(Shape::Lossy),
+        // The focus restores an old disk only in runs without rebalancing.
+        Mutant::ForgottenRowKeepsEntry => Some(Shape::Busy),
+        _ if matches!(focus_for(mutant), Some(Focus::Transactions | Focus::Unique)) => {
+            Some(Shape::Busy)
+        }
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! Runs with transactions across keys (`--focus transactions`).
+//! Runs with transactions across keys (`--focus transactions` and `--focus unique`).
 //!
 //! The nodes run the core's coordinator and recovery. The run has all faults and checks of its shape, and the history of its transactions
 //! goes to the checkers in [`hansa_jepsen_check::transactions`]. A *request* is one transaction of a client, with one request ID. The client
@@ -11,7 +11,7 @@
 //! | T3 | A request commits at most once. It commits if it is acknowledged, and does not commit if its error says so. | `ledger.rs`, `end.rs` |
 //! | T4 | The writer's session sees its writes in every region. | `replies.rs` |
 //! | T5 | After 30 quiet seconds, no intent, coordinator or recovery remains, and every region can commit. | `end.rs` |
-//! | T6 | A backup has the bank's total at every time, unless its restore reports a problem. | `restores.rs` |
+//! | T6 | A backup has the bank's total at every time, unless its restore reports a problem. A tag counts the rows that backups get. | `restores.rs`, `ledger.rs` |
 //! | T7 | An intent with a write shares its row only with superseded intents. | `ledger.rs` |
 //!
 //! # Reading order
@@ -21,6 +21,7 @@
 //! 3. `clients.rs`: calls and retries.
 //! 4. `hosts.rs`: the coordinators and recoveries on the nodes, and their faults.
 //! 5. The files in the table, and `report.rs`, which counts the events that the runs must reach.
+//! 6. `unique.rs`: the workload and the further invariants of unique indexes.
 
 mod clients;
 mod end;
@@ -32,6 +33,7 @@ mod restores;
 mod setup;
 #[cfg(test)]
 mod tests;
+mod unique;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -48,7 +50,8 @@ pub(super) use self::ledger::Ledger;
 use self::replies::SessionRead;
 pub(crate) use self::report::{Counts, Report};
 pub(super) use self::restores::check_restores;
-pub(super) use self::setup::{SHAPES, Settings, setup};
+pub(super) use self::setup::{SHAPES, Settings, setup, setup_unique};
+use self::unique::Unique;
 use self::workload::Workload;
 use super::world::{Scheduled, World};
 
@@ -58,6 +61,8 @@ pub(super) struct Transactions {
     settings: Settings,
     random: Random,
     workload: Workload,
+    /// Present if the clients write rows under unique indexes, instead of lists or accounts.
+    unique: Option<Unique>,
     clients: Vec<Client>,
     /// All requests so far. A request's position is its number.
     requests: Vec<ClientRequest>,
@@ -120,6 +125,7 @@ impl World {
         }
         self.transactions = Some(Box::new(Transactions {
             workload: Workload::new(seed, &settings, self.shards()),
+            unique: settings.unique.map(|it| Unique::new(it, self.shards())),
             clients: (0..settings.clients).map(Client::new).collect(),
             requests: Vec::new(),
             hosts: Hosts::default(),
@@ -185,9 +191,9 @@ impl World {
 }
 
 impl Transactions {
-    /// Decides whether a fault with this probability occurs. Faults start once the bank is open, and end with the load.
+    /// Decides whether a fault with this probability occurs. Faults start after the workload's opening, and end with the load.
     fn strikes(&mut self, world: &World, permille: u64) -> bool {
-        (self.workload.is_open || !self.settings.is_bank)
+        self.workload.is_open
             && world.now_us < world.profile.load_us
             && self.random.chance(permille)
     }

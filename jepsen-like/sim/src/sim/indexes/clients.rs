@@ -152,6 +152,9 @@ impl Indexes {
     }
 
     fn write(&mut self, world: &mut World, client: usize, row: Row) {
+        if self.stays_deleted(&row) {
+            return self.think(world, client);
+        }
         let is_put = self.random.chance(850);
         let command = match is_put {
             true => Command::Put(row.clone(), self.oracle.new_value(&row, &mut self.random)),

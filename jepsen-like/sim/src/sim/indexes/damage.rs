@@ -1,5 +1,7 @@
 //! The disk faults that random faults lack: damaged rows and entries on a running node, and the return of an old disk.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row, is_index_entry};
 use hansa_consistency::unstable::Event;
@@ -13,6 +15,9 @@ use crate::sim::world::{Scheduled, World};
 
 /// The time for which a node is down while its disk is copied or replaced, in microseconds.
 const DOWN_US: u64 = 200_000;
+
+/// The times just after the copy of a disk, in microseconds.
+const AFTER_COPY_US: Range<u64> = 2_500_000..3_300_000;
 
 /// The way in which a run may lose data. The guarantees cover one loss.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +36,10 @@ impl World {
         let DiskFault::OldCopy(node) = fault else {
             return;
         };
-        let (node, copied_us) = (node.0.into(), random.between(1_500_000, 2_500_000));
+        let (node, copied_us) = (
+            node.0.into(),
+            random.between(1_500_000, AFTER_COPY_US.start),
+        );
         let restored_us = copied_us + random.between(3_000_000, 4_000_000);
         for (at_us, data) in [(copied_us, Data::Keep), (restored_us, Data::Restore)] {
             self.note_drawn(format!("after {at_us} us: {data:?} at n{node}"));
@@ -51,6 +59,18 @@ impl World {
 }
 
 impl Indexes {
+    /// Whether a row was deleted just after the copy of a disk. It gets no further write, so that its tombstone can be collected before
+    /// the copy returns.
+    pub(super) fn stays_deleted(&self, row: &Row) -> bool {
+        let mut deletes = self
+            .history
+            .writes
+            .iter()
+            .filter(|it| it.row == *row && it.value.is_none());
+        matches!(self.settings.disk_fault, DiskFault::OldCopy(_))
+            && deletes.any(|it| AFTER_COPY_US.contains(&it.call.start_us))
+    }
+
     /// May damage a record, and returns the damage that the scrub finds in this turn.
     pub(super) fn damage_and_scrub(&mut self, world: &mut World) -> Vec<(NodeId, Event)> {
         let DiskFault::Damage(id) = self.settings.disk_fault else {

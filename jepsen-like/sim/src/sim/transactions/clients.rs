@@ -12,6 +12,7 @@ use hansa_consistency::unstable::{Command, Request};
 use hansa_jepsen_check::transactions::{Access, Outcome};
 
 use super::report::Count;
+use super::unique::Action;
 use super::workload::Operation;
 use super::{CallId, ClientEvent, HostEvent, Receiver, Transactions};
 use crate::sim::world::{CLIENT_US, LINK_BROKEN_US, Scheduled, World};
@@ -52,6 +53,8 @@ pub(super) enum Method {
     Get(Option<u64>),
     /// A compare-and-set that appends to one list.
     Swap(Box<Command>),
+    /// A compare-and-set that creates an owner row.
+    FirstRegistration(Box<Request>),
 }
 
 /// One request, and its outcome so far.
@@ -64,7 +67,9 @@ pub(super) struct ClientRequest {
     /// `None` while the client waits.
     pub(super) complete_ns: Option<u64>,
     pub(super) outcome: Outcome,
-    /// Whether a reply has reported a commit or a failed condition.
+    /// The number of transactions that had committed when the request started.
+    pub(super) commits_before: usize,
+    /// Whether a reply has reported a commit, a failed condition or a duplicate.
     pub(super) is_evaluated: bool,
     /// The nodes and results of the calls.
     pub(super) note: String,
@@ -82,7 +87,19 @@ impl Transactions {
         if self.random.chance(300) || !world.topology().has(self.clients[client].node) {
             self.clients[client].node = self.any_node(world);
         }
+        // Concurrent openings would only delay each other.
+        if !self.workload.is_open && self.requests.iter().any(|it| it.complete_ns.is_none()) {
+            return self.think(world, client);
+        }
         let (workload, random) = (&mut self.workload, &mut self.random);
+        if let Some(unique) = &mut self.unique {
+            let (operation, method) = match workload.is_open {
+                true => unique.next(random, world.invariants.transactions.clock),
+                false => (unique.opening(workload, random), Method::Transact),
+            };
+            self.start(world, client, operation, method);
+            return;
+        }
         let mut method = Method::Transact;
         let operation = match self.settings.is_bank {
             false if random.chance(350) => {
@@ -99,9 +116,7 @@ impl Transactions {
             }
             true if workload.is_open && random.chance(150) => workload.snapshot(),
             true if workload.is_open => workload.transfer(random),
-            // Concurrent openings would only delay each other.
-            true if self.requests.iter().all(|it| it.complete_ns.is_some()) => workload.opening(),
-            true => return self.think(world, client),
+            true => workload.opening(),
         };
         if self.settings.is_bank && random.chance(200) {
             let put = Command::Put(workload.memo(), world.now_us.to_string().into());
@@ -137,6 +152,7 @@ impl Transactions {
             invoke_ns: world.now_ns(),
             complete_ns: None,
             outcome: Outcome::Unknown,
+            commits_before: world.invariants.transactions.commit_count(),
             is_evaluated: false,
             note: format!("request {number}"),
             id: RequestId {
@@ -192,6 +208,10 @@ impl Transactions {
                 );
                 (call.context, call.record_ttl) = (context, self.settings.record_ttl);
                 (call.request_id, call.may_be_retry) = (Some(request.id), is_retry);
+                if let (Some(unique), Some(action)) = (&self.unique, request.operation.action) {
+                    call.unique = unique.indexes_of(action).to_vec();
+                    call.registers_owners = matches!(action, Action::Register(_));
+                }
                 return world.schedule_at_host(
                     CLIENT_US + stall_us,
                     client.node,
@@ -203,6 +223,7 @@ impl Transactions {
                 Level::Strong,
                 Duration::ZERO,
             ),
+            Method::FirstRegistration(request) => Request::clone(request),
             Method::Swap(command) => Request {
                 request_id: Some(request.id),
                 retry_of: is_retry.then_some((request.first_node, Level::Strong)),

@@ -12,6 +12,7 @@ use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, History, Outc
 use super::clients::{ClientRequest, Method};
 use super::report::Count;
 use super::setup::collects_early;
+use super::unique::Unique;
 use super::workload::Operation;
 use super::{Ledger, Report, Transactions};
 use crate::sim::stores::{await_cleanup, find_record};
@@ -43,6 +44,10 @@ pub(in crate::sim) fn finish(world: &mut World) {
         .values()
         .filter_map(|it| it.last().copied())
         .collect();
+    // The final writes could repair a wrong owner row.
+    if let Some(audit) = world.with_transactions(|it, _| it.audit()).flatten() {
+        demand(world, nodes[0], |_| audit.clone());
+    }
     for node in &nodes {
         demand(world, *node, Transactions::final_write);
     }
@@ -121,7 +126,8 @@ fn stored_intent(world: &World) -> Option<String> {
     })
 }
 
-/// Runs a transaction, and returns its request's number if it commits or fails a condition. Any other result is a violation.
+/// Runs a transaction, and returns its request's number if it commits, fails a condition or finds a duplicate. Any
+/// other result is a violation.
 fn demand(
     world: &mut World,
     node: NodeId,
@@ -161,6 +167,16 @@ pub(in crate::sim) fn report(
     violations: &mut Vec<(String, String)>,
 ) -> Option<Report> {
     let (mut transactions, ledger) = (world.transactions.take()?, &world.invariants.transactions);
+    if let Some(unique) = &transactions.unique {
+        let found = unique.check(ledger, &transactions.requests, &mut transactions.counts);
+        violations.extend(
+            found
+                .into_iter()
+                .take(3)
+                .map(|it| ("unique".to_owned(), it)),
+        );
+        transactions.counts.add(Count::UniqueRun);
+    }
     let mut history = History::default();
     for (number, request) in transactions.requests.into_iter().enumerate() {
         if request.outcome == Outcome::Fail && ledger.is_committed(number) {
@@ -208,6 +224,9 @@ pub(in crate::sim) fn report(
 
 impl Transactions {
     fn final_write(&mut self) -> Operation {
+        if let Some(unique) = &self.unique {
+            return unique.swap(&mut self.random);
+        }
         let workload = &mut self.workload;
         match self.settings.is_bank {
             true if workload.is_open => workload.transfer(&mut self.random),
@@ -221,7 +240,14 @@ impl Transactions {
         }
     }
 
+    fn audit(&self) -> Option<Operation> {
+        self.unique.as_ref().map(Unique::audit)
+    }
+
     fn final_reads(&self) -> Vec<Operation> {
+        if let Some(audit) = self.audit() {
+            return vec![audit];
+        }
         let workload = &self.workload;
         if self.settings.is_bank {
             return workload

@@ -1,16 +1,19 @@
-//! Follows every attempt through the votes and the logs, and checks T1 to T3 and T7. It does not rely on the decisions of coordinators.
+//! Follows every attempt through the votes and the logs, and checks T1 to T3, T7 and the tags. It does not rely on the decisions of
+//! coordinators.
 //!
 //! An attempt is *committed* once one of its writes has left its intent: the write is in a log entry, or in the state of a proposal.
+//! The attempt still locks all of its rows at that moment, so the order of these moments is a serial order of the transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::Row;
 use hansa_consistency::port::Write;
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::StrongValue;
-use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId};
+use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, TransactionTag};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, STAMP_BYTES};
 
@@ -24,7 +27,20 @@ pub(in crate::sim) struct Ledger {
     writers: BTreeMap<(Row, Bytes), TransactionId>,
     /// The attempt that has committed the writes of each request.
     commits: BTreeMap<usize, TransactionId>,
+    /// The same attempts in their serial order, each with the value of `clock` at its commit.
+    serial_order: Vec<(TransactionId, Hlc)>,
+    /// The highest timestamp of a log entry.
+    pub(super) clock: Hlc,
     pub(super) violations: Vec<String>,
+}
+
+/// The writes of a committed request.
+pub(super) struct Commit<'a> {
+    pub(super) request: usize,
+    /// The highest timestamp of a log entry when the request committed.
+    pub(super) clock: Hlc,
+    /// Each row, its new value, and the expiry time of that value.
+    pub(super) writes: Vec<(&'a Row, Option<Bytes>, Hlc)>,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +54,9 @@ struct Attempt {
 struct PreparedRow {
     /// Whether this is a write of a client's row.
     is_written: bool,
+    value: Option<Bytes>,
+    /// The earliest expiry time that any execution of the prepare gave the value.
+    expires_at: Option<Hlc>,
     /// The versions in the attempt's chosen intents. There can be several, because a quorum of an earlier topology also counts.
     chosen: BTreeSet<Bytes>,
     /// The version that has left the intent.
@@ -50,8 +69,9 @@ impl Ledger {
     pub(super) fn sent(&mut self, request: usize, row: &Row, prepare: &Prepare) {
         let attempt = self.attempts.entry(prepare.owner.tag.id).or_default();
         attempt.request = request;
-        attempt.rows.entry(row.clone()).or_default().is_written =
-            prepare.write.is_some() && !row.is_internal();
+        let prepared = attempt.rows.entry(row.clone()).or_default();
+        prepared.is_written = prepare.write.is_some() && !row.is_internal();
+        prepared.value = prepare.write.clone().flatten();
     }
 
     /// Records the value of a ballot.
@@ -67,6 +87,14 @@ impl Ledger {
                 .entry((row.clone(), ballot))
                 .or_default()
                 .push((id, etag.unwrap_or_default()));
+            let prepared = self
+                .attempts
+                .get_mut(&id)
+                .and_then(|it| it.rows.get_mut(row));
+            if let (Some(prepared), Some(write)) = (prepared, &intent.write) {
+                let earliest = prepared.expires_at.get_or_insert(write.expires_at());
+                *earliest = write.expires_at().min(*earliest);
+            }
         }
         self.check_version(row, &value.etag(), "merged");
         let stamp = value.state.as_ref().and_then(State::stamp);
@@ -110,11 +138,13 @@ impl Ledger {
             .iter()
             .filter_map(|it| Entry::from_record(it.value.as_ref()?).ok())
         {
+            self.clock = self.clock.max(entry.hlc);
             for change in &entry.changes {
                 let writer = self.check_version(&change.row, &change.state.etag(), "logged");
                 let Some(tag) = entry.transaction() else {
                     continue;
                 };
+                self.violations.extend(self.miscounted(tag, &change.row));
                 let attempt = self
                     .attempts
                     .get_mut(&tag.id)
@@ -128,6 +158,16 @@ impl Ledger {
                 }
             }
         }
+    }
+
+    /// Describes a tag that does not count the client's written rows in the keyspace of `row`.
+    fn miscounted(&self, tag: TransactionTag, row: &Row) -> Option<String> {
+        let rows = self.attempts.get(&tag.id)?.rows.iter();
+        let written = rows
+            .filter(|it| it.1.is_written && it.0.shard().keyspace == row.shard().keyspace)
+            .count();
+        (usize::from(tag.rows) != written)
+            .then(|| format!("T6: {row:?} has {tag:?}, but a backup gets {written} rows"))
     }
 
     /// Checks a version outside an intent, and returns the attempt that wrote it, if any. `event` is the verb for a violation.
@@ -159,7 +199,10 @@ impl Ledger {
             report("T1", format!("the prepare of {other:?} was not chosen"));
         }
         if attempt.rows.values().any(|it| it.is_written) {
-            let first = *self.commits.entry(request).or_insert(id);
+            let first = *self.commits.entry(request).or_insert_with(|| {
+                self.serial_order.push((id, self.clock));
+                id
+            });
             if first != id {
                 report(
                     "T3",
@@ -197,6 +240,25 @@ impl Ledger {
         let rows = attempt.into_iter().flat_map(|it| &it.rows);
         rows.filter_map(|(row, it)| Some((row, it.committed.as_ref()?)))
             .collect()
+    }
+
+    pub(super) fn commit_count(&self) -> usize {
+        self.serial_order.len()
+    }
+
+    /// The commits in their serial order.
+    pub(super) fn commits(&self) -> impl Iterator<Item = Commit<'_>> {
+        self.serial_order.iter().map(|(id, clock)| {
+            let Attempt { request, rows } = &self.attempts[id];
+            let written = rows.iter().filter(|it| it.1.is_written);
+            let writes = written
+                .map(|(row, it)| (row, it.value.clone(), it.expires_at.unwrap_or(Hlc::ZERO)));
+            Commit {
+                request: *request,
+                clock: *clock,
+                writes: writes.collect(),
+            }
+        })
     }
 
     pub(super) fn is_committed(&self, request: usize) -> bool {

@@ -39,16 +39,19 @@ impl Transactions {
             return;
         }
         let number = call.request;
-        let is_evaluated = result
-            .as_ref()
-            .err()
-            .is_none_or(|it| it.refusal.reason == Reason::ConditionFailed);
+        let is_evaluated = result.as_ref().err().is_none_or(|it| {
+            matches!(
+                it.refusal.reason,
+                Reason::ConditionFailed | Reason::NotUnique
+            )
+        });
         self.requests[number].is_evaluated = is_evaluated;
-        // The first requests of the bank open it. Their only condition fails if it is already open.
+        // The first requests are openings. Their only condition fails if an earlier opening has committed.
         self.workload.is_open |= is_evaluated;
+        self.observe_unique(world, number, &result);
         let committed = match result {
             Ok(committed) => committed,
-            // Only a failed condition is recorded. Any other error of a retry says nothing about the earlier calls.
+            // Only a failed condition or a duplicate is recorded. Any other error of a retry says nothing about the earlier calls.
             Err(Failed { refusal, .. }) if call.number > 1 && !is_evaluated => {
                 return self.failed(world, call, &refusal, Applied::Maybe);
             }
@@ -88,6 +91,13 @@ impl Transactions {
     ) {
         if !self.awaits(call) {
             return;
+        }
+        if let Method::FirstRegistration(_) = self.requests[call.request].method {
+            match result.as_ref().map_err(|it| it.reason) {
+                Ok(_) => return self.end_first_registration(world, call.request),
+                Err(Reason::ConditionFailed) => return self.register_again(world, call.request),
+                Err(_) => {}
+            }
         }
         let reply = match result {
             Ok(reply) => reply,
@@ -155,6 +165,7 @@ impl Transactions {
         }
         self.counts.add(match refusal.reason {
             Reason::ConditionFailed => Count::ConditionFailed,
+            Reason::NotUnique => Count::NotUnique,
             _ => Count::Rejected,
         });
         self.complete(world, call.request, Outcome::Fail, refusal.reason.name());

@@ -15,7 +15,7 @@ pub(crate) struct Report {
     pub(crate) counts: Counts,
 }
 
-/// An event that is counted. [`EVENTS`] describes each.
+/// An event that is counted. [`EVENTS`] and [`UNIQUE_EVENTS`] describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Count {
     Run,
@@ -33,6 +33,10 @@ pub(super) enum Count {
     AccountCollected,
     RestoreWhole,
     RestoreStopped,
+    UniqueRun,
+    NotUnique,
+    Registered,
+    OwnerChecked,
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
@@ -54,7 +58,23 @@ const EVENTS: [(Count, &str, u64); 15] = [
     (Count::RestoreStopped, "restores that reported a problem", 0),
 ];
 
-/// The events of one or more runs.
+/// The same for runs with unique indexes.
+const UNIQUE_EVENTS: [(Count, &str, u64); 12] = [
+    (Count::UniqueRun, "runs", 0),
+    (Count::Finished, "runs with final reads", 50),
+    (Count::Committed, "commits under faults", 100),
+    (Count::ReadOnly, "read-only transactions under faults", 20),
+    (Count::NotUnique, "rejected duplicates", 20),
+    (Count::Registered, "registrations", 10),
+    (Count::Rejected, "other errors", 0),
+    (Count::Unknown, "unknown outcomes", 0),
+    (Count::Replayed, "replayed replies", 0),
+    (Count::RecoveryCommitted, "recoveries that committed", 5),
+    (Count::RecoveryAborted, "recoveries that aborted", 5),
+    (Count::OwnerChecked, "checked owner rows", 50),
+];
+
+/// The events of one or more runs. Either all of the runs have unique indexes, or none has.
 #[derive(Debug, Default)]
 pub(crate) struct Counts(BTreeMap<Count, u64>);
 
@@ -77,15 +97,27 @@ impl Counts {
         self.0.is_empty()
     }
 
+    pub(crate) fn has_unique_indexes(&self) -> bool {
+        self.get(Count::UniqueRun) > 0
+    }
+
+    /// The subject of the runs, and their events.
+    fn events(&self) -> (&'static str, &'static [(Count, &'static str, u64)]) {
+        match self.has_unique_indexes() {
+            true => ("unique indexes", &UNIQUE_EVENTS),
+            false => ("transactions", &EVENTS),
+        }
+    }
+
     /// Describes the events that were too rare.
     pub(crate) fn shortfalls(&self) -> Vec<String> {
-        let runs = self.get(Count::Run);
-        let rare = EVENTS.iter().filter(|(event, _, least)| {
+        let (runs, (subject, events)) = (self.get(Count::Run), self.events());
+        let rare = events.iter().filter(|(event, _, least)| {
             runs >= JUDGED_FROM_RUNS && self.get(*event) * 100 < least * runs
         });
         rare.map(|(event, name, _)| {
             format!(
-                "{runs} runs with transactions had only {} {name}",
+                "{runs} runs with {subject} had only {} {name}",
                 self.get(*event)
             )
         })
@@ -95,7 +127,8 @@ impl Counts {
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts = EVENTS.map(|(event, name, _)| format!("{} {name}", self.get(event)));
-        f.write_str(&counts.join(", "))
+        let events = self.events().1.iter();
+        let counts = events.map(|(event, name, _)| format!("{} {name}", self.get(*event)));
+        f.write_str(&counts.collect::<Vec<_>>().join(", "))
     }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use hansa_consistency::replica::Retention;
-use hansa_consistency::topology::{Topology, ValueType};
+use hansa_consistency::topology::{Mixing, Topology, ValueType};
 use hansa_consistency::unstable::transaction::RECORD_TTL_MS;
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::Workload;
 
+use super::unique;
 use crate::sim::focus::Setup;
 use crate::sim::profile::{Profile, Shape};
 use crate::sim::sizes::Sizes;
@@ -47,6 +48,8 @@ pub(in crate::sim) struct Settings {
     pub(super) think_us: u64,
     /// Whether the workload is the bank instead of list-append.
     pub(super) is_bank: bool,
+    /// Present if the workload of unique indexes replaces both.
+    pub(super) unique: Option<unique::Settings>,
     /// The number of accounts, or of lists that are in use at a time.
     pub(super) keys: u64,
     /// The number of keyspaces that the keys alternate between, 1 or 2.
@@ -119,6 +122,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         clients: pick(&[2, 3, 4]) as usize,
         think_us: profile.load_us / pick(&[15, 40, 100]),
         is_bank,
+        unique: None,
         keys: pick(if is_bank { &[3, 8, 12] } else { &[4, 12, 24] }),
         keyspaces: if is_bank { pick(&[1, 2, 2]) } else { 2 },
         record_ttl: Duration::from_millis(match collects_early(&profile) {
@@ -142,19 +146,37 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
     }
 }
 
+/// Like [`setup`], with the workload of unique indexes.
+pub(in crate::sim) fn setup_unique(profile: Profile, random: &mut Random) -> Setup {
+    let mut setup = setup(profile, random);
+    if let Some(settings) = &mut setup.transactions {
+        (settings.is_bank, settings.clients) = (false, settings.clients + 1);
+        settings.unique = Some(unique::Settings::draw(&setup.profile, random));
+    }
+    setup
+}
+
 /// Whether tombstones and expired records are collected during the run.
 pub(super) fn collects_early(profile: &Profile) -> bool {
     profile.retention.deleted < Retention::default().deleted
 }
 
 impl Settings {
-    /// Reduces a topology to one keyspace of registers and one of maps.
+    /// Whether a transaction must write the first rows before the workload starts.
+    pub(super) fn has_opening(&self) -> bool {
+        self.is_bank || self.unique.is_some_and(|it| it.has_old_rows)
+    }
+
+    /// Reduces a topology to two keyspaces. The second has maps, or the registers of the unique indexes.
     pub(in crate::sim) fn adapt(&self, topology: &mut Topology) {
         topology.keyspaces.truncate(2);
-        let maps = &mut topology.keyspaces[1];
-        maps.value_type = ValueType::Map;
+        let second = &mut topology.keyspaces[1];
+        (second.value_type, second.mixing) = match self.unique {
+            Some(_) => (ValueType::Register, Mixing::StrongOnly),
+            None => (ValueType::Map, Mixing::StrongWins),
+        };
         if self.forwards {
-            maps.regions.pop();
+            second.regions.pop();
         }
     }
 }

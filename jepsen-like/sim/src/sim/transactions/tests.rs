@@ -6,21 +6,30 @@ use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
 use crate::sim::{Run, run_with_report};
 
-fn run(seed: u64) -> (Run, Report) {
+fn run(seed: u64, focus: Focus) -> (Run, Report) {
     let (run, reports) = run_with_report(
         seed,
         Rules::default(),
         Some(Shape::Busy),
-        Some(Focus::Transactions),
+        Some(focus),
         |_| {},
     );
     assert_eq!(run.violations, [], "seed {seed}");
     (run, reports.transactions.unwrap())
 }
 
+/// Runs seeds until each of these events has occurred.
+fn assert_reaches(focus: Focus, needed: &[Count]) {
+    let mut counts = Counts::default();
+    let has_all = (1..=20).any(|seed| {
+        counts.merge(&run(seed, focus).1.counts);
+        needed.iter().all(|it| counts.get(*it) > 0)
+    });
+    assert!(has_all, "{counts}");
+}
+
 #[test]
 fn transactions_commit_and_recover_in_both_workloads() {
-    let mut counts = Counts::default();
     let needed = [
         Count::Committed,
         Count::Plain,
@@ -28,16 +37,23 @@ fn transactions_commit_and_recover_in_both_workloads() {
         Count::RecoveryAborted,
         Count::RestoreWhole,
     ];
-    let has_all = (1..=20).any(|seed| {
-        counts.merge(&run(seed).1.counts);
-        needed.iter().all(|it| counts.get(*it) > 0)
-    });
-    assert!(has_all, "{counts}");
+    assert_reaches(Focus::Transactions, &needed);
+}
+
+#[test]
+fn unique_indexes_reject_duplicates_and_register_old_rows() {
+    let needed = [
+        Count::Committed,
+        Count::NotUnique,
+        Count::Registered,
+        Count::OwnerChecked,
+    ];
+    assert_reaches(Focus::Unique, &needed);
 }
 
 #[test]
 fn transactions_have_the_same_history_for_the_same_seed() {
-    let (first, second) = (run(1), run(1));
+    let (first, second) = (run(1, Focus::Transactions), run(1, Focus::Transactions));
     assert_eq!(first.0.trace, second.0.trace);
     assert_eq!(first.1.history, second.1.history);
     assert!(!first.1.history.transactions.is_empty());

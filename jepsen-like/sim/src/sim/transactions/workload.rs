@@ -13,6 +13,7 @@ use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, ListWorkload, Transfer};
 
 use super::Settings;
+use super::unique::Action;
 
 /// The number of appends after which a new key replaces a list.
 const APPENDS_PER_KEY: u64 = 6;
@@ -20,8 +21,10 @@ const APPENDS_PER_KEY: u64 = 6;
 /// The contents of a request.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
-    /// The operation as the history has it. `None` for the opening of the bank.
+    /// The operation as the history has it. `None` for an opening, and under unique indexes.
     pub(super) body: Option<Body>,
+    /// Present if the operation runs under unique indexes.
+    pub(super) action: Option<Action>,
     pub(super) items: Vec<Item>,
 }
 
@@ -36,6 +39,11 @@ impl Operation {
         let Verdict::Commit(writes) = &mut verdict else {
             return verdict;
         };
+        if self.action == Some(Action::Swap) {
+            for (write, other) in writes.iter_mut().flatten().zip(values.iter().rev()) {
+                write.value.clone_from(&other.value);
+            }
+        }
         for (write, current) in writes.iter_mut().zip(values) {
             let Some(write) = write else { continue };
             write.value = match (&self.body, write.value.take()) {
@@ -69,13 +77,13 @@ pub(super) struct Workload {
     pub(super) bank: BankWorkload,
     /// The balances in the latest replies, from which a transfer guesses the amount that empties an account.
     pub(super) balances: Vec<i64>,
-    /// Whether the accounts are known to have got their opening balances.
+    /// Whether the opening is known to have committed, or the workload has none.
     pub(super) is_open: bool,
     keyspaces: u64,
     shards: u16,
 }
 
-fn read(row: Row) -> Item {
+pub(super) fn read(row: Row) -> Item {
     Item {
         row,
         condition: None,
@@ -100,7 +108,7 @@ impl Workload {
             lists: ListWorkload::new(!seed, settings.keys, APPENDS_PER_KEY),
             bank: BankWorkload::new(!seed, settings.keys),
             balances: vec![BankWorkload::OPENING_BALANCE; settings.keys as usize],
-            is_open: false,
+            is_open: !settings.has_opening(),
             keyspaces: settings.keyspaces,
             shards,
         }
@@ -111,7 +119,7 @@ impl Workload {
         self.named((key % self.keyspaces) as u16, &format!("t{key}"))
     }
 
-    /// The row that the opening of the bank creates.
+    /// The row that an opening creates.
     pub(super) fn marker(&self) -> Row {
         self.named(0, "opened")
     }
@@ -153,21 +161,26 @@ impl Workload {
         Operation {
             items: accesses.iter().map(item).collect(),
             body: Some(Body::Lists(accesses)),
+            action: None,
         }
     }
 
     /// Writes the opening balances, unless another request has done so.
     pub(super) fn opening(&self) -> Operation {
+        let accounts = self.accounts();
+        self.opening_with(accounts.map(|it| put(it, BankWorkload::OPENING_BALANCE)))
+    }
+
+    /// Applies these items, unless another opening has committed.
+    pub(super) fn opening_with(&self, items: impl Iterator<Item = Item>) -> Operation {
         let marker = Item {
             condition: Some(Condition::Found(false)),
             ..put(self.marker(), "yes")
         };
-        let accounts = self
-            .accounts()
-            .map(|it| put(it, BankWorkload::OPENING_BALANCE));
         Operation {
             body: None,
-            items: accounts.chain([marker]).collect(),
+            action: None,
+            items: items.chain([marker]).collect(),
         }
     }
 
@@ -177,6 +190,7 @@ impl Workload {
                 total: self.bank.total(),
                 balances: Vec::new(),
             }),
+            action: None,
             items: self.accounts().map(read).collect(),
         }
     }
@@ -210,6 +224,7 @@ impl Workload {
         }
         Operation {
             body: Some(Body::Transfer(Transfer { from, to, amount })),
+            action: None,
             items,
         }
     }
