@@ -11,7 +11,7 @@
 //! A `00` byte inside the partition key or sort key is escaped as `00 ff`. Byte order therefore equals the order of
 //! (partition key, sort key, element), and a row is never a prefix of a row with a different key.
 //!
-//! An [internal row](Row::internal) has an empty partition key, which no client can use.
+//! An [internal row](Row::internal) has an empty partition key, which no client can use. Internal rows sort first in their shard.
 //!
 //! The shard number `ffff` has no rows. It holds the keyspace's index entries (`unstable/index.rs`).
 //!
@@ -270,6 +270,16 @@ impl ShardId {
             .checked_add(1)
             .map(u32::to_be_bytes)
     }
+
+    /// Whether an ascending scan that continues at the storage key `next` has passed this shard.
+    pub(crate) fn is_before(self, next: &[u8]) -> bool {
+        self.end().is_some_and(|end| end[..] <= *next)
+    }
+
+    /// A storage key that is above this shard's [internal rows](Row::internal), and below all of its other rows.
+    pub(crate) fn internal_rows_end(self) -> Bytes {
+        [&self.prefix()[..], &[END[0], END[1] + 1]].concat().into()
+    }
 }
 
 /// Whether a storage key in the column family of rows belongs to an index entry instead of a row.
@@ -393,6 +403,8 @@ mod tests {
         assert!(internal.is_internal());
         assert_eq!((internal.shard(), internal.parts()), (shard, None));
         assert!(!row(&END, b"name", None).is_internal());
+        assert!(*Row::internal(shard, &[0xff; 9]).as_bytes() < shard.internal_rows_end());
+        assert!(shard.internal_rows_end() < key_prefix(shard, &[0]));
     }
 
     proptest! {

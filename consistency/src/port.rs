@@ -141,7 +141,7 @@ pub struct ScanRange {
     pub to: Option<Bytes>,
     /// The scan takes at most this many records. It may read one more, to learn whether the range continues.
     pub records: usize,
-    /// The scan also ends when the values that it has taken have this many bytes.
+    /// The scan also ends when the values that it has taken have this many bytes. Outside [`Family::Log`], their keys may also count.
     pub bytes: usize,
     /// The direction of the scan.
     pub order: Order,

@@ -73,8 +73,8 @@ pub const PAGE_BYTES_MAX: usize = hansa_consistency::limits::SCAN_BYTES_MAX;
 /// The most shards that one page of a keyspace scan reads. The page then ends, even if it is not full.
 pub const PAGE_SHARDS_MAX: usize = 256;
 
-/// The rows after which a strong page plans no further read, even if it only counts or omits them. The limit is needed because each row
-/// may need its own strong read before the deadline.
+/// The rows after which a strong page plans or keeps no further read, even if it only counts or omits them. The limit is needed because
+/// each row may need its own strong read before the deadline.
 pub(crate) const STRONG_PAGE_READ_ROWS_MAX: usize = 4 * hansa_consistency::limits::SCAN_ROWS_MAX;
 
 /// The bytes of those rows. The node holds the results of all reads at once.

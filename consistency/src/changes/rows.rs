@@ -20,7 +20,9 @@ impl ChangeReader<'_> {
         let (mut last, mut next, mut failed) = (Vec::new(), None, None);
         for shard in &self.filter.shards {
             let start = [&shard.prefix(), &self.filter.prefix[..]].concat();
-            let (from, to) = (start.as_slice().max(&place), prefix_end(&start));
+            let after_internal = shard.internal_rows_end();
+            let from = start.as_slice().max(&place).max(&after_internal);
+            let to = prefix_end(&start);
             if to.as_deref().is_some_and(|to| from >= to) {
                 continue;
             }
@@ -47,7 +49,7 @@ impl ChangeReader<'_> {
         let record: Record = decode(Family::Data, key, stored)?;
         let mut bytes = key.len() + stored.len();
         let row = Row::from_bytes(Bytes::copy_from_slice(key));
-        if let Some(row) = row.filter(|it| !it.is_internal()) {
+        if let Some(row) = row {
             let last = record.touched.iter().max_by_key(|it| it.1);
             let (region, hlc) = (last.map(|it| it.0), record.touched.newest());
             let mut reported = self.version(&row, &record.state, region, hlc, self.resolved.moment);

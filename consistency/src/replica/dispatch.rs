@@ -280,7 +280,7 @@ impl Replica {
                 }
             }
             Message::Forwarded { id, result } => self.on_forwarded(turn, from, id, result),
-            Message::ReadRange(request) => self.on_read_range(turn, from, &request),
+            Message::ReadRange(request) => self.on_read_range(turn, from, &request, None),
             Message::RangeReport(report) => self.on_range_report(turn, from, report),
             Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
             Message::Seal(word) => self.on_seal(turn, from, word),
@@ -310,8 +310,7 @@ impl Replica {
                 self.on_received(turn, *envelope);
             }
             Message::Relayed(_) | Message::ClockRefused { .. } => {}
-            Message::Combine { vote, errand }
-                if self.predates_collection(turn, &vote.row, &errand, hlc) => {}
+            Message::Combine { vote, .. } if self.predates_collection(&vote.row, hlc) => {}
             vote => self.on_vote_message(turn, from, vote),
         }
     }
@@ -346,7 +345,9 @@ impl Replica {
             Timer::Retry(row) => self.on_retry_timer(turn, &row),
             Timer::Read(round) => self.on_read_timer(turn, round),
             Timer::Range(id) => self.on_range_timer(turn, id),
-            Timer::Task(TaskKind::Index) => self.continue_index_pass(turn),
+            Timer::Task(TaskKind::Index { may_backfill }) => {
+                self.continue_index_pass(turn, may_backfill);
+            }
             Timer::Locked(id) => self.serve(turn, id),
             Timer::Intents => self.report_abandoned_intents(turn),
             Timer::Seals => self.on_seal_timer(turn),

@@ -23,9 +23,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::removals::Removals;
-use super::Replica;
 use super::step::Turn;
 use super::stored::read_meta;
+use super::{Replica, Timer};
 use crate::codec::Encode;
 use crate::key::{KeyspaceId, Row, ShardId};
 use crate::layout;
@@ -45,8 +45,8 @@ pub(crate) struct Indexes {
     backfilled_rows: BTreeMap<IndexId, u64>,
     /// The indexes whose backfill waits for the repair of a damaged row.
     stalled: BTreeSet<IndexId>,
-    /// When the timer of the background passes fires.
-    due: Duration,
+    /// The timer of the background passes, and when it fires.
+    timer: Option<(Duration, Timer)>,
 }
 
 /// The value from which a row's entries were computed. It is `None` if the row has no value, or if its keyspace has no index.
@@ -129,15 +129,16 @@ impl Indexes {
     /// Moves the backfills back to a damaged row that has missed a change. They wait there for its repair, so the indexes count as incomplete
     /// even after a restart.
     pub(crate) fn rewind_to(&mut self, turn: &mut Turn<'_>, row: &Row, rules: Rules) {
+        if rules.broken(Mutant::MissedChangeLeavesIndexComplete) {
+            return;
+        }
         let key = row.as_bytes();
         let has_passed = |it: &&StoredIndex| {
             !it.is_dropped && it.backfill.as_ref().is_none_or(|next| next > key)
         };
         let passed = self.of(row.shard().keyspace).filter(has_passed);
         for id in passed.map(|it| it.index.id).collect::<Vec<_>>() {
-            if !rules.broken(Mutant::MissedChangeLeavesIndexComplete) {
-                self.update(turn, id, |it| it.backfill = Some(key.clone()));
-            }
+            self.update(turn, id, |it| it.backfill = Some(key.clone()));
         }
     }
 
@@ -185,6 +186,20 @@ impl Replica {
         {
             self.mark_removals(turn, row, removed, record);
         }
+    }
+
+    /// Lets a mutant claim that the entries of a copied row already match its new record.
+    #[cfg(feature = "mutants")]
+    pub(super) fn mutate_copied_value(
+        &self,
+        before: IndexedValue,
+        row: &Row,
+        copied: &Record,
+    ) -> IndexedValue {
+        if self.rules.broken(Mutant::CopiedRowNotIndexed) {
+            return self.indexes.value_of(row, Some(copied));
+        }
+        before
     }
 
     /// Handles a write of the value `lost` that did not change its row. A session that knows the write would expect its entries.
@@ -259,16 +274,18 @@ impl Replica {
     /// The state of each index on this node.
     #[doc(hidden)]
     pub fn index_progress(&self) -> Vec<IndexProgress> {
+        // The driver calls this often, so count each keyspace's shards only once.
+        let mut counts = BTreeMap::new();
         let progress = |(id, stored): (&IndexId, &StoredIndex)| {
-            let held = || {
-                self.shards
-                    .range(ShardId::all_of(id.keyspace))
-                    .map(|(shard, _)| *shard)
-            };
+            let held = || self.shards.range(ShardId::all_of(id.keyspace));
+            let shards = *counts.entry(id.keyspace).or_insert_with(|| held().count());
             IndexProgress {
                 id: *id,
-                shards: held().count(),
-                complete_shards: held().filter(|it| stored.is_complete(*it)).count(),
+                shards,
+                complete_shards: match stored.backfill.is_none() && !stored.is_dropped {
+                    true => shards,
+                    false => held().take_while(|it| stored.is_complete(*it.0)).count(),
+                },
                 backfilled_rows: self.indexes.backfilled_rows.get(id).copied().unwrap_or(0),
                 is_dropped: stored.is_dropped,
             }

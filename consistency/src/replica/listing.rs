@@ -1,4 +1,4 @@
-//! Lists the stored rows of one page of an index query or of a strong scan.
+//! Lists the stored rows of one page of an index query or of a scan.
 //!
 //! A row's *position* determines its place in the page. In a scan, the position is the row's storage key.
 
@@ -19,7 +19,7 @@ use crate::record::Record;
 use crate::request::{Found, ScannedRow};
 use crate::session::Context;
 use crate::unstable::Scan;
-use crate::unstable::index::{IndexKey, IndexQuery, IndexedRow, StoredIndex};
+use crate::unstable::index::{IndexQuery, IndexedRow, StoredIndex};
 use crate::unstable::range::RangeQuery;
 use crate::value::State;
 
@@ -53,47 +53,53 @@ impl Replica {
         }
     }
 
-    fn list_scan(
+    pub(crate) fn list_scan(
         &self,
         turn: &Turn<'_>,
         scan: &Scan,
         bytes_max: usize,
         at: Hlc,
     ) -> Result<Listing, Damaged> {
-        let (mut listing, mut damage) = (Listing::default(), None);
-        let (mut shown, mut visited, mut bytes) = (0, 0, 0);
-        let mut visit = |key: &[u8], value: Bytes| {
-            if shown >= scan.limit || visited >= self.batches.listed_rows || bytes >= bytes_max {
-                listing.next = Some(scan.order.position_of(key));
-                return ControlFlow::Break(());
+        let mut rows = Vec::new();
+        let visit = |row: Row, record: Record| {
+            if record.retired {
+                return false;
             }
-            (visited, bytes) = (visited + 1, bytes + key.len() + value.len());
-            let Ok((row, record)) = decode_row(key, &value).map_err(|it| damage = Some(it)) else {
-                return ControlFlow::Break(());
-            };
-            if !row.is_internal() && !record.retired {
-                shown += usize::from(record.state.is_found(at));
-                let position = row.as_bytes().clone();
-                listing.rows.push(ListedRow {
-                    position,
-                    row,
-                    record,
-                });
-            }
-            ControlFlow::Continue(())
+            let (position, is_shown) = (row.as_bytes().clone(), record.state.is_found(at));
+            rows.push(ListedRow {
+                position,
+                row,
+                record,
+            });
+            is_shown
         };
-        turn.scan_ordered(
-            Family::Data,
-            scan.range.start(),
-            scan.range.end(),
-            scan.order,
-            &mut visit,
-        )?;
-        damage.map_or(Ok(listing), Err)
+        let unvisited = visit_page(turn, scan, self.batches.listed_rows, bytes_max, visit)?;
+        let next = unvisited.map(|key| scan.order.position_of(&key));
+        Ok(Listing { rows, next })
     }
 
-    /// Lists the rows of the query's shards. For a query without shards, lists those of all local shards.
+    /// Lists the rows of the query's shards.
     pub(crate) fn list_index(
+        &self,
+        turn: &Turn<'_>,
+        query: &IndexQuery,
+        bytes_max: usize,
+    ) -> Result<Listing, Damaged> {
+        let mut listing = self.list_entries(turn, query, bytes_max)?;
+        let index = self.indexes.get(query.index).map(|it| &it.index);
+        listing.rows.retain(|listed| {
+            let value = listed.record.state.bytes();
+            let key = value.and_then(|it| index?.key_of(&listed.row, it));
+            key.is_some_and(|it| {
+                it.position == listed.position && it.matched == query.selection.matched
+            })
+        });
+        Ok(listing)
+    }
+
+    /// Makes the same reads as [`Replica::list_index`], but does not parse the values. It therefore includes the rows of stale entries, and
+    /// of other `match` fields with the same hash.
+    pub(crate) fn list_entries(
         &self,
         turn: &Turn<'_>,
         query: &IndexQuery,
@@ -114,14 +120,7 @@ impl Replica {
                 continue;
             };
             bytes += position.len() + record.state.size();
-            // The entry may be stale, or belong to other `match` fields with the same hash.
-            let key = record
-                .state
-                .bytes()
-                .and_then(|it| stored.index.key_of(&row, it));
-            let is_entry =
-                |it: IndexKey| it.position == position && it.matched == query.selection.matched;
-            if key.is_some_and(is_entry) && !record.retired {
+            if !record.retired {
                 rows.push(ListedRow {
                     position,
                     row,
@@ -146,9 +145,7 @@ impl Replica {
     ) -> Result<(Vec<(Bytes, Row)>, Option<Bytes>), Damaged> {
         let mut shards = query.shards.clone();
         shards.sort_unstable();
-        let is_wanted = |shard: ShardId| match shards.is_empty()
-            || self.rules.broken(Mutant::IndexAssignmentIgnored)
-        {
+        let is_wanted = |shard: ShardId| match self.rules.broken(Mutant::IndexAssignmentIgnored) {
             true => self.shards.contains_key(&shard),
             false => shards.binary_search(&shard).is_ok(),
         };
@@ -210,6 +207,39 @@ impl Replica {
     }
 }
 
+/// Passes the stored rows of a scan's page to `visit`, which returns whether the row counts against the scan's limit. Returns the key of
+/// the first row that the page has not visited, or `None` at the end of the range.
+///
+/// The number of visited rows is also limited, because most of them may be tombstones, and a long scan delays all other requests.
+pub(crate) fn visit_page(
+    turn: &Turn<'_>,
+    scan: &Scan,
+    visited_max: usize,
+    bytes_max: usize,
+    mut visit: impl FnMut(Row, Record) -> bool,
+) -> Result<Option<Bytes>, Damaged> {
+    // Start after the internal rows, of which a unique index has one for each value.
+    let from = scan.shard().internal_rows_end();
+    // An ascending range may extend beyond its shard, but must not reach the index entries that follow the last shard.
+    let to = Bytes::copy_from_slice(&ShardId::index_entries(scan.keyspace).prefix());
+    let (from, to) = (scan.range.start().max(&from), scan.range.end().min(&to));
+    let (mut shown, mut visited, mut bytes, mut result) = (0, 0, 0, Ok(None));
+    turn.scan_ordered(Family::Data, from, to, scan.order, &mut |key, value| {
+        if shown >= scan.limit || visited >= visited_max || bytes >= bytes_max {
+            result = Ok(Some(Bytes::copy_from_slice(key)));
+            return ControlFlow::Break(());
+        }
+        (visited, bytes) = (visited + 1, bytes + key.len() + value.len());
+        let Ok((row, record)) = decode_row(key, &value).map_err(|it| result = Err(it)) else {
+            return ControlFlow::Break(());
+        };
+        // A range that extends beyond its shard still meets internal rows.
+        shown += usize::from(!row.is_internal() && visit(row, record));
+        ControlFlow::Continue(())
+    })?;
+    result
+}
+
 /// Decodes a row's storage key and its record.
 pub(crate) fn decode_row(key: &[u8], value: &Bytes) -> Result<(Row, Record), Damaged> {
     let key = Bytes::copy_from_slice(key);
@@ -228,7 +258,7 @@ pub(crate) fn decode_row(key: &[u8], value: &Bytes) -> Result<(Row, Record), Dam
 /// The row as a page shows it at the time `at`, or `None` if a page omits it.
 pub(crate) fn shown_row(row: Row, state: &State, at: Hlc) -> Option<ScannedRow> {
     let found = listed_value(Some(state), at);
-    (found != Found::Nothing && !row.is_internal()).then(|| ScannedRow {
+    (found != Found::Nothing).then(|| ScannedRow {
         row,
         found,
         etag: state.etag_of_read(at),

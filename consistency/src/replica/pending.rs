@@ -86,6 +86,8 @@ pub(crate) struct Job {
     pub(crate) has_earlier_reads: bool,
     /// Whether the job's deadline timer is set, and its client can cancel it.
     is_watched: bool,
+    /// The parts that this job has opened, including finished ones.
+    parts: Vec<JobId>,
 }
 
 impl Replica {
@@ -94,6 +96,15 @@ impl Replica {
         let id = self.open_unwatched_job(requester, request);
         self.watch_job(id);
         id
+    }
+
+    /// Opens a job whose result goes to the job `whole`, and that ends with `whole` at the latest.
+    pub(crate) fn open_part(&mut self, whole: JobId, request: Request) -> JobId {
+        let part = self.open_job(Requester::Job(whole), request);
+        if let Some(job) = self.jobs.get_mut(&whole) {
+            job.parts.push(part);
+        }
+        part
     }
 
     /// Opens a job without a deadline timer, for a request that will probably finish at once. The caller must call [`Replica::watch_job`]
@@ -119,6 +130,7 @@ impl Replica {
             priority: None,
             has_earlier_reads: false,
             is_watched: false,
+            parts: Vec::new(),
         };
         self.jobs.insert(id, Box::new(job));
         id
@@ -196,7 +208,7 @@ impl Replica {
         }
     }
 
-    /// Removes a job and all references to it, so that a late result is ignored.
+    /// Removes a job, its parts and all references to them, so that a late result is ignored.
     fn close_job(&mut self, id: JobId) -> Option<Box<Job>> {
         let job = self.jobs.remove(&id)?;
         let shard = job.request.command.shard();
@@ -216,6 +228,9 @@ impl Replica {
         }
         if let Some(dot) = job.entry {
             self.forget_waiting(shard, dot, id);
+        }
+        for part in &job.parts {
+            self.close_job(*part);
         }
         Some(job)
     }
@@ -267,8 +282,9 @@ impl Replica {
             ),
             JobStage::Session => Refusal::not_applied(
                 Reason::SessionUnavailable,
-                "writes that this session has seen did not reach this node before the deadline; retry, or send the \
-                 request to the region that the session last used",
+                "this node could not confirm before the deadline that it has all writes that this session has seen; retry, or use the \
+                 region that the session last used. If a node is down, this can happen in every region: start that node, or send the \
+                 request without the session token",
             ),
             JobStage::Clean => Refusal::not_applied(
                 Reason::DeadlineExceeded,

@@ -9,6 +9,7 @@
 
 mod costs;
 mod forwarding;
+mod indexes;
 mod large_sets;
 mod ranges;
 mod replaced_votes;

@@ -87,16 +87,9 @@ impl Replica {
             let now = turn.now.monotonic;
             self.eventual
                 .note_row_changed(row, &joined, now, self.batches.caps.spread_queue);
-            // With this mutant, the entries seem to match the new value already.
-            let skips = self.rules.broken(Mutant::CopiedRowNotIndexed);
-            let indexed = self.indexes.value_of(
-                row,
-                if skips {
-                    Some(&joined)
-                } else {
-                    before.as_ref()
-                },
-            );
+            let indexed = self.indexes.value_of(row, before.as_ref());
+            #[cfg(feature = "mutants")]
+            let indexed = self.mutate_copied_value(indexed, row, &joined);
             self.store_row(turn, row, indexed, Some(&joined));
         }
         self.note_copied_row(turn, row, &joined);

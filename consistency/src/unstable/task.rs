@@ -16,11 +16,18 @@ impl BackgroundTask {
     pub fn name(&self) -> &'static str {
         match self.0 {
             TaskKind::Collect => "collect_task",
-            TaskKind::Index => "index_task",
+            TaskKind::Index { .. } => "index_task",
             TaskKind::Move => "move_task",
             TaskKind::Repair => "repair_task",
             TaskKind::Slots(_) => "slots_task",
         }
+    }
+
+    /// Whether the work can add more than a few bytes to the store. The caller may drop such a task while its disk is full, because the
+    /// replica's periodic maintenance schedules the task again.
+    #[doc(hidden)]
+    pub fn adds_data(&self) -> bool {
+        self.0 == TaskKind::Index { may_backfill: true }
     }
 }
 
@@ -35,6 +42,6 @@ pub(crate) enum TaskKind {
     Repair,
     /// Continues the scan after a restart, from this key, for rows with an accepted value that is not known to be chosen.
     Slots(Bytes),
-    /// Continues the backfill or the sweep of an index.
-    Index,
+    /// Continues the sweep of an index, or its backfill.
+    Index { may_backfill: bool },
 }

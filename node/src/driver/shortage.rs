@@ -10,7 +10,6 @@
 //! node keeps voting and can delete rows. It can purge keyspaces until the free space falls below half of the reserve.
 
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::replica::{BackgroundTask, Replica};
 use hansa_consistency::unstable::{Command, Message, Reason, Refusal};
 
 /// The free disk space and the reserve in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
@@ -32,13 +31,6 @@ pub(super) fn adds_data(command: &Command) -> bool {
         Command::Atomic(_, changes) => changes.iter().any(adds_data),
         _ => true,
     }
-}
-
-/// Whether a background task may be the backfill of an index. Otherwise, the task of indexes only deletes entries.
-pub(super) fn task_adds_data(task: &BackgroundTask, replica: &Replica) -> bool {
-    task.name() == "index_task"
-        && (replica.index_progress().iter())
-            .any(|it| !it.is_dropped && it.complete_shards < it.shards)
 }
 
 /// Whether a peer's message can add data to the store. It is safe to drop such a message, because the core tolerates lost messages and

@@ -96,6 +96,8 @@ pub(super) struct Turns {
     configuration: Option<Arc<Configuration>>,
     /// The last list of indexes, which is also passed again.
     indexes: Option<Arc<IndexList>>,
+    /// The last stored format, which is also passed again.
+    format: Option<u8>,
     /// Messages from the node to itself that did not have to wait for a sync.
     to_self: VecDeque<Envelope>,
     /// The current disk failure, if any. While it is set, the node rejects writes.
@@ -143,6 +145,7 @@ impl Turns {
             links: BTreeSet::new(),
             configuration: None,
             indexes: None,
+            format: None,
             to_self: VecDeque::new(),
             failure: None,
             deferred: Vec::new(),
@@ -206,8 +209,7 @@ impl Turns {
 
     /// Whether to skip a task because the disk is nearly full. The replica's periodic maintenance schedules it again.
     fn is_paused(&self, task: &BackgroundTask) -> bool {
-        let adds_data = |it| shortage::task_adds_data(task, it);
-        self.shared.store.shortage().is_some() && self.replica.as_ref().is_some_and(adds_data)
+        task.adds_data() && self.shared.store.shortage().is_some()
     }
 
     /// How long the driver may sleep if no mail arrives.
@@ -369,6 +371,7 @@ impl Turns {
             }
             Event::Configuration(chosen) => self.configuration = Some(Arc::clone(chosen)),
             Event::Indexes(list) => self.indexes = Some(Arc::clone(list)),
+            Event::Format(format) => self.format = Some(*format),
             Event::Listening(listens) => self.is_listening = *listens,
             // The request was still waiting for a prefetch, so the core has not seen it and needs no cancellation.
             Event::Cancelled { id } if self.prefetch.cancel(*id).is_some() => return,
@@ -889,6 +892,9 @@ impl Turns {
         self.step(Event::Started);
         if let Some(chosen) = self.configuration.clone() {
             self.step(Event::Configuration(chosen));
+        }
+        if let Some(format) = self.format {
+            self.step(Event::Format(format));
         }
         if let Some(list) = self.indexes.clone() {
             self.step(Event::Indexes(list));

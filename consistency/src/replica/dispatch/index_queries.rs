@@ -14,7 +14,7 @@ use crate::effect::Note;
 use crate::key::{NodeId, ShardId, shard_of};
 use crate::mutants::Mutant;
 use crate::replica::internal_events::InternalEvent;
-use crate::replica::pending::{FinishedPart, JobId, Requester};
+use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer, admission};
 use crate::request::Level;
@@ -102,14 +102,7 @@ impl Replica {
         if !self.writes_format_4() {
             return self.refuse(turn, id, Reason::IndexBuilding, BUILDING);
         }
-        let keyspace = query.index.keyspace;
-        let count = self.topology.keyspace(keyspace).map_or(0, |it| it.shards);
-        let shards = match &query.selection.partition {
-            Some(key) => vec![shard_of(keyspace, count, key)],
-            None => (0..count)
-                .map(|index| ShardId { keyspace, index })
-                .collect(),
-        };
+        let shards = self.queried_shards(query);
         if let Some(job) = self.jobs.get_mut(&id) {
             // A strong part reads its rows before it queries the voters.
             job.has_earlier_reads = job.request.level == Level::Strong;
@@ -118,8 +111,31 @@ impl Replica {
         self.assign_shards(turn, id, shards);
     }
 
+    /// The shards that can have rows for a client's query.
+    fn queried_shards(&self, query: &IndexQuery) -> Vec<ShardId> {
+        let keyspace = query.index.keyspace;
+        let count = self.topology.keyspace(keyspace).map_or(0, |it| it.shards);
+        match &query.selection.partition {
+            Some(key) => vec![shard_of(keyspace, count, key)],
+            None => (0..count)
+                .map(|index| ShardId { keyspace, index })
+                .collect(),
+        }
+    }
+
+    /// The part that this node would read first for a client's query, or the given query if it is already a part.
+    pub(super) fn local_part(&self, request: &Request, query: &IndexQuery) -> Option<IndexQuery> {
+        let mut part = query.clone();
+        if part.shards.is_empty() {
+            part.shards = self.queried_shards(query);
+            part.shards
+                .retain(|it| self.admit_index_shard(request, query, *it).is_ok());
+        }
+        (!part.shards.is_empty()).then_some(part)
+    }
+
     /// Checks that this node can read a shard for a query.
-    pub(super) fn admit_index_shard(
+    fn admit_index_shard(
         &self,
         request: &Request,
         query: &IndexQuery,
@@ -213,7 +229,7 @@ impl Replica {
                 query.shards = shards;
             }
             let forwarded = (node != self.me.node).then(|| request.clone());
-            let part = self.open_job(Requester::Job(id), request);
+            let part = self.open_part(id, request);
             state.parts.insert(part, node);
             match forwarded {
                 Some(mut request) => {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::clock::Now;
 use crate::codec::Encode;
-use crate::key::{Row, ShardId, partition_prefix, prefix_end, shard_of};
+use crate::key::{Row, ShardId, partition_prefix, prefix_end};
 use crate::layout;
 use crate::limits::indexes::INDEX_STEP_BYTES;
 use crate::limits::{
@@ -25,7 +25,6 @@ use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
 use crate::register::acceptor::Accepted;
 use crate::request::Level;
-use crate::unstable::index::IndexQuery;
 use crate::unstable::range::{RangeQuery, RangeRequest};
 use crate::unstable::{BackgroundTask, Command, History, Message, Request, Scan, TaskKind};
 use crate::version::{Origin, Seq};
@@ -56,9 +55,13 @@ impl Replica {
             return;
         }
         match &request.command {
-            Command::QueryIndex(query) => self.prefetch_index_query(now, request, query, reads),
+            Command::QueryIndex(query) => {
+                if let Some(part) = self.local_part(request, query) {
+                    self.prefetch_range(now, &RangeQuery::Index(part), request.level, reads);
+                }
+            }
             Command::Scan(scan) if request.level == Level::Strong => {
-                self.prefetch_range(now, &RangeQuery::Scan(scan.clone()), true, reads);
+                self.prefetch_range(now, &RangeQuery::Scan(scan.clone()), request.level, reads);
             }
             Command::Scan(scan) => self.prefetch_scan(now, request, scan, reads),
             command => {
@@ -171,7 +174,7 @@ impl Replica {
                     SCAN_BYTES_MAX,
                 );
                 // The step reports a damaged record.
-                let _ = self.report_range(&Turn::new(now, &reader), request);
+                let _ = self.report_range(&Turn::new(now, &reader), request, None);
             }
             Message::RangeReport(report) => {
                 for row in self.doubted_by(report) {
@@ -199,10 +202,10 @@ impl Replica {
                 }
                 self.prefetch_empty_slot_search(now, reads);
             }
-            TaskKind::Index => {
+            TaskKind::Index { may_backfill } => {
                 let records = self.batches.index_rows;
                 let reader = PrefetchReader::new(reads, records..=records, INDEX_STEP_BYTES);
-                self.read_index_pass(&Turn::new(now, &reader));
+                self.read_index_pass(&Turn::new(now, &reader), *may_backfill);
             }
             TaskKind::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);
@@ -245,58 +248,31 @@ impl Replica {
         let _ = self.read_page(&Turn::new(now, &reader), request, scan);
     }
 
-    /// This node's part of an index query.
-    fn prefetch_index_query(
-        &self,
-        now: Now,
-        request: &Request,
-        query: &IndexQuery,
-        reads: &mut dyn Prefetcher,
-    ) {
-        let (mut part, keyspace) = (query.clone(), query.index.keyspace);
-        if part.shards.is_empty() {
-            let count = self.topology.keyspace(keyspace).map_or(0, |it| it.shards);
-            let only = query
-                .selection
-                .partition
-                .as_ref()
-                .map(|it| shard_of(keyspace, count, it));
-            let held = self
-                .shards
-                .range(ShardId::all_of(keyspace))
-                .map(|(shard, _)| *shard);
-            let is_own = |it: &ShardId| {
-                only.is_none_or(|only| only == *it)
-                    && self.admit_index_shard(request, query, *it).is_ok()
-            };
-            part.shards = held.filter(is_own).collect();
-        }
-        if !part.shards.is_empty() {
-            self.prefetch_range(
-                now,
-                &RangeQuery::Index(part),
-                request.level == Level::Strong,
-                reads,
-            );
-        }
-    }
-
     /// A page of a listing. At level `strong`, this node also reports on that page as a voter.
     fn prefetch_range(
         &self,
         now: Now,
         query: &RangeQuery,
-        is_strong: bool,
+        level: Level,
         reads: &mut dyn Prefetcher,
     ) {
         let records = query.extent().2.clamp(1, SCAN_VISITED_MAX)..=SCAN_VISITED_MAX;
         let reader = PrefetchReader::new(reads, records, SCAN_BYTES_MAX);
         let turn = Turn::new(now, &reader);
+        let listing = match query {
+            RangeQuery::Scan(it) => {
+                self.list_scan(&turn, it, SCAN_BYTES_MAX, self.clock.moment(now))
+            }
+            RangeQuery::Index(it) => self.list_entries(&turn, it, SCAN_BYTES_MAX),
+        };
         // The step reports a damaged record.
-        let listing = self.list(&turn, query, SCAN_BYTES_MAX, self.clock.moment(now));
-        if let Some(listing) = listing.ok().filter(|_| is_strong && !reader.has_missed()) {
+        if let Ok(listing) = listing
+            && level == Level::Strong
+            && !reader.has_missed()
+        {
             let query = query.until(listing.next.as_ref());
-            let _ = self.report_range(&turn, &RangeRequest { round: 0, query });
+            let request = RangeRequest { round: 0, query };
+            let _ = self.report_range(&turn, &request, Some(&listing.rows));
         }
     }
 

@@ -1,6 +1,5 @@
 //! Serves eventual and session requests: reads return the local rows, and writes are appended to the node's own log.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use crate::codec::Encode;
 use crate::key::{Row, ShardId};
 use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
 use crate::mutants::Mutant;
-use crate::port::{Damaged, Family};
+use crate::port::Damaged;
 use crate::record::{Change, Entry, Record};
 use crate::request::{Found, Receipt};
 use crate::session::Context;
@@ -22,7 +21,7 @@ use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
 use crate::replica::Replica;
 use crate::replica::admission::ttl_of;
-use crate::replica::listing::{decode_row, shown_row};
+use crate::replica::listing::{shown_row, visit_page};
 use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, overflow};
 use crate::replica::shard::PendingReply;
@@ -161,57 +160,30 @@ impl Replica {
         request: &Request,
         scan: &Scan,
     ) -> Result<(Answer, Context), Damaged> {
-        let mut rows = Vec::new();
-        let mut seen = Context::new();
-        let (mut visited, mut bytes) = (0, 0);
-        let mut next = None;
-        let mut damage = None;
-        let (range, order) = (&scan.range, scan.order);
         #[cfg(feature = "mutants")]
-        let order = self.mutate_scan_order(order);
-        let moment = self.moment_for(turn, request);
-        let mut visit = |key: &[u8], value: Bytes| {
-            // Also limit the visited rows. Most of them may be tombstones, and a long scan delays all other requests.
-            if rows.len() >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX {
-                let position = order.position_of(key);
-                #[cfg(feature = "mutants")]
-                let position = self.mutate_page_position(position, order, key);
-                next = Some(position);
-                return ControlFlow::Break(());
-            }
-            visited += 1;
-            bytes += key.len() + value.len();
-            match decode_row(key, &value) {
-                Ok((row, record)) => {
-                    let row = shown_row(row, &record.state, moment);
-                    // Add every visited row to the session token, because the session also observes the deletions of the
-                    // rows that the page omits.
-                    let context = record.context();
-                    #[cfg(feature = "mutants")]
-                    let context = self.mutate_page_context(context, row.is_some());
-                    seen.join(&context);
-                    self.add_expiry_to_token(&mut seen, Some(&record.state), moment);
-                    rows.extend(row);
-                    ControlFlow::Continue(())
-                }
-                Err(error) => {
-                    damage = Some(error);
-                    ControlFlow::Break(())
-                }
-            }
+        let scan = &Scan {
+            order: self.mutate_scan_order(scan.order),
+            ..scan.clone()
         };
-        // An ascending range may extend beyond its shard, but must not reach the index entries that follow the last shard.
-        let entries = Bytes::copy_from_slice(&ShardId::index_entries(scan.keyspace).prefix());
-        turn.scan_ordered(
-            Family::Data,
-            range.start(),
-            range.end().min(&entries),
-            order,
-            &mut visit,
-        )?;
-        if let Some(damage) = damage {
-            return Err(damage);
-        }
+        let (mut rows, mut seen) = (Vec::new(), Context::new());
+        let moment = self.moment_for(turn, request);
+        let visit = |row, record: Record| {
+            let row = shown_row(row, &record.state, moment);
+            let is_shown = row.is_some();
+            // Add every visited row to the session token, because the session also observes the deletions of the rows that the page omits.
+            let context = record.context();
+            #[cfg(feature = "mutants")]
+            let context = self.mutate_page_context(context, is_shown);
+            seen.join(&context);
+            self.add_expiry_to_token(&mut seen, Some(&record.state), moment);
+            rows.extend(row);
+            is_shown
+        };
+        let unvisited = visit_page(turn, scan, SCAN_VISITED_MAX, SCAN_BYTES_MAX, visit)?;
+        let next = unvisited.as_ref().map(|key| scan.order.position_of(key));
+        #[cfg(feature = "mutants")]
+        let next = (next.zip(unvisited))
+            .map(|(position, key)| self.mutate_page_position(position, scan.order, &key));
         Ok((Answer::Page { rows, next }, seen))
     }
 

@@ -36,19 +36,24 @@ pub(crate) struct PassPage {
 }
 
 impl Replica {
-    /// The index on which the next step works.
+    /// The index on which the next step works. Dropped indexes come first, because a full disk pauses the backfills.
     fn next_index_pass(&self) -> Option<&StoredIndex> {
         let has_work = |it: &&StoredIndex| it.backfill.is_some() || it.sweep.is_some();
-        let mut unfinished = self.indexes.stored.values().filter(has_work);
-        unfinished.find(|it| !self.indexes.stalled.contains(&it.index.id))
+        let unfinished = self.indexes.stored.values().filter(has_work);
+        unfinished
+            .filter(|it| !self.indexes.stalled.contains(&it.index.id))
+            .min_by_key(|it| !it.is_dropped)
     }
 
     pub(super) fn schedule_index_pass(&mut self, at: Duration) {
-        self.timers
-            .remove(&(self.indexes.due, Timer::Task(TaskKind::Index)));
-        if self.next_index_pass().is_some() {
-            self.indexes.due = at;
-            self.set_timer(at, Timer::Task(TaskKind::Index));
+        if let Some(timer) = self.indexes.timer.take() {
+            self.timers.remove(&timer);
+        }
+        if let Some(stored) = self.next_index_pass() {
+            let may_backfill = stored.backfill.is_some();
+            let timer = Timer::Task(TaskKind::Index { may_backfill });
+            self.indexes.timer = Some((at, timer.clone()));
+            self.set_timer(at, timer);
         }
     }
 
@@ -60,8 +65,9 @@ impl Replica {
     }
 
     /// Reads the next page of a pass.
-    pub(crate) fn read_index_pass(&self, turn: &Turn<'_>) -> Option<PassPage> {
-        let stored = self.next_index_pass()?;
+    pub(crate) fn read_index_pass(&self, turn: &Turn<'_>, may_backfill: bool) -> Option<PassPage> {
+        let stored = self.next_index_pass();
+        let stored = stored.filter(|it| may_backfill || it.backfill.is_none())?;
         let from = stored.backfill.as_ref().or(stored.sweep.as_ref())?;
         let mut page = PassPage {
             index: stored.index.id,
@@ -111,7 +117,7 @@ impl Replica {
                 else {
                     return ControlFlow::Break(());
                 };
-                if let Some(next) = next_under_prefix(&row, prefix) {
+                if let Some(next) = next_covered_key(&row, prefix) {
                     page.next = Some(next);
                     return ControlFlow::Break(());
                 }
@@ -170,8 +176,8 @@ impl Replica {
     }
 
     /// Runs one step of a pass.
-    pub(crate) fn continue_index_pass(&mut self, turn: &mut Turn<'_>) {
-        let Some(mut page) = self.read_index_pass(turn) else {
+    pub(crate) fn continue_index_pass(&mut self, turn: &mut Turn<'_>, may_backfill: bool) {
+        let Some(mut page) = self.read_index_pass(turn, may_backfill) else {
             return;
         };
         let id = page.index;
@@ -224,10 +230,10 @@ impl Replica {
     }
 }
 
-/// If a row's partition key lacks the prefix, returns the next storage key at which rows with that prefix can start.
-fn next_under_prefix(row: &Row, prefix: &[u8]) -> Option<Bytes> {
+/// If a row is internal or its partition key lacks the prefix, returns the next storage key at which indexed rows can start.
+fn next_covered_key(row: &Row, prefix: &[u8]) -> Option<Bytes> {
     if prefix.is_empty() {
-        return None;
+        return row.is_internal().then(|| row.shard().internal_rows_end());
     }
     let (shard, key) = (row.shard(), row.as_bytes());
     let start = key_prefix(shard, prefix);

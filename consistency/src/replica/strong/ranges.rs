@@ -30,7 +30,7 @@ use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::listing::{ListedRow, Listing};
-use crate::replica::pending::{FinishedPart, JobId, Requester};
+use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::step::Turn;
 use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::{Replica, Timer};
@@ -98,10 +98,13 @@ impl RangeReads {
 
 impl Round {
     fn has_vote(&self, node: NodeId, shard: ShardId) -> bool {
-        self.reports
-            .get(&node)
-            .is_some_and(|it| it.shards.binary_search(&shard).is_ok())
+        self.reports.get(&node).is_some_and(|it| covers(it, shard))
     }
+}
+
+/// Whether a report counts as a vote for a shard.
+fn covers(report: &RangeReport, shard: ShardId) -> bool {
+    report.shards.binary_search(&shard).is_ok()
 }
 
 impl Replica {
@@ -155,18 +158,18 @@ impl Replica {
             reports: BTreeMap::new(),
             until,
         };
-        self.strong.ranges.forget(id);
-        self.strong.ranges.jobs.insert(round.number, id);
-        self.strong.ranges.rounds.insert(id, round);
         self.set_timer(until, Timer::Range(id));
         let held = shards.iter().filter_map(|it| self.shards.get(it));
         let voters: BTreeSet<NodeId> = held.flat_map(|it| it.voters().nodes()).collect();
         for node in voters {
             match node == self.me.node {
-                true => self.on_read_range(turn, node, &request),
+                true => self.on_read_range(turn, node, &request, Some(&round.own.rows)),
                 false => self.send(turn, node, Message::ReadRange(Box::new(request.clone()))),
             }
         }
+        self.strong.ranges.forget(id);
+        self.strong.ranges.jobs.insert(round.number, id);
+        self.strong.ranges.rounds.insert(id, round);
     }
 
     /// Counts a voter's report.
@@ -285,22 +288,25 @@ impl Replica {
 
     /// Whether the reports prove that a strong read would have returned this local row.
     fn is_confirmed(&self, turn: &Turn<'_>, round: &Round, listed: &ListedRow) -> bool {
-        let ListedRow { row, record, .. } = listed;
+        let record = &listed.record;
         // Another client may have seen the row as expired, although a quorum has not reached that time yet (`read.rs`).
         let has_just_expired = record.state.is_expired(self.clock.moment(turn.now))
             && !record.state.is_expired(round.moment);
         if has_just_expired && !self.rules.broken(Mutant::ExpiryByOwnClock) {
             return false;
         }
-        let (digest, mut is_chosen) = (
-            digest_of(record),
-            self.rules.broken(Mutant::StrongScanReturnsUnchosen),
-        );
-        for (_, report) in round
-            .reports
-            .iter()
-            .filter(|(node, _)| round.has_vote(**node, row.shard()))
-        {
+        self.is_chosen_in(round.reports.values(), listed)
+    }
+
+    /// Whether all reports on a local row's shard agree with the row, and one of them proves that its state is chosen.
+    fn is_chosen_in<'a>(
+        &self,
+        reports: impl Iterator<Item = &'a RangeReport>,
+        listed: &ListedRow,
+    ) -> bool {
+        let (row, digest) = (&listed.row, digest_of(&listed.record));
+        let mut is_chosen = self.rules.broken(Mutant::StrongScanReturnsUnchosen);
+        for report in reports.filter(|it| covers(it, row.shard())) {
             let theirs = report
                 .rows
                 .binary_search_by(|it| it.row.cmp(row))
@@ -327,24 +333,17 @@ impl Replica {
             return Vec::new();
         };
         let reports = || round.reports.values().chain([report]);
-        let mut doubted: BTreeMap<&Row, Vec<&RowReport>> = BTreeMap::new();
-        for theirs in reports().flat_map(|it| &it.rows) {
-            doubted.entry(&theirs.row).or_default().push(theirs);
+        let reported = reports().flat_map(|it| &it.rows);
+        let mut doubted: BTreeSet<&Row> = reported.map(|it| &it.row).collect();
+        for listed in &round.own.rows {
+            // Only the step knows whether a row has just expired.
+            let may_expire = listed.record.state.expires_at() != Hlc::ZERO;
+            match !may_expire && self.is_chosen_in(reports(), listed) {
+                true => doubted.remove(&listed.row),
+                false => doubted.insert(&listed.row),
+            };
         }
-        for ListedRow { row, record, .. } in &round.own.rows {
-            let (theirs, digest) = (doubted.entry(row).or_default(), digest_of(record));
-            let is_confirmed = theirs.len()
-                == reports()
-                    .filter(|it| it.shards.contains(&row.shard()))
-                    .count()
-                && theirs.iter().all(|it| it.digest == digest)
-                && theirs.iter().any(|it| it.status == RowStatus::Chosen)
-                && record.state.expires_at() == Hlc::ZERO;
-            if is_confirmed {
-                doubted.remove(row);
-            }
-        }
-        doubted.into_keys().collect()
+        doubted.into_iter().collect()
     }
 
     /// Starts the next group of strong reads, or replies if no row is left.
@@ -359,7 +358,7 @@ impl Replica {
         page.running = page.unread.len().min(self.batches.range_reads);
         for row in page.unread.drain(..page.running) {
             let request = Request::new(Command::Get(row), Level::Strong, deadline);
-            let part = self.open_job(Requester::Job(id), request);
+            let part = self.open_part(id, request);
             turn.emit(InternalEvent::Ready(part));
         }
         self.strong.ranges.pages.insert(id, page);

@@ -60,8 +60,7 @@ impl Default for Unsettled {
 impl Unsettled {
     /// Whether all unsettled rows and intents of a shard are known in memory.
     pub(super) fn is_complete(&self, shard: ShardId) -> bool {
-        let has_passed = |next: &Bytes| shard.end().is_some_and(|end| next[..] >= end[..]);
-        !self.has_gaps && self.scan.as_ref().is_none_or(has_passed)
+        !self.has_gaps && self.scan.as_ref().is_none_or(|it| shard.is_before(it))
     }
 
     pub(super) fn distrust(&mut self) {

@@ -91,8 +91,7 @@ impl StoredIndex {
 
     /// Whether all rows of a shard have their entries. Rows that arrive later get their entries when they are written.
     pub fn is_complete(&self, shard: ShardId) -> bool {
-        let has_passed = |next: &Bytes| shard.end().is_some_and(|end| next[..] >= end[..]);
-        !self.is_dropped && self.backfill.as_ref().is_none_or(has_passed)
+        !self.is_dropped && self.backfill.as_ref().is_none_or(|it| shard.is_before(it))
     }
 
     /// The storage keys of all rows of the keyspace.

@@ -198,11 +198,10 @@ impl Shared {
                 return ControlFlow::Break(());
             };
             let is_last = records.len() >= range.records || bytes >= range.bytes;
-            // An index entry has no value, but its key can be long.
-            bytes += if value.is_empty() {
-                key.len()
-            } else {
-                value.len()
+            // Count the bytes as the step will. It omits the keys of log entries, and would read the rest of a shorter page itself.
+            bytes += match range.family {
+                Family::Log => value.len(),
+                _ => key.len() + value.len(),
             };
             records.push((Bytes::copy_from_slice(key), value));
             if is_last || self.is_stopping() {

@@ -18,6 +18,7 @@ mod reads;
 mod start;
 mod token;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -293,6 +294,9 @@ impl Edge {
                     probe = (2 * found).min(SCAN_ROWS_MAX);
                 }
             }
+            if matches!(query.extent, Extent::Index(..)) {
+                page.omit_repeated(&mut rows);
+            }
             rows.truncate(usize::try_from(position.remaining).unwrap_or(usize::MAX));
             let (index, remaining) = (position.index, position.remaining - rows.len() as u64);
             page.add(query.select, rows, items, bytes);
@@ -359,6 +363,16 @@ impl PageRequest<'_> {
 }
 
 impl Page {
+    /// Removes the rows that the page already lists. Between two reads of an index, a write can move a row to a later position.
+    fn omit_repeated(&self, rows: &mut Vec<v1::ScanRow>) {
+        let listed: HashSet<_> = self
+            .rows
+            .iter()
+            .map(|it| (&it.key[..], &it.sort[..]))
+            .collect();
+        rows.retain(|it| !listed.contains(&(&it.key[..], &it.sort[..])));
+    }
+
     /// Adds the selected fields of `rows` to the page. `items` and `bytes` are the count and size of the stored rows that they came from.
     fn add(&mut self, select: RangeSelect, rows: Vec<v1::ScanRow>, items: usize, bytes: usize) {
         let (items, bytes) = match select {
@@ -444,4 +458,28 @@ fn scanned(map: bool, row: ScannedRow) -> Result<v1::ScanRow, Failure> {
         expires_at_ms: wire::unix_ms(row.expires_at),
         withheld: false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_lists_a_row_once_although_a_later_read_returns_it_with_another_etag() {
+        let row = |key: &'static str, sort: &'static str, etag: &'static str| v1::ScanRow {
+            key: key.into(),
+            sort: sort.into(),
+            etag: etag.into(),
+            ..v1::ScanRow::default()
+        };
+        for select in [RangeSelect::Unspecified, RangeSelect::Keys] {
+            let mut page = Page::default();
+            page.add(select, vec![row("ada", "1", "old")], 1, 0);
+            let others = [row("ada", "2", ""), row("bob", "1", "")];
+            let mut rows = others.to_vec();
+            rows.insert(1, row("ada", "1", "new"));
+            page.omit_repeated(&mut rows);
+            assert_eq!(rows, others);
+        }
+    }
 }

@@ -33,11 +33,11 @@ pub(super) fn each_need(
     {
         return each_item_need(names, &request.items, each);
     }
-    // Managing indexes returns no rows, so it has no level, and works in every region.
-    if let RequestBody::Indexes(request) = body {
-        return each(Need::to(verb_of_indexes(request)));
-    }
     let needs = |verb, key: &[u8]| {
+        // Managing indexes returns no rows, so it has no level, and works in every region.
+        if matches!(body, RequestBody::Indexes(_)) {
+            return each(Need::to(verb));
+        }
         // A batch get or an overlap can have keys in different parts (keyspaces for a key prefix), so route each key here. All other
         // requests have already been routed to their part.
         let part = |id| {
@@ -135,7 +135,8 @@ fn each_verb<E>(
         RequestBody::Pull(_) | RequestBody::Ack(_) | RequestBody::QueryIndex(_) => {
             needs(Verb::Scan, &unnamed_keys())
         }
-        RequestBody::Indexes(it) => needs(verb_of_indexes(it), b""),
+        RequestBody::Indexes(it) if it.action.is_none() => needs(Verb::Status, b""),
+        RequestBody::Indexes(_) => needs(Verb::Access, b""),
         RequestBody::Consumers(it) => match &it.action {
             None => needs(Verb::Status, b""),
             // The handler also requires `operate` if the consumer does not exist yet.
@@ -179,13 +180,6 @@ fn each_verb<E>(
             .iter()
             .take(BATCH_KEYS_MAX)
             .try_for_each(|it| needs(Verb::Get, &it.key)),
-    }
-}
-
-fn verb_of_indexes(request: &v1::IndexesRequest) -> Verb {
-    match request.action {
-        None => Verb::Status,
-        Some(_) => Verb::Access,
     }
 }
 

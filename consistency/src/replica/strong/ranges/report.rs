@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::key::{KeyRange, NodeId, Row, ShardId, key_prefix};
+use crate::key::{KeyRange, NodeId, Order, Row, ShardId, key_prefix};
 use crate::layout;
 use crate::limits::SCAN_BYTES_MAX;
 use crate::limits::indexes::{
@@ -23,6 +23,7 @@ use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
+use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::step::{Turn, damaged};
 use crate::unstable::Message;
 use crate::unstable::range::{
@@ -42,11 +43,13 @@ pub(super) fn digest_of(record: &Record) -> u64 {
 }
 
 impl Replica {
+    /// Sends a report to the serving replica. That replica passes its own rows in the range as `own`, so that it does not list them again.
     pub(crate) fn on_read_range(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
         request: &RangeRequest,
+        own: Option<&[ListedRow]>,
     ) {
         if !self.votes() {
             return;
@@ -59,7 +62,7 @@ impl Replica {
         {
             self.hasten_slot_scan(turn.now.monotonic);
         }
-        match self.report_range(turn, request) {
+        match self.report_range(turn, request, own) {
             Ok(report) => self.send(turn, from, Message::RangeReport(report)),
             Err(damage) => drop(self.handle_damage(turn, damage)),
         }
@@ -69,6 +72,7 @@ impl Replica {
         &self,
         turn: &Turn<'_>,
         request: &RangeRequest,
+        own: Option<&[ListedRow]>,
     ) -> Result<RangeReport, Damaged> {
         let mut query = request.query.clone();
         let mut report = RangeReport {
@@ -103,8 +107,12 @@ impl Replica {
         if report.shards.is_empty() {
             return Ok(report);
         }
-        // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
-        let listing = self.list(turn, &query, 2 * SCAN_BYTES_MAX, Hlc::ZERO)?;
+        report.shards.sort_unstable();
+        let listing = match own {
+            Some(_) => Listing::default(),
+            // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
+            None => self.list(turn, &query, 2 * SCAN_BYTES_MAX, Hlc::ZERO)?,
+        };
         let unsettled = match self.unsettled_rows(turn, &query.until(listing.next.as_ref()))? {
             Ok(rows) => rows,
             Err(obstacle) => {
@@ -116,7 +124,13 @@ impl Replica {
             .into_iter()
             .map(|it| (it, (0, RowStatus::Unsettled)))
             .collect();
-        for listed in listing.rows {
+        let is_covered = |it: &&ListedRow| report.shards.binary_search(&it.row.shard()).is_ok();
+        for listed in own
+            .into_iter()
+            .flatten()
+            .filter(is_covered)
+            .chain(&listing.rows)
+        {
             // The slot is exact, whereas the list in memory keeps a row whose entry arrived before its accept request.
             let status = self.status_of(turn, &listed.row, Some(&listed.record))?;
             let digest = if status == RowStatus::Unsettled {
@@ -124,7 +138,7 @@ impl Replica {
             } else {
                 digest_of(&listed.record)
             };
-            rows.insert(listed.row, (digest, status));
+            rows.insert(listed.row.clone(), (digest, status));
         }
         report.rows = rows
             .into_iter()
@@ -210,23 +224,23 @@ impl Replica {
                 }
             }
         }
-        rows.retain(|it| !it.is_internal());
         let bytes: usize = rows.iter().map(|it| it.as_bytes().len()).sum();
         Ok((bytes <= UNSETTLED_REPORTED_BYTES_MAX)
             .then_some(rows)
             .ok_or(RangeObstacle::Busy))
     }
 
-    /// The storage keys of all rows in a shard that a query may select.
+    /// The storage keys of all rows in a shard that a query may select. They exclude the internal rows.
     fn candidates(&self, query: &RangeQuery, shard: ShardId) -> KeyRange {
-        match query {
+        let range = match query {
             RangeQuery::Scan(scan) => scan.range.clone(),
             RangeQuery::Index(query) => {
                 let covered = self.indexes.get(query.index).map(|it| &it.index.key_prefix);
                 let prefix = query.selection.partition.as_ref().or(covered);
                 KeyRange::prefixed(key_prefix(shard, prefix.map_or(&[], |it| it)))
             }
-        }
+        };
+        range.remainder(Order::Ascending, shard.internal_rows_end())
     }
 }
 

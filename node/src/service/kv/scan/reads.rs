@@ -4,7 +4,8 @@
 //! regions per shard, so such a page is assembled twice:
 //!
 //! 1. The first assembly *plans*: it reads at level `eventual`, and only records the reads.
-//! 2. All recorded reads are sent concurrently at level `strong`.
+//! 2. All recorded reads are sent concurrently at level `strong`. They can return far more than planned if the local replica lags, so
+//!    only the leading results that fit the limits of a page are kept, and the other reads are cancelled.
 //! 3. The second assembly *replays* those results. The page ends early if it needs a read that was not planned.
 //!
 //! The plan therefore affects only the length of a page, and never its rows.
@@ -12,7 +13,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hansa_consistency::request::{Level, ScannedRow};
 use hansa_consistency::unstable::{Answer, Command, Reply, Scan};
 
@@ -51,8 +52,36 @@ enum Mode {
 #[derive(Default)]
 struct Plan {
     scans: Vec<Scan>,
+    size: ReadSize,
+}
+
+/// The size of the results of some reads.
+#[derive(Clone, Copy, Default)]
+struct ReadSize {
     rows: usize,
     bytes: usize,
+}
+
+impl ReadSize {
+    fn of(answer: &Answer) -> ReadSize {
+        let Answer::Page { rows, .. } = answer else {
+            return ReadSize::default();
+        };
+        ReadSize {
+            rows: rows.len(),
+            bytes: rows.iter().map(stored_size).sum(),
+        }
+    }
+
+    fn add(&mut self, other: ReadSize) {
+        self.rows += other.rows;
+        self.bytes += other.bytes;
+    }
+
+    /// Whether a strong page may have another read.
+    fn is_below_limits(self) -> bool {
+        self.rows < STRONG_PAGE_READ_ROWS_MAX && self.bytes < STRONG_PAGE_READ_BYTES_MAX
+    }
 }
 
 impl<'a> Reads<'a> {
@@ -86,7 +115,7 @@ impl<'a> Reads<'a> {
         for scan in &plan.scans {
             sent.push(edge.execute(options.request(Command::Scan(scan.clone()))));
         }
-        let replies = try_join_all(sent).await?;
+        let replies = leading_replies(sent).await?;
         let slowest = replies.iter().map(|it| it.receipt.wan_round_trips).max();
         Ok(Reads {
             mode: Mode::Replaying(plan.scans.into_iter().zip(replies).collect()),
@@ -104,11 +133,7 @@ impl<'a> Reads<'a> {
         let has_budget = !is_late && self.count < PAGE_SHARDS_MAX;
         match &self.mode {
             Mode::Direct => has_budget,
-            Mode::Planning(plan) => {
-                has_budget
-                    && plan.rows < STRONG_PAGE_READ_ROWS_MAX
-                    && plan.bytes < STRONG_PAGE_READ_BYTES_MAX
-            }
+            Mode::Planning(plan) => has_budget && plan.size.is_below_limits(),
             Mode::Replaying(_) => true,
         }
     }
@@ -124,11 +149,10 @@ impl<'a> Reads<'a> {
             },
             Mode::Direct | Mode::Planning(_) => self.send(command).await?,
         };
-        let read = take_rows(&mut reply.answer)?;
         if let Mode::Planning(plan) = &mut self.mode {
-            plan.rows += read.rows.len();
-            plan.bytes += read.rows.iter().map(stored_size).sum::<usize>();
+            plan.size.add(ReadSize::of(&reply.answer));
         }
+        let read = take_rows(&mut reply.answer)?;
         self.count += 1;
         match &mut self.sum {
             None => self.sum = Some(reply),
@@ -138,11 +162,8 @@ impl<'a> Reads<'a> {
     }
 
     async fn send(&mut self, command: Command) -> Result<Reply, Failure> {
+        // Every read has only the client's session context. With the context of an earlier read, it could wait for a node that is down.
         let mut request = self.options.request(command);
-        // Pass on the session context, so that each read sees at least what the earlier reads saw.
-        if let Some(sum) = &self.sum {
-            request.context.join(&sum.context);
-        }
         if let (Mode::Planning(plan), Command::Scan(scan)) = (&mut self.mode, &request.command) {
             plan.scans.push(scan.clone());
             request.level = Level::Eventual;
@@ -163,6 +184,36 @@ impl<'a> Reads<'a> {
     }
 }
 
+/// Runs reads concurrently, and returns their replies in order, up to the reply that reaches the limits of a strong page. A later reply is
+/// dropped as soon as the replies before it have reached the limits.
+async fn leading_replies(
+    reads: Vec<impl Future<Output = Result<Reply, Failure>>>,
+) -> Result<Vec<Reply>, Failure> {
+    let mut replies: Vec<Option<(ReadSize, Reply)>> = vec![None; reads.len()];
+    let mut running = FuturesUnordered::new();
+    for (at, read) in reads.into_iter().enumerate() {
+        running.push(async move { (at, read.await) });
+    }
+    while replies.iter().any(Option::is_none)
+        && let Some((at, result)) = running.next().await
+    {
+        let Some(slot) = replies.get_mut(at) else {
+            continue;
+        };
+        let reply = result?;
+        *slot = Some((ReadSize::of(&reply.answer), reply));
+        let mut total = ReadSize::default();
+        let last = replies.iter().position(|it| {
+            total.add(it.as_ref().map(|it| it.0).unwrap_or_default());
+            !total.is_below_limits()
+        });
+        if let Some(last) = last {
+            replies.truncate(last + 1);
+        }
+    }
+    Ok(replies.into_iter().flatten().map(|it| it.1).collect())
+}
+
 fn take_rows(answer: &mut Answer) -> Result<Read, Failure> {
     match answer {
         Answer::Page { rows, next } => Ok(Read {
@@ -176,5 +227,57 @@ fn take_rows(answer: &mut Answer) -> Result<Read, Failure> {
         _ => Err(Failure::internal(
             "internal error: a scan returned an unexpected kind of reply",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use hansa_consistency::clock::Hlc;
+    use hansa_consistency::key::{KeyspaceId, Row};
+    use hansa_consistency::request::{Found, Receipt};
+    use hansa_consistency::session::Context;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    fn reply(number: usize, value: &Bytes) -> Reply {
+        let rows = vec![ScannedRow {
+            row: Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap(),
+            found: Found::Value(value.clone()),
+            etag: Bytes::new(),
+            expires_at: Hlc::ZERO,
+        }];
+        Reply {
+            answer: Answer::Page { rows, next: None },
+            level: Level::Strong,
+            context: Context::new(),
+            hlc: Hlc(number as u64),
+            receipt: Receipt::default(),
+        }
+    }
+
+    #[test]
+    fn a_strong_page_holds_only_the_leading_replies_that_fit_its_limits() {
+        let value = || Bytes::from(vec![0; STRONG_PAGE_READ_BYTES_MAX / 2]);
+        let values: Vec<Bytes> = (0..6).map(|_| value()).collect();
+        let (mut senders, mut reads) = (Vec::new(), Vec::new());
+        for _ in &values {
+            let (sender, receiver) = oneshot::channel();
+            senders.push(Some(sender));
+            reads.push(async move { Ok(receiver.await.unwrap()) });
+        }
+        let mut page = Box::pin(leading_replies(reads));
+        let mut result = None;
+        // The last read never ends, and the others end out of order.
+        for number in [3, 2, 4, 1, 0] {
+            let sender = senders[number].take().unwrap();
+            sender.send(reply(number, &values[number])).unwrap();
+            result = (&mut page).now_or_never();
+            assert!(values.iter().filter(|it| !it.is_unique()).count() <= 2);
+        }
+        let numbers = result.unwrap().unwrap().into_iter().map(|it| it.hlc.0);
+        assert_eq!(Vec::from_iter(numbers), [0, 1]);
+        assert!(senders[5].as_ref().unwrap().is_closed());
     }
 }
