@@ -473,6 +473,11 @@ pub const OWNER_ASKED_MAX: usize = 2;
 /// The maximum number of rows whose owner a node tracks.
 pub const OWNERS_MAX: usize = 4096;
 
+/// The number of rows for which a node remembers when it last forwarded a batch, and when it last agreed to a collection. All other rows
+/// share one upper bound, which can needlessly delay a batch or a collection. The limit covers several round trips at the highest rate of
+/// collection.
+pub(crate) const ROW_TIMES_MAX: usize = 4096;
+
 /// The maximum number of batches per row that a coordinator has in flight to the row's owner. Operations that arrive in
 /// the meantime join the next batch.
 pub const GROUPS_AWAY_MAX: usize = 4;

@@ -888,15 +888,15 @@ rules! {
     /// The prepare of a transaction's record carries the attempt's time instead of the client's.
     RecordUsesAttemptTime: Script("a_retry_after_the_record_has_expired_is_not_applied");
     /// A transaction takes a unique value without checking that the owner row is unchanged.
-    OwnerNotChecked: Script("racing_regions_cannot_take_one_unique_value");
+    OwnerNotChecked: Simulator, Script("racing_regions_cannot_take_one_unique_value");
     /// A transaction takes a unique value from a row that has given it up, without checking that this row is unchanged.
-    FormerOwnerNotChecked: Script("a_unique_value_is_not_taken_from_a_row_that_has_it_again");
+    FormerOwnerNotChecked: Simulator, Script("a_unique_value_is_not_taken_from_a_row_that_has_it_again");
     /// A write that keeps its unique value does not check that its row is unchanged.
-    KeptValueNotChecked: Script("a_stale_write_does_not_restore_a_unique_value");
+    KeptValueNotChecked: Simulator, Script("a_stale_write_does_not_restore_a_unique_value");
     /// A row that gives up a unique value deletes the owner row, even if that names another row.
-    ForeignOwnerReleased: Script("a_duplicate_does_not_release_the_value_of_its_owner");
+    ForeignOwnerReleased: Simulator, Script("a_duplicate_does_not_release_the_value_of_its_owner");
     /// A write that keeps its unique value does not extend the life of the owner row.
-    OwnerNotRenewed: Script("an_owner_row_outlives_its_row");
+    OwnerNotRenewed: Simulator, Script("an_owner_row_outlives_its_row");
     /// Recovery finishes a transaction's rows without publishing them, so their entries have no tag.
     RecoveryDoesNotPublish: Script("recovery_commits_a_transaction_that_is_fully_prepared");
     /// A restore dates a transaction's writes by their log entries instead of by their tag.
@@ -915,6 +915,12 @@ rules! {
     ReadOnlyBlocksEmptySlot: Script("a_tombstone_of_a_read_only_replica_does_not_block_an_empty_slot");
     /// A coordinator never forwards its batch to a distant proposer, so it starves while that proposer keeps writing.
     NeverYieldsToDistantOwner: Script("a_write_that_keeps_losing_joins_the_batch_of_a_distant_proposer");
+    /// A row is collected although a replica has forwarded a batch for it since the collection began, so a late copy revives the row.
+    CollectsForwardedRow: Script("a_batch_that_is_forwarded_during_a_collection_takes_effect_once"), Script("the_eventual_state_in_a_late_batch_does_not_revive_a_collected_row");
+    /// An owner proposes a late batch until it has retired the row itself, although the other voters have already dropped their slots.
+    LateBatchProposedBeforeRetire: Script("a_late_batch_is_dropped_before_its_owner_retires_the_row");
+    /// A leader collects a row on which it coordinates a strong operation, and then logs a value from before the deletion.
+    LeaderCollectsBusyRow: Script("the_leader_of_a_collection_skips_a_row_that_it_is_writing");
     /// A region is evicted although a shard that the evicting node does not hold would need a node that has lost data for its quorum.
     EvictionCountsOnLost: Script("a_region_is_not_evicted_while_a_lost_node_needs_its_votes");
     /// A row copy that a late page starts in a shard with empty logs never ends, and blocks tombstone collection.
@@ -927,8 +933,6 @@ rules! {
     RecoveryIgnoresEmptyValue: Script("recovery_replaces_an_unchosen_write_if_an_empty_value_is_chosen");
     /// A forwarded batch that was sent before a collection is proposed after it, so its writes take effect again.
     LateBatchProposed: Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
-    /// A proposal absorbs the state of a collected row from a forwarded batch, so the deleted value returns.
-    CollectedStateAbsorbed: Script("the_eventual_state_in_a_late_batch_does_not_revive_a_collected_row");
     /// A transaction starts while its node still ignores its wall clock, so a backup dates the transaction before it was sent.
     TransactionStartsBeforeClock: Script("a_transaction_waits_until_its_node_knows_the_time");
     /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.

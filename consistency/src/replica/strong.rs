@@ -69,12 +69,13 @@
 //! 6. `kept.rs`: reserved ballots.
 //! 7. `delegation.rs`: routes and messages for delegation.
 //! 8. `combining.rs`: forwarding batches to the owner of a contended row.
-//! 9. `recovery.rs`: completing the writes of crashed coordinators.
-//! 10. `reach.rs`: quorum reachability, timeouts and early errors.
-//! 11. `stored.rs`: the stored records of accepted values and their request IDs.
-//! 12. `dependencies.rs`: the writes that each message waits for, and the restart promise.
-//! 13. `intents.rs`: the locks of transactions.
-//! 14. `ranges.rs`: strong scans and index queries.
+//! 9. `late_batches.rs`: forwarded batches that arrive after a tombstone collection.
+//! 10. `recovery.rs`: completing the writes of crashed coordinators.
+//! 11. `reach.rs`: quorum reachability, timeouts and early errors.
+//! 12. `stored.rs`: the stored records of accepted values and their request IDs.
+//! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
+//! 14. `intents.rs`: the locks of transactions.
+//! 15. `ranges.rs`: strong scans and index queries.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
@@ -85,6 +86,7 @@ pub(super) mod dependencies;
 pub(super) mod group;
 mod intents;
 pub(super) mod kept;
+mod late_batches;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod ranges;
@@ -106,6 +108,7 @@ pub(super) struct StrongState {
     coordinators: BTreeMap<Row, group::Coordinator>,
     /// The owners of contended rows.
     owners: combining::Owners,
+    late_batches: late_batches::LateBatches,
     /// The ballots that are reserved for the next batch of a row.
     kept: kept::KeptBallots,
     /// The row of each active proposal round.

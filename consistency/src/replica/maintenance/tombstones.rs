@@ -17,8 +17,8 @@
 //! stop at any point: a later collection finds the rows that only some replicas have retired or removed. Two replicas
 //! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
-//! A row is also skipped while a voter's slot has an *intent*, a transaction's lock. The same three phases remove the *empty slots* of
-//! absent rows (`empty_slots.rs`).
+//! A row is also skipped while a replica coordinates a strong operation on it, and while a voter's slot has an *intent*, a transaction's
+//! lock. The same three phases remove the *empty slots* of absent rows (`empty_slots.rs`).
 //!
 //! A shard's `retired` watermark on a replica is the start time of the newest collection whose retire phase it has run. An interrupted
 //! collection can leave the replicas with different watermarks. If no tombstone remains, no later collection aligns them. A replica rejects
@@ -31,7 +31,7 @@
 //!   write without the delete.
 //! - Rows copied from another replica (`membership/transfer/rows.rs`) come with the timestamp up to which that replica
 //!   has retired rows. An older row that is missing from the copy was deleted.
-//! - A replica drops a forwarded batch of strong operations that predates a collection (`strong/combining.rs`).
+//! - A replica drops a forwarded batch of strong operations that predates a collection (`strong/late_batches.rs`).
 //!
 //! The rules for slots follow "GC of tombstones" in the `CASPaxos` paper (Rystsov 2018), with one watermark instead of
 //! a number for each proposer.
@@ -273,10 +273,17 @@ impl Replica {
     ) {
         let now = turn.now.monotonic;
         let number = self.fresh_round();
+        // This is the leader's own agree phase. An operation in progress may still log a value from before the deletion, which would win
+        // over the retired tombstones of the other replicas.
+        let busy: BTreeSet<&Row> = self.strong.rows().collect();
+        let is_idle = |it: &Tombstone| {
+            !busy.contains(&it.row) || self.rules.broken(Mutant::LeaderCollectsBusyRow)
+        };
+        let same = tombstones.iter().map(is_idle).collect();
         let mut round = CollectionRound {
             kind,
             awaited: self.others_of(shard),
-            same: vec![true; tombstones.len()],
+            same,
             began_empty: tombstones.is_empty(),
             logged: BTreeMap::new(),
             starts: self.starts_in(shard),
@@ -295,6 +302,7 @@ impl Replica {
         };
         round.learn_logged(&self.logged_in(shard));
         self.cover_missing_votes(turn, &round.request);
+        self.note_agreed(&round.request);
         self.maintenance.collection.rounds.insert(number, round);
         self.send_collect_requests(turn, number);
     }
@@ -558,8 +566,11 @@ impl Replica {
             .retain(|_| found.next().is_some_and(|it| it.0 == Finding::Same));
         if request.step == Step::Retire {
             self.retire(turn, &agreed);
-        } else if !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
-            self.drop_former_votes(turn, &agreed);
+        } else {
+            self.note_agreed(&agreed);
+            if !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
+                self.drop_former_votes(turn, &agreed);
+            }
         }
         let answer = Collected {
             shard: request.shard,
@@ -613,10 +624,12 @@ impl Replica {
         request: &Collect,
     ) -> Option<Vec<(Finding, Ballot)>> {
         let busy: BTreeSet<&Row> = self.strong.rows().collect();
+        let is_used =
+            |row: &Row| busy.contains(row) || self.has_forwarded_since(row, request.moment);
         let found = request
             .rows
             .iter()
-            .map(|tombstone| match busy.contains(&tombstone.row) {
+            .map(|tombstone| match is_used(&tombstone.row) {
                 true => Ok((Finding::Other, Ballot::ZERO)),
                 false => self.inspect(turn, request, tombstone),
             });

@@ -8,7 +8,7 @@
 //!
 //! The choice of the proposer costs time if it is wrong, but does not affect safety. A batch keeps its ID, and
 //! takes effect once regardless of its proposer (`register/batches.rs`). If the owner does not respond in time,
-//! the coordinator proposes the batch itself.
+//! the coordinator proposes the batch itself. `late_batches.rs` handles copies that arrive after the row was collected.
 //!
 //! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. In that case it
 //! first retries, and yields only if its retries also fail: the owner may never be rejected, because a delegation takes
@@ -236,15 +236,7 @@ impl Replica {
         group.round_trips = group.round_trips.saturating_add(u8::from(far));
         self.fix_group(row);
         let round = self.next_round_within(turn, row, patience);
-        let vote = self.vote(row, round);
-        self.send(
-            turn,
-            owner,
-            Message::Combine {
-                vote,
-                errand: batch,
-            },
-        );
+        self.send_to_owner(turn, owner, self.vote(row, round), batch);
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             let group = coordinator.group.take();
             debug_assert!(
@@ -258,6 +250,12 @@ impl Replica {
         }
         self.next_group(turn, row);
         true
+    }
+
+    fn send_to_owner(&mut self, turn: &mut Turn<'_>, owner: NodeId, vote: Vote, errand: Batch) {
+        let sent = self.clock.read(turn.now);
+        self.strong.late_batches.note_forwarded(&vote.row, sent);
+        self.send(turn, owner, Message::Combine { vote, errand });
     }
 
     /// The timeout for a forwarded batch. It covers the round trip to the owner, the owner's current ballot and its next ballot.
@@ -298,15 +296,7 @@ impl Replica {
             group.combiners.push(owner);
             group.round_ends = now + patience;
         }
-        let vote = self.vote(row, round);
-        self.send(
-            turn,
-            owner,
-            Message::Combine {
-                vote,
-                errand: batch,
-            },
-        );
+        self.send_to_owner(turn, owner, self.vote(row, round), batch);
         true
     }
 
@@ -325,33 +315,6 @@ impl Replica {
         };
         let bytes = bytes_of(&batch);
         (bytes <= COMBINE_BYTES_MAX).then_some((batch, bytes))
-    }
-
-    /// Whether a forwarded batch must be dropped, because its row may have been deleted and collected since. `sent` is the timestamp of
-    /// the message. The batch has no ballot that the shard's watermark could reject, and collection discards the record that the batch has
-    /// taken effect. A coordinator that still waits sends the batch again, or proposes it itself.
-    pub(crate) fn predates_collection(
-        &self,
-        turn: &Turn<'_>,
-        row: &Row,
-        batch: &Batch,
-        sent: Hlc,
-    ) -> bool {
-        let retired = self.retired_in(row.shard());
-        if sent <= retired && !self.rules.broken(Mutant::LateBatchProposed) {
-            return true;
-        }
-        // A lagging coordinator can send the deleted value after the collection has begun. This replica has applied every entry up to
-        // `retired`, so its row lacks a state of that age only if the row was collected.
-        let Some(eventual) = &batch.eventual else {
-            return false;
-        };
-        if eventual.context.newest() > retired || self.rules.broken(Mutant::CollectedStateAbsorbed)
-        {
-            return false;
-        }
-        let record = self.read_for_reply(turn, row).ok().flatten();
-        eventual.state.beyond(record.as_ref().map(|it| &it.state))
     }
 
     /// Queues a batch that a peer has forwarded, to be proposed with the next ballot.

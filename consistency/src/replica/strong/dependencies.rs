@@ -228,6 +228,7 @@ impl StrongState {
         StrongState {
             coordinators: Default::default(),
             owners: Default::default(),
+            late_batches: super::late_batches::LateBatches::open(clock_bound),
             kept: Default::default(),
             proposals: Default::default(),
             reads: Default::default(),

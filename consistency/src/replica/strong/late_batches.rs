@@ -1,0 +1,111 @@
+//! Keeps a delayed copy of a forwarded batch (`combining.rs`) from taking effect after its row was collected.
+//!
+//! Tombstone collection drops a row's slot, and with it the record of the batches that have taken effect. A forwarded batch has no ballot
+//! that the shard's watermark could reject. A late copy could therefore apply its writes again, or bring back the eventual state that it
+//! carries. Two rules prevent this. Both compare timestamps with the collection's start time:
+//!
+//! - A replica does not let a collection remove a row for which it has forwarded a batch after that time.
+//! - Once a replica has agreed to collect a row, it drops the row's batches that were sent up to that time. It cannot wait for its own
+//!   retire phase, because other replicas can drop their slots first.
+//!
+//! A coordinator that still waits for a dropped batch sends it again, or proposes it itself.
+
+use std::collections::BTreeMap;
+
+use crate::clock::Hlc;
+use crate::key::Row;
+use crate::limits::ROW_TIMES_MAX;
+use crate::mutants::Mutant;
+use crate::replica::Replica;
+use crate::tombstone::Collect;
+
+/// An upper bound for the time of each row's latest event. It is exact for the rows with recent events.
+#[derive(Debug, Default)]
+struct RowTimes {
+    young: BTreeMap<Row, Hlc>,
+    old: BTreeMap<Row, Hlc>,
+    /// The bound for the events that are no longer listed.
+    floor: Hlc,
+}
+
+impl RowTimes {
+    fn raise(&mut self, row: &Row, time: Hlc) {
+        if self.young.len() >= ROW_TIMES_MAX / 2 {
+            let dropped = std::mem::replace(&mut self.old, std::mem::take(&mut self.young));
+            self.floor = dropped.into_values().fold(self.floor, Hlc::max);
+        }
+        let known = self.young.entry(row.clone()).or_default();
+        *known = time.max(*known);
+    }
+
+    fn of(&self, row: &Row) -> Hlc {
+        let listed = self.young.get(row).into_iter().chain(self.old.get(row));
+        listed.copied().fold(self.floor, Hlc::max)
+    }
+}
+
+/// The times that the two rules compare.
+#[derive(Debug, Default)]
+pub(super) struct LateBatches {
+    /// When this node last forwarded a batch. A restart may lose these times, because it also ends the collections in progress.
+    forwarded: RowTimes,
+    /// The start time of the newest collection to which this node has agreed.
+    agreed: RowTimes,
+}
+
+impl LateBatches {
+    /// The state at startup. Earlier runs can have agreed to any collection that began before the stored `clock_bound`.
+    pub(super) fn open(clock_bound: Hlc) -> LateBatches {
+        let mut late = LateBatches::default();
+        late.agreed.floor = Hlc(clock_bound.0.saturating_sub(1));
+        late
+    }
+
+    /// Records the timestamp of a message that forwards a batch.
+    pub(super) fn note_forwarded(&mut self, row: &Row, sent: Hlc) {
+        self.forwarded.raise(row, sent);
+    }
+}
+
+impl Replica {
+    /// Whether this node may have forwarded a batch for a row after a collection began.
+    pub(crate) fn has_forwarded_since(&self, row: &Row, began: Hlc) -> bool {
+        self.strong.late_batches.forwarded.of(row) > began
+            && !self.rules.broken(Mutant::CollectsForwardedRow)
+    }
+
+    /// Records that this replica agrees to collect these rows.
+    pub(crate) fn note_agreed(&mut self, request: &Collect) {
+        let agreed = &mut self.strong.late_batches.agreed;
+        for tombstone in &request.rows {
+            agreed.raise(&tombstone.row, request.moment);
+        }
+    }
+
+    /// Whether a forwarded batch must be dropped, because its row may have been collected since the message's timestamp `sent`.
+    pub(crate) fn predates_collection(&self, row: &Row, sent: Hlc) -> bool {
+        let is_agreed = sent <= self.strong.late_batches.agreed.of(row)
+            && !self.rules.broken(Mutant::LateBatchProposedBeforeRetire);
+        (is_agreed || sent <= self.retired_in(row.shard()))
+            && !self.rules.broken(Mutant::LateBatchProposed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+
+    #[test]
+    fn row_times_stay_bounded_and_never_understate_a_time() {
+        let row = |n: u64| Row::new(KeyspaceId(0), 1, &n.to_be_bytes(), b"", None).unwrap();
+        let (mut times, last) = (RowTimes::default(), 3 * ROW_TIMES_MAX as u64);
+        for n in 1..=last {
+            times.raise(&row(n), Hlc(n));
+        }
+        times.raise(&row(last), Hlc(1));
+        assert!(times.young.len() + times.old.len() <= ROW_TIMES_MAX);
+        assert!((1..=last).all(|n| times.of(&row(n)) >= Hlc(n)));
+        assert_eq!(times.of(&row(last - 1)), Hlc(last - 1));
+    }
+}
