@@ -143,7 +143,7 @@ impl Edge {
             sessions_waiting: status.sessions_waiting as u64,
             unsettled: status.unsettled as u64,
             awaiting: match &status.obstacle {
-                Some(obstacle) => self.awaiting(obstacle),
+                Some(obstacle) => self.awaiting(obstacle, &status.peers),
                 None => String::new(),
             },
             lost_keyspaces: self.lost_keyspaces(),
@@ -208,12 +208,13 @@ impl Edge {
     }
 
     /// Explains why a node that lost data does not vote yet.
-    fn awaiting(&self, obstacle: &Obstacle) -> String {
+    fn awaiting(&self, obstacle: &Obstacle, peers: &[replica::PeerStatus]) -> String {
         let names = self.names();
         let named = |nodes: &[NodeId]| {
             let each = nodes.iter().map(|node| names.node_name(*node));
             each.collect::<Vec<_>>().join(", ")
         };
+        let is_evicted = |node: &NodeId| peers.iter().any(|it| it.node == *node && it.evicted);
         match obstacle {
             Obstacle::Fetching => {
                 "the node is fetching its lost data from other replicas and will vote again when \
@@ -228,6 +229,14 @@ impl Edge {
             Obstacle::Silent(nodes) => format!(
                 "the node must recover its earlier votes from nodes that are not responding \
                  ({}); start those nodes or restore the network connection to them",
+                named(nodes)
+            ),
+            Obstacle::TooManyLost(nodes) if nodes.iter().any(is_evicted) => format!(
+                "too many nodes lost their data or were evicted ({}), so no majority can confirm \
+                 which strong writes were committed, even if the evicted nodes return; keep their \
+                 data directories; if only some keyspaces depend on these nodes, export, drop and \
+                 purge those keyspaces; otherwise, stop the evicted nodes and run `hansa admin \
+                 recover` (see \"A disk is lost during an eviction\" in docs/operate/recovery.md)",
                 named(nodes)
             ),
             Obstacle::TooManyLost(nodes) => format!(

@@ -27,7 +27,8 @@ impl Replica {
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
         // A node that has lost data does not count for a quorum. It may need the region's votes to recover, and an evicted region would
-        // wait for that node to vote.
+        // wait for that node to vote. A loss that this node does not know of yet, or a later one, still has that result, and needs an
+        // operator (`Obstacle::TooManyLost`).
         let is_lost = |node: NodeId| {
             self.peers.get(&node).is_some_and(|peer| peer.lost)
                 && !self.rules.broken(Mutant::EvictionCountsOnLost)
