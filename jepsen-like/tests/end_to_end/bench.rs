@@ -110,6 +110,7 @@ fn every_operation_is_served() {
             &["get", "read-modify-write"][..],
         ),
         ("--mix e --levels eventual --keys 300", &["scan", "insert"]),
+        ("--mix e --levels strong --keys 300", &["scan", "insert"]),
         ("--mix d --clients 2,0,0", &["get", "insert"]),
         (
             "--mix cas,incr --levels strong --keys 900 --keys-of elsewhere",
@@ -330,10 +331,6 @@ fn unsupported_benchmarks_are_rejected_before_any_process_starts() {
     for (words, part) in [
         ("--target hansa,etcd --mix incr", "no counters"),
         ("--target redis --mix e", "cannot scan keys in order"),
-        (
-            "--mix e --levels strong",
-            "scans only at level eventual or session",
-        ),
         ("--clients 1,2", "lists 2 regions"),
         ("--keys-of elsewhere --rate 5", "once"),
     ] {

@@ -78,23 +78,17 @@ impl Database {
         }
     }
 
-    /// Checks that the database supports the requested load.
+    /// Checks that the database supports the requested load. Every database accepts all levels.
     ///
     /// # Errors
     /// When the database lacks a feature that the load needs.
-    pub fn check(self, setup: &Setup, mix: &Mix, levels: &Weighted<Level>) -> Result<()> {
+    pub fn check(self, setup: &Setup, mix: &Mix, _levels: &Weighted<Level>) -> Result<()> {
         let Layout {
             regions,
             nodes_per_region,
         } = setup.layout;
         match self {
-            Database::Hansa => {
-                let strong_scan = mix.kinds.has(Kind::Scan) && levels.has(Level::Strong);
-                ensure!(
-                    !strong_scan,
-                    "the benchmark runs scans only at level eventual or session: change --levels"
-                );
-            }
+            Database::Hansa => {}
             Database::Etcd => {
                 ensure!(
                     !mix.kinds.has(Kind::Incr),
@@ -538,10 +532,9 @@ mod tests {
         };
         let (hansa, etcd, redis) = (Database::Hansa, Database::Etcd, Database::Redis);
         assert_eq!(check(hansa, setup(4, 2), "incr", "strong"), None);
-        assert_eq!(check(hansa, setup(3, 1), "e", "session"), None);
+        assert_eq!(check(hansa, setup(3, 1), "e", "strong"), None);
         assert_eq!(check(etcd, setup(3, 1), "a", "strong"), None);
         for (database, setup, mix, part) in [
-            (hansa, setup(3, 1), "e", "only at level eventual or session"),
             (etcd, setup(3, 1), "incr", "no counters"),
             (etcd, setup(3, 3), "a", "one member"),
             (etcd, setup(4, 1), "a", "3, 5 or 7"),
