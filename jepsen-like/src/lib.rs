@@ -26,8 +26,8 @@ pub mod wan;
 /// The commands of `hansa-jepsen`.
 pub mod commands {
     pub use hansa_jepsen_bench::commands::{
-        age, bench, chart, cut, grow, large, repair, security, sites, space, streams, transactions,
-        versions,
+        age, bench, chart, cut, grow, indexes, large, repair, security, sites, space, streams,
+        transactions, versions,
     };
     pub use hansa_jepsen_check::commands::{check, export};
     pub use hansa_jepsen_cluster::commands::{features, run};

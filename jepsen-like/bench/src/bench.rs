@@ -15,6 +15,7 @@
 //! The generator, in `bench/`:
 //!
 //! - `mix.rs`, `keys.rs` and `schedule.rs`: choose each operation, its key and its start time.
+//! - `json_values.rs`: the values that indexes read.
 //! - `peer.rs` and `redis.rs`: start and call the databases.
 //! - `load.rs`: runs one load.
 //! - `figures.rs`, `machine.rs` and `driver_cpu.rs`: record latencies, CPU time and disk speed.
@@ -35,6 +36,7 @@
 //! - [`streams`]: change stream latency and replay rate.
 //! - `sites.rs`: the cost of edge sites at the hub, on the link and at a site.
 //! - `transactions.rs`: the latency, throughput, fairness and recovery time of transactions.
+//! - `indexes.rs`: the cost of secondary indexes and of strong range queries.
 //! - [`versions`]: throughput, CPU time and latency compared with an earlier binary.
 //! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
@@ -55,6 +57,8 @@ pub(crate) mod driver_cpu;
 mod figures;
 pub mod gaps;
 pub mod grow;
+pub(crate) mod indexes;
+mod json_values;
 pub mod keys;
 pub(crate) mod large;
 mod load;

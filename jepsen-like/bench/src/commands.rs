@@ -8,6 +8,7 @@ pub mod bench;
 pub mod chart;
 pub mod cut;
 pub mod grow;
+pub mod indexes;
 pub mod large;
 pub mod repair;
 pub mod security;

@@ -232,6 +232,14 @@ pub(super) fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
+/// Runs a call, and appends its duration in milliseconds.
+pub(super) async fn timed<T>(times: &mut Vec<f64>, call: impl IntoFuture<Output = T>) -> T {
+    let began = Instant::now();
+    let outcome = call.await;
+    times.push(began.elapsed().as_secs_f64() * 1e3);
+    outcome
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,16 +13,18 @@
 //! - `connection.rs`, `mongo.rs` and `bson.rs`: the requests.
 //! - `clients.rs`: the load and the workloads.
 //! - `results.rs` and `targets.rs`: the output.
+//!
+//! The benchmark of indexes uses the same servers, keys and MongoDB client.
 
 mod bson;
 mod clients;
-mod connection;
+pub(super) mod connection;
 mod limits;
-mod mongo;
+pub(super) mod mongo;
 mod plan;
 mod results;
-mod rows;
-mod server;
+pub(super) mod rows;
+pub(super) mod server;
 mod slow_reads;
 mod targets;
 
@@ -31,7 +33,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde::Serialize;
-use tokio::time::sleep;
 
 pub(crate) use self::plan::{Database, Distribution, LoadWith, Part, Plan, Workload};
 pub(crate) use self::rows::PARTITION_ROWS;
@@ -49,8 +50,6 @@ use super::machine;
 
 /// How often a load or a copy reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
-/// A server that writes less than this has finished its compactions.
-const QUIET_BYTES_PER_SECOND: f64 = 1e6;
 /// The time for which a server must be quiet is a tenth of the load time, within these bounds.
 const QUIET_MIN: Duration = Duration::from_millis(200);
 const QUIET_MAX: Duration = Duration::from_secs(3);
@@ -125,7 +124,9 @@ pub(crate) async fn run(plan: Plan, command: String, print: &dyn Fn(&str)) -> Re
                 plan: &plan,
                 print,
                 rows: Rows::new(count, plan.value_bytes),
-                server: Server::new(*database, program, &plan, &reads, folder.path())?,
+                server: Server::new(*database, program, plan.cache_mib, folder.path())?
+                    .with_history(plan.history_mib)
+                    .with_reads(&reads),
                 results: Results::new(*database, count, stored_bytes(count, plan.value_bytes)),
             };
             not_measured.extend(data_set.measure_parts(&mut limits).await);
@@ -180,7 +181,7 @@ impl DataSet<'_> {
     }
 
     async fn measure(&mut self, part: Part) -> Result<()> {
-        self.server.reads.set_latency(Duration::ZERO)?;
+        self.server.reads()?.set_latency(Duration::ZERO)?;
         if !self.server.is_running() {
             self.server.start().await?;
         }
@@ -210,7 +211,7 @@ impl DataSet<'_> {
         let took = began.elapsed();
         let generator_cpu = machine::cpu_of_thread().saturating_sub(cpu_before);
 
-        let settle = self.settle((took / 10).clamp(QUIET_MIN, QUIET_MAX));
+        let settle = self.server.settle((took / 10).clamp(QUIET_MIN, QUIET_MAX));
         let settled = with_progress(settle, |seconds| {
             let text = format!("took {took:.1?}; still compacting after {seconds} s");
             self.report("load", &text);
@@ -230,29 +231,16 @@ impl DataSet<'_> {
         Ok(())
     }
 
-    /// Waits until the server has hardly written for `quiet`, and returns the time before that period.
-    async fn settle(&self, quiet: Duration) -> Result<Duration> {
-        let began = Instant::now();
-        loop {
-            let (busy, before) = (began.elapsed(), self.server.written_bytes()?);
-            sleep(quiet).await;
-            let written = self.server.written_bytes()?.abs_diff(before) as f64;
-            if written < QUIET_BYTES_PER_SECOND * quiet.as_secs_f64() {
-                return Ok(busy);
-            }
-        }
-    }
-
     async fn restart(&mut self) -> Result<()> {
         let mut restarts = Vec::new();
         for _ in 0..RESTARTS {
             self.server.stop().await?;
-            let (began, reads_before) = (Instant::now(), self.server.reads.total()?);
+            let (began, reads_before) = (Instant::now(), self.server.reads()?.total()?);
             self.server.start().await?;
             let took = began.elapsed();
             restarts.push(Restarted {
                 seconds: took.as_secs_f64(),
-                reads: self.server.reads.since(reads_before)?,
+                reads: self.server.reads()?.since(reads_before)?,
             });
             if took > RESTART_REPEATED_MAX {
                 break;
@@ -315,7 +303,7 @@ impl DataSet<'_> {
     /// Fills the server's cache with gets. They are not delayed, because a slow disk would need minutes.
     async fn warm_up(&self, generator: &Generator<'_>, part: Part) -> Result<()> {
         if self.plan.warm_up_seconds > 0.0 {
-            self.server.reads.set_latency(Duration::ZERO)?;
+            self.server.reads()?.set_latency(Duration::ZERO)?;
             let traffic = Traffic {
                 workload: Workload::C,
                 clients: self.plan.clients,
@@ -341,7 +329,9 @@ impl DataSet<'_> {
     }
 
     fn delay_reads(&self, part: Part) -> Result<()> {
-        self.server.reads.set_latency(self.plan.read_latency(part))
+        self.server
+            .reads()?
+            .set_latency(self.plan.read_latency(part))
     }
 
     fn report(&self, what: &str, text: &str) {

@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
+use super::json_values;
 use super::machine::{self, CpuTimes};
 
 /// The default number of clients per node, which is enough to saturate the CPU.
@@ -27,8 +28,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// The number of turns of each load in one round. The turns are short, because the speed of a shared machine can change
 /// by a fifth from one second to the next.
 const TURNS: u32 = 10;
-/// The pause between two requests for the number of intents.
-const POLL_EVERY: Duration = Duration::from_millis(10);
+/// The pause between two requests for a node's state.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// The kind of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +38,20 @@ pub(super) enum Action {
     Get,
     /// Overwrites one of the client's keys.
     Put,
+    /// Overwrites one of the client's keys with a JSON value, all of whose indexed fields change.
+    PutJson,
+    /// Like [`Action::PutJson`], in a keyspace with a unique index. Such a put runs as a transaction.
+    PutUnique,
     /// Writes a new key.
     Insert,
     /// Overwrites two of the client's keys in a transaction.
     Transact,
+}
+
+impl Action {
+    fn writes_json(self) -> bool {
+        matches!(self, Action::PutJson | Action::PutUnique)
+    }
 }
 
 /// The request that the clients of a load repeat.
@@ -190,7 +201,9 @@ impl Samples {
     ) -> Result<()> {
         for load in group {
             let mut fill = *load;
-            fill.operation.action = Action::Put;
+            if !load.operation.action.writes_json() {
+                fill.operation.action = Action::Put;
+            }
             clusters[load.cluster].run(fill, None).await?;
         }
         for _ in 0..count {
@@ -333,7 +346,7 @@ impl Cluster {
     }
 
     /// Runs all clients of a load with [`run_client`], and returns their latencies.
-    async fn run(&self, load: Load, until: Option<Instant>) -> Result<Vec<f64>> {
+    pub(super) async fn run(&self, load: Load, until: Option<Instant>) -> Result<Vec<f64>> {
         let clients = self
             .clients
             .iter()
@@ -348,7 +361,7 @@ impl Cluster {
             .await?
             .into_iter()
             .collect::<Result<_>>()?;
-        if load.operation.action == Action::Transact {
+        if matches!(load.operation.action, Action::Transact | Action::PutUnique) {
             // Transactions release their locks after the reply. That work must not count for the next load.
             self.wait_until_unlocked().await?;
         }
@@ -372,7 +385,9 @@ pub(super) async fn run_client(
     let (mut times, session) = (Vec::new(), client.session());
     while times.is_empty() || until.map_or(times.len() < KEYS, |it| Instant::now() < it) {
         let key = match action {
-            Action::Get | Action::Put => format!("bench/{number}/{}", times.len() % KEYS),
+            Action::Get | Action::Put | Action::PutJson | Action::PutUnique => {
+                format!("bench/{number}/{}", times.len() % KEYS)
+            }
             Action::Transact => format!("bench/{number}/{}", times.len() * 2 % KEYS),
             Action::Insert => format!("bench/{number}/new/{}", rand::random::<u64>()),
         };
@@ -383,7 +398,10 @@ pub(super) async fn run_client(
             let first = client.transact().put(keyspace, key, value());
             first.put(keyspace, other, value()).await?;
         } else if action != Action::Get {
-            let value = rand::random::<[u8; VALUE_BYTES]>().to_vec();
+            let value = match action.writes_json() {
+                true => json_values::random(),
+                false => rand::random::<[u8; VALUE_BYTES]>().to_vec().into(),
+            };
             let put = match level {
                 Consistency::Session => session.put(keyspace, key, value),
                 _ => client.put(keyspace, key, value),

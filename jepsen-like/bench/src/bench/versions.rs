@@ -106,6 +106,17 @@ impl Workload {
     }
 }
 
+/// Two loads that were measured in alternating turns.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pair {
+    /// The load that a [`Comparison`] calls `now`, and the load that it calls `before`.
+    pub(super) names: [&'static str; 2],
+    /// Whether the loads ran over the delayed link.
+    pub(super) is_delayed: bool,
+    /// The target for the ratio of the throughputs.
+    pub(super) throughput_min: Option<f64>,
+}
+
 /// A figure that is compared between the binaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -159,8 +170,7 @@ struct Ratio {
 }
 
 impl Ratio {
-    fn new(workload: Workload, metric: Metric, samples: &Samples) -> Option<Ratio> {
-        let names = workload.names();
+    fn new(names: [&'static str; 2], metric: Metric, samples: &Samples) -> Option<Ratio> {
         let now = metric.by_round(samples, names[NOW])?;
         let before = metric.by_round(samples, names[BEFORE])?;
         let ratios = || now.iter().zip(&before).map(|(a, b)| a / b);
@@ -190,23 +200,30 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     fn new(facts: Facts, workloads: &[Workload], samples: Samples) -> Comparison {
+        let pair = |workload: &Workload| Pair {
+            names: workload.names(),
+            is_delayed: workload.is_delayed(),
+            throughput_min: (!workload.is_delayed()).then_some(THROUGHPUT_RATIO_MIN),
+        };
+        let pairs: Vec<Pair> = workloads.iter().map(pair).collect();
+        Comparison::of_pairs(facts, &pairs, samples)
+    }
+
+    pub(super) fn of_pairs(facts: Facts, pairs: &[Pair], samples: Samples) -> Comparison {
         let mut ratios = Vec::new();
-        for workload in workloads {
-            let speed = match workload.is_delayed() {
+        for pair in pairs {
+            let speed = match pair.is_delayed {
                 true => Metric::P50OverLinkMs,
                 false => Metric::PerSecond,
             };
             let metrics = [speed, Metric::ServerCpuUs, Metric::DriverCpuUs].into_iter();
-            ratios.extend(metrics.filter_map(|metric| Ratio::new(*workload, metric, &samples)));
+            ratios.extend(metrics.filter_map(|metric| Ratio::new(pair.names, metric, &samples)));
         }
         let mut document = Document::new(facts, samples.rounds);
-        for workload in workloads.iter().filter(|it| !it.is_delayed()) {
-            document.add_bar(
-                "throughput",
-                |it| it.per_second,
-                workload.names(),
-                THROUGHPUT_RATIO_MIN,
-            );
+        for pair in pairs {
+            if let Some(bound) = pair.throughput_min {
+                document.add_bar("throughput", |it| it.per_second, pair.names, bound);
+            }
         }
         Comparison {
             document,

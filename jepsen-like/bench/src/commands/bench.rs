@@ -155,16 +155,19 @@ where
     let generator = bench::generator()?;
     let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
     let work = measurement(generator.handle().clone());
-    let outcome = runtime.block_on(async {
-        tokio::select! {
-            outcome = work => outcome,
-            // Dropping the measurement stops its processes.
-            _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-        }
-    });
+    let outcome = runtime.block_on(until_interrupted(work));
     // The servers have stopped, so there is no reason to wait for the generator's tasks.
     generator.shutdown_background();
     outcome
+}
+
+/// Runs a measurement until it ends or the user presses Ctrl-C.
+pub(super) async fn until_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        outcome = work => outcome,
+        // Dropping the measurement stops its processes.
+        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+    }
 }
 
 /// Whether no target was missed. Undecided targets do not count.

@@ -14,11 +14,11 @@ use crate::bench::large::{
 };
 
 /// The smallest cache that MongoDB accepts.
-const MONGODB_CACHE_MIB_MIN: u64 = 256;
+pub(super) const MONGODB_CACHE_MIB_MIN: u64 = 256;
 /// With this value size, a partition still fits in one atomic write and in one page of a scan.
 const VALUE_BYTES_MAX: i64 = 10_000;
 /// The largest cache or history, which is 16 TiB.
-const MIB_MAX: u64 = 1 << 24;
+pub(super) const MIB_MAX: u64 = 1 << 24;
 
 /// Options of `bench large`.
 #[derive(Args, Clone, Debug)]
@@ -171,7 +171,7 @@ impl LargeArgs {
     }
 }
 
-fn row_count(text: &str) -> Result<u64, String> {
+pub(super) fn row_count(text: &str) -> Result<u64, String> {
     let valid = |rows: &u64| (1..=KEYS_MAX).contains(rows) && rows.is_multiple_of(PARTITION_ROWS);
     let rows = text.parse().ok().filter(valid);
     rows.ok_or_else(|| {

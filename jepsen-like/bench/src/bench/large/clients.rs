@@ -104,7 +104,7 @@ impl<'a> Generator<'a> {
         let probe_connections = server.connect(probes.len()).await?;
 
         let blocking_before = server.blocking_reads().await?;
-        let reads_before = server.reads.total()?;
+        let reads_before = server.reads()?.total()?;
         let written_before = server.written_bytes()?;
         let server_cpu_before = server.cpu_seconds()?;
         let own_cpu_before = machine::cpu_of_thread();
@@ -147,7 +147,7 @@ impl<'a> Generator<'a> {
         let generator_busy = own_cpu.as_secs_f64() / begin.elapsed().as_secs_f64();
         let server_cpu = server.cpu_seconds()? - server_cpu_before;
         let written_bytes = server.written_bytes()?.saturating_sub(written_before);
-        let reads = server.reads.since(reads_before)?;
+        let reads = server.reads()?.since(reads_before)?;
         let blocking = server.blocking_reads().await?;
         let per_operation = |total: f64| total / sent.get().max(1) as f64;
         let (tally, probe_tally) = (tally.take(), probe_tally.take());

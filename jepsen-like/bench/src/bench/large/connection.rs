@@ -12,7 +12,7 @@ use super::mongo;
 use super::rows::{Rows, partition_key, sort_key};
 
 /// The keyspace that holds the rows in Hansa.
-pub(super) const KEYSPACE: &str = "rows";
+pub(in crate::bench) const KEYSPACE: &str = "rows";
 /// The pause before a write that an overloaded node has rejected is sent again.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -87,12 +87,12 @@ impl Connection {
     }
 }
 
-fn key(row: u64) -> (String, String) {
+pub(in crate::bench) fn key(row: u64) -> (String, String) {
     (partition_key(row), sort_key(row))
 }
 
 /// Sends a write, and repeats it while the node is overloaded. MongoDB makes such a write wait instead.
-async fn write(call: impl Fn() -> Call<Written>) -> Result<()> {
+pub(in crate::bench) async fn write(call: impl Fn() -> Call<Written>) -> Result<()> {
     let give_up = Instant::now() + hansa_client::DEADLINE_MAX;
     loop {
         match call().await {

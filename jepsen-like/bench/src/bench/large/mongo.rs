@@ -1,12 +1,14 @@
 //! A minimal MongoDB client, which sends one `OP_MSG` command at a time.
 //!
-//! A row is the document `{_id: partition key + sort key, v: value}`. Every write waits for the journal's sync.
+//! A row is the document `{_id: partition key + sort key, v: value}`. An [`IndexedRow`] also has the fields `group` and
+//! `rank`. Every write waits for the journal's sync.
 
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -22,15 +24,24 @@ const MESSAGE_BYTES_MAX: usize = 48_000_000;
 /// The same as the deadline of a request to Hansa.
 const DEADLINE: Duration = hansa_client::DEADLINE_MAX;
 const COLLECTION: &str = "rows";
+const INDEX: &str = "by-group";
+
+/// A row with the two fields of the compound index.
+pub(in crate::bench) struct IndexedRow {
+    pub(in crate::bench) row: u64,
+    pub(in crate::bench) group: String,
+    pub(in crate::bench) rank: i32,
+    pub(in crate::bench) value: Bytes,
+}
 
 /// A connection. After an error, it must not be used again.
-pub(super) struct Connection {
+pub(in crate::bench) struct Connection {
     stream: BufReader<TcpStream>,
     reply: Vec<u8>,
 }
 
 impl Connection {
-    pub(super) async fn open(address: SocketAddr) -> Result<Connection> {
+    pub(in crate::bench) async fn open(address: SocketAddr) -> Result<Connection> {
         let stream = TcpStream::connect(address).await;
         let stream = stream.with_context(|| format!("cannot connect to mongod at {address}"))?;
         stream.set_nodelay(true)?;
@@ -67,11 +78,52 @@ impl Connection {
 
     /// Inserts new rows as one batch.
     pub(super) async fn insert(&mut self, batch: Range<u64>, rows: &Rows) -> Result<()> {
-        let count = batch.end - batch.start;
         let documents = batch.map(|row| {
             let key = document().text("_id", &id(row));
             key.binary("v", &rows.value(row))
         });
+        self.insert_documents(documents.collect()).await
+    }
+
+    /// Creates the compound index on `group` and `rank`, and the collection if it does not exist.
+    pub(in crate::bench) async fn create_index(&mut self) -> Result<()> {
+        let key = document().int("group", 1).int("rank", 1);
+        let index = document().nested("key", key).text("name", INDEX);
+        let command = document().text("createIndexes", COLLECTION);
+        self.call(command.array("indexes", [index])).await.map(drop)
+    }
+
+    /// Inserts new rows as one batch.
+    pub(in crate::bench) async fn insert_indexed(
+        &mut self,
+        batch: impl Iterator<Item = IndexedRow>,
+    ) -> Result<()> {
+        let documents = batch.map(|it| {
+            document()
+                .text("_id", &id(it.row))
+                .text("group", &it.group)
+                .int("rank", it.rank)
+                .binary("v", &it.value)
+        });
+        self.insert_documents(documents.collect()).await
+    }
+
+    /// Reads `limit` rows of a group through the index, from the rank `first` on. Returns the number of value bytes.
+    pub(in crate::bench) async fn query_index(
+        &mut self,
+        group: &str,
+        first: i32,
+        limit: u32,
+    ) -> Result<usize> {
+        let ranks = document().int("$gte", first);
+        let filter = document().text("group", group).nested("rank", ranks);
+        let command = find(filter, limit).nested("sort", document().int("rank", 1));
+        // With the hint, a missing index is an error instead of a collection scan.
+        self.find(command.text("hint", INDEX)).await
+    }
+
+    async fn insert_documents(&mut self, documents: Vec<Builder>) -> Result<()> {
+        let count = documents.len() as u64;
         let command = document()
             .text("insert", COLLECTION)
             .array("documents", documents)

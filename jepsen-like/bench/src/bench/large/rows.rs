@@ -23,11 +23,11 @@ pub(super) fn stored_bytes(rows: u64, value_bytes: usize) -> u64 {
     rows * (KEY_BYTES + value_bytes as u64)
 }
 
-pub(super) fn partition_key(row: u64) -> String {
+pub(in crate::bench) fn partition_key(row: u64) -> String {
     format!("{:016x}", xxh3_64(&(row / PARTITION_ROWS).to_le_bytes()))
 }
 
-pub(super) fn sort_key(row: u64) -> String {
+pub(in crate::bench) fn sort_key(row: u64) -> String {
     format!("{:02}", row % PARTITION_ROWS)
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 
 use super::connection::{Connection, KEYSPACE};
 use super::mongo;
-use super::plan::{Database, Plan};
+use super::plan::Database;
 use super::results::Copied;
 use super::slow_reads::SlowReads;
 use crate::bench::machine;
@@ -31,6 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// The pause between attempts to reach a starting server, which is the resolution of the restart time.
 const POLL_START: Duration = Duration::from_millis(2);
 const POLL_COPY: Duration = Duration::from_millis(20);
+/// A server that writes less than this has finished its compactions.
+const QUIET_BYTES_PER_SECOND: f64 = 1e6;
 /// The number of log lines that an error shows.
 const LOG_LINES: usize = 5;
 /// The metric that counts the disk reads on Hansa's driver thread.
@@ -46,11 +49,12 @@ pub(super) fn has_cache_setting(program: &Path) -> Result<bool> {
 }
 
 /// A server and its data. The data stays across restarts, and is deleted when this is dropped.
-pub(super) struct Server<'a> {
+pub(in crate::bench) struct Server<'a> {
     pub(super) database: Database,
-    pub(super) reads: &'a SlowReads,
+    reads: Option<&'a SlowReads>,
     program: &'a Path,
-    plan: &'a Plan,
+    /// The limit of Hansa's change history, or `None` for the node's default.
+    history_mib: Option<u64>,
     /// The cache size to request, or `None` if the server has no such setting.
     cache_mib: Option<u64>,
     ports: Ports,
@@ -62,20 +66,19 @@ pub(super) struct Server<'a> {
 
 impl<'a> Server<'a> {
     /// Creates the server's directory in `parent`, but does not start the server.
-    pub(super) fn new(
+    pub(in crate::bench) fn new(
         database: Database,
         program: &'a Path,
-        plan: &'a Plan,
-        reads: &'a SlowReads,
+        cache_mib: u64,
         parent: &Path,
     ) -> Result<Server<'a>> {
         let has_cache = database == Database::Mongodb || has_cache_setting(program)?;
         Ok(Server {
             database,
-            reads,
+            reads: None,
             program,
-            plan,
-            cache_mib: has_cache.then_some(plan.cache_mib),
+            history_mib: None,
+            cache_mib: has_cache.then_some(cache_mib),
             ports: Ports::take(2)?,
             processes: [None, None],
             peak_memory_bytes: 0,
@@ -83,17 +86,38 @@ impl<'a> Server<'a> {
         })
     }
 
+    pub(super) fn with_history(mut self, mib: Option<u64>) -> Server<'a> {
+        self.history_mib = mib;
+        self
+    }
+
+    /// Makes the server load the library that delays and counts its reads.
+    pub(super) fn with_reads(mut self, reads: &'a SlowReads) -> Server<'a> {
+        self.reads = Some(reads);
+        self
+    }
+
+    pub(super) fn reads(&self) -> Result<&'a SlowReads> {
+        self.reads.context("the server's reads are not counted")
+    }
+
+    /// Returns the address for clients.
+    pub(in crate::bench) fn address(&self) -> SocketAddr {
+        self.ports.of(FIRST).client
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.processes[FIRST].is_some()
     }
 
     /// Starts the server, and waits until it answers a strong get.
-    pub(super) async fn start(&mut self) -> Result<()> {
+    pub(in crate::bench) async fn start(&mut self) -> Result<()> {
         let began = Instant::now();
         self.spawn(FIRST)?;
         loop {
             self.wait_for_port(FIRST).await?;
             match self.first_get().await {
+                Ok(()) if self.reads.is_none() => return Ok(()),
                 Ok(()) => return SlowReads::check_loaded(self.id(FIRST)?),
                 Err(error) if began.elapsed() > PATIENCE => return Err(error),
                 Err(_) => sleep(POLL_START).await,
@@ -121,7 +145,7 @@ impl<'a> Server<'a> {
     }
 
     /// Fails, with the end of the log, if a process has exited unexpectedly.
-    pub(super) fn check_alive(&mut self) -> Result<()> {
+    pub(in crate::bench) fn check_alive(&mut self) -> Result<()> {
         for node in [FIRST, REPLICA] {
             if let Some(status) = self.processes[node].as_mut().and_then(Process::ended) {
                 bail!("the server exited, {status}:\n{}", self.log_end(node));
@@ -147,7 +171,7 @@ impl<'a> Server<'a> {
     }
 
     /// Kills all processes, and then deletes the data.
-    pub(super) async fn discard(mut self) {
+    pub(in crate::bench) async fn discard(mut self) {
         for process in self.processes.iter_mut().filter_map(Option::take) {
             process.wait_or_kill(Duration::ZERO).await;
         }
@@ -164,7 +188,7 @@ impl<'a> Server<'a> {
             }
             Database::Mongodb => {
                 for _ in 0..count {
-                    let connection = mongo::Connection::open(self.ports.of(FIRST).client).await?;
+                    let connection = mongo::Connection::open(self.address()).await?;
                     connections.push(Connection::Mongodb(connection));
                 }
             }
@@ -182,7 +206,7 @@ impl<'a> Server<'a> {
             max_rate: u64::MAX,
             ..ApplyTopologyRequest::default()
         };
-        let reads_before = self.reads.total()?;
+        let reads_before = self.reads()?.total()?;
         let began = Instant::now();
         let version = admin.apply_topology(request).await?.configuration_version;
         loop {
@@ -196,7 +220,7 @@ impl<'a> Server<'a> {
         }
         Ok(Copied {
             seconds: began.elapsed().as_secs_f64(),
-            reads: self.reads.since(reads_before)?,
+            reads: self.reads()?.since(reads_before)?,
             disk_bytes: data::bytes(&self.data(REPLICA)),
             peak_memory_bytes: peak_memory_of(self.id(REPLICA)?)?,
         })
@@ -219,6 +243,19 @@ impl<'a> Server<'a> {
     /// Returns the bytes that the running process has written to the disk.
     pub(super) fn written_bytes(&self) -> Result<u64> {
         written_by(&self.id(FIRST)?.to_string())
+    }
+
+    /// Waits until the server has hardly written for `quiet`, and returns the time before that period.
+    pub(in crate::bench) async fn settle(&self, quiet: Duration) -> Result<Duration> {
+        let began = Instant::now();
+        loop {
+            let (busy, before) = (began.elapsed(), self.written_bytes()?);
+            sleep(quiet).await;
+            let written = self.written_bytes()?.abs_diff(before) as f64;
+            if written < QUIET_BYTES_PER_SECOND * quiet.as_secs_f64() {
+                return Ok(busy);
+            }
+        }
     }
 
     /// Returns the number of reads that have blocked Hansa's driver, or `None` if the server has no such metric.
@@ -245,7 +282,9 @@ impl<'a> Server<'a> {
         let data = self.data(node);
         let mut command = mortal(self.program);
         command.env_clear().current_dir(self.folder.path());
-        self.reads.preload(&mut command);
+        if let Some(reads) = self.reads {
+            reads.preload(&mut command);
+        }
         match self.database {
             Database::Hansa => {
                 let topology = data.with_extension("toml");
@@ -259,7 +298,7 @@ impl<'a> Server<'a> {
                 if let Some(mib) = self.cache_mib {
                     command.args(["--cache", &format!("{mib}MiB")]);
                 }
-                if let Some(mib) = self.plan.history_mib {
+                if let Some(mib) = self.history_mib {
                     command.args(["--history-bytes", &format!("{mib}MiB")]);
                 }
                 if node == REPLICA {
@@ -268,12 +307,14 @@ impl<'a> Server<'a> {
             }
             Database::Mongodb => {
                 fs::create_dir_all(&data)?;
-                let cache_gib = self.plan.cache_mib as f64 / 1024.0;
                 command.args(["--nounixsocket", "--quiet"]);
                 command.arg("--dbpath").arg(&data);
                 command.args(["--bind_ip", &client.ip().to_string()]);
                 command.args(["--port", &client.port().to_string()]);
-                command.args(["--wiredTigerCacheSizeGB", &cache_gib.to_string()]);
+                if let Some(mib) = self.cache_mib {
+                    let gib = mib as f64 / 1024.0;
+                    command.args(["--wiredTigerCacheSizeGB", &gib.to_string()]);
+                }
             }
         }
         self.processes[node] = Some(Process::start(command, &self.log(node))?);
@@ -302,8 +343,8 @@ impl<'a> Server<'a> {
         Ok(process.context("the server is not running")?.id())
     }
 
-    fn url(&self) -> String {
-        format!("http://{}", self.ports.of(FIRST).client)
+    pub(in crate::bench) fn url(&self) -> String {
+        format!("http://{}", self.address())
     }
 
     fn data(&self, node: usize) -> PathBuf {

@@ -1,7 +1,5 @@
 //! The latency of uncontended transactions, compared with strong puts and with etcd. One client runs at a time.
 
-use std::time::Instant;
-
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -12,7 +10,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::bench::bars::{Bar, MS, Threshold};
-use crate::bench::figures::median;
+use crate::bench::figures::{median, timed};
 use crate::bench::peer::{Connection, Database, Peer, Setup, compare_and_set};
 use crate::bench::turns::{Cluster, PATIENCE, stop};
 
@@ -223,14 +221,6 @@ fn etcd_update(keys: &[Bytes]) -> TxnRequest {
         all.success.extend(one.success);
     }
     all
-}
-
-/// Runs a call, and appends its duration in milliseconds.
-async fn timed<T>(times: &mut Vec<f64>, call: impl IntoFuture<Output = T>) -> T {
-    let began = Instant::now();
-    let outcome = call.await;
-    times.push(began.elapsed().as_secs_f64() * 1e3);
-    outcome
 }
 
 #[cfg(test)]
