@@ -18,7 +18,7 @@
 //! 1. `time.rs` and `source.rs`: the arguments, and the keyspaces that they select. `latest.rs` guards against an empty state.
 //! 2. `history.rs`: the past states of rows. `spool.rs` sorts their changes, and `transactions.rs` detects partial transactions.
 //! 3. This file and `job.rs`: the steps of a restore. `target.rs` creates the keyspace, `keys.rs` copies the keys of subjects, `record.rs`
-//!    stores the progress, `basis.rs` fixes the files, and `copy.rs` writes the rows.
+//!    stores the progress, `basis.rs` fixes the files, and `copy.rs` writes the rows. `indexes.rs` restores the indexes.
 //! 4. `cluster.rs`: the restore of a whole cluster. `topology.rs` prints the topology file for it.
 //! 5. `undo.rs`: the undo command.
 //! 6. `calls.rs` and `progress.rs`: retries and progress reports.
@@ -28,6 +28,7 @@ mod calls;
 mod cluster;
 mod copy;
 mod history;
+mod indexes;
 mod job;
 mod keys;
 mod latest;
@@ -42,6 +43,8 @@ mod transactions;
 mod undo;
 
 use anyhow::{Context as _, ensure};
+use hansa_backup::format::Keyspace;
+use hansa_backup::indexes::SavedIndex;
 use hansa_backup::selection::{NAME_BYTES_MAX, is_name};
 use hansa_client::admin::KeyspaceInfo;
 
@@ -60,8 +63,8 @@ use crate::nodes::Nodes;
 /// Options of the restore command.
 #[derive(clap::Args)]
 #[command(after_help = "\
-The target keyspace is created with the settings that the original had at that time. If it exists, it must be empty. If the command is \
-interrupted, run it again: it resumes, and keeps the time that it understood first.
+The target keyspace is created with the settings that the original had at that time. If it exists, it must be empty. It also gets the \
+original's indexes. If the command is interrupted, run it again: it resumes, and keeps the time that it understood first.
 
 A TIME is a local time such as 14:04, \"yesterday 14:04\" or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \
 \"10m ago\", now, or latest for the newest restorable time.
@@ -204,8 +207,22 @@ fn wanted_keyspaces(
     Ok(wanted)
 }
 
-/// Checks everything that can be checked without writing a row, and creates the target keyspaces.
-async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)> {
+/// The indexes of the archived keyspace, for its target. A part has the indexes of its parent.
+async fn wanted_indexes(archive: &Archive, nodes: &Nodes, job: &Job) -> Vec<SavedIndex> {
+    let Some(target) = nodes.keyspace(&job.target).map(Keyspace::of) else {
+        return Vec::new();
+    };
+    let source = Keyspace::of(&job.source);
+    let mut wanted = indexes::saved(archive, job.point.time_ms).await;
+    wanted.retain(|it| it.keyspace == source.whole());
+    for it in &mut wanted {
+        it.keyspace = target.whole().to_owned();
+    }
+    wanted
+}
+
+/// Checks everything that can be checked without writing a row, and creates the target keyspaces and their indexes.
+async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>, Vec<SavedIndex>)> {
     let connection = &options.source.backup.connection;
     let mut archive = options.source.backup.open().await?;
     let mut nodes = find_nodes(connection).await?;
@@ -239,7 +256,14 @@ async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)
     for job in &jobs {
         check_target(options, job, &nodes)?;
     }
-    Ok((archive, nodes, jobs))
+    let saved = match jobs.first() {
+        Some(job) => wanted_indexes(&archive, &nodes, job).await,
+        None => Vec::new(),
+    };
+    if !jobs.iter().any(|it| it.is_resumed) {
+        indexes::create(&saved, connection).await?;
+    }
+    Ok((archive, nodes, jobs, saved))
 }
 
 fn check_target(options: &Options, job: &Job, nodes: &Nodes) -> anyhow::Result<()> {
@@ -255,11 +279,12 @@ fn check_target(options: &Options, job: &Job, nodes: &Nodes) -> anyhow::Result<(
 
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let prepared = prepare(&options).await;
-    let (archive, nodes, jobs) = prepared.context("this command restored no rows")?;
+    let (archive, nodes, jobs, saved) = prepared.context("this command restored no rows")?;
+    let targets: Vec<String> = jobs.iter().map(|it| it.target.clone()).collect();
     for job in jobs {
         job.run(&options.source.backup, &archive, &nodes).await?;
     }
-    Ok(())
+    indexes::check_unique(&nodes, &targets, &saved).await
 }
 
 #[cfg(test)]

@@ -193,6 +193,14 @@ impl Keyspace {
         !self.restricted_to.is_empty() || !self.encrypted_by.is_empty()
     }
 
+    /// The name of the parent if this keyspace is a part, and otherwise its own name. Indexes are defined under that name.
+    pub fn whole(&self) -> &str {
+        match self.part_of.is_empty() {
+            true => &self.name,
+            false => &self.part_of,
+        }
+    }
+
     /// Whether the list names this keyspace or its parent. An empty list selects all keyspaces.
     pub fn is_among(&self, names: &[String]) -> bool {
         names.is_empty() || names.contains(&self.name) || names.contains(&self.part_of)

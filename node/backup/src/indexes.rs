@@ -1,7 +1,15 @@
 //! The definitions of secondary indexes. A backup has no index entries, because nodes derive them from the restored rows.
+//!
+//! Restored rows can violate a unique index, so a restore ends by reporting the index's check for duplicates.
+
+use std::cmp::Reverse;
+use std::time::Duration;
 
 use hansa_proto::v1::{IndexField, IndexInfo, IndexSpec};
 use serde::{Deserialize, Serialize};
+
+/// How long a restore waits for the checks of unique indexes. A check waits for unreachable nodes, so it can take any time.
+pub const CHECK_WAIT: Duration = Duration::from_secs(60);
 
 /// The definition of one index.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -56,30 +64,95 @@ impl SavedIndex {
         }
     }
 
+    /// Whether the index is unique.
+    pub fn is_unique(&self) -> bool {
+        self.unique
+    }
+
+    /// Whether a listing has an index with this name. A unique index must also have the same definition.
+    pub fn is_in(&self, listed: &[IndexInfo]) -> bool {
+        listed.iter().map(SavedIndex::of).any(|mut other| {
+            other.order_unencrypted = self.order_unencrypted;
+            match self.unique {
+                true => other == *self,
+                false => other.keyspace == self.keyspace && other.name == self.name,
+            }
+        })
+    }
+
     /// The shell command that creates the index.
     pub fn command(&self) -> String {
-        let (keyspace, name) = (quoted(&self.keyspace), quoted(&self.name));
-        let mut command = format!("hansa index create {keyspace} {name}");
-        for (option, fields) in [("--match", &self.r#match), ("--order", &self.order)] {
+        let mut options = String::new();
+        for (name, fields) in [("--match", &self.r#match), ("--order", &self.order)] {
             for it in fields {
-                let field = quoted(&format!("{}:{}", it.source, it.r#type));
-                command += &format!(" {option} {field}");
+                options += &option(name, &format!("{}:{}", it.source, it.r#type));
             }
         }
         if !self.key_prefix.is_empty() {
-            command += &format!(" --key-prefix {}", quoted(&self.key_prefix));
+            options += &option("--key-prefix", &self.key_prefix);
         }
         if let Some(field) = &self.map_field {
-            command += &format!(" --map-field {}", quoted(field));
+            options += &option("--map-field", field);
         }
         if self.order_unencrypted {
-            command += " --order-unencrypted";
+            options += " --order-unencrypted";
         }
         if self.unique {
-            command += " --unique";
+            options += " --unique";
         }
-        command
+        self.command_with("create", &options)
     }
+
+    fn command_with(&self, verb: &str, options: &str) -> String {
+        let (keyspace, name) = (quoted(&self.keyspace), quoted(&self.name));
+        match name.starts_with('-') {
+            true => format!("hansa index {verb}{options} -- {keyspace} {name}"),
+            false => format!("hansa index {verb} {keyspace} {name}{options}"),
+        }
+    }
+}
+
+/// The unique indexes of these keyspaces that are being checked or have duplicates.
+///
+/// `listed` should join the listings of all nodes, because the node that has restarted a check knows that before the others.
+pub fn unconfirmed(mut listed: Vec<IndexInfo>, keyspaces: &[String]) -> Vec<IndexInfo> {
+    listed.retain(|it| (it.checking || it.duplicates > 0) && keyspaces.contains(&it.keyspace));
+    listed.sort_by_key(|it| (it.keyspace.clone(), it.name.clone(), Reverse(it.checking)));
+    listed.dedup_by(|a, b| a.keyspace == b.keyspace && a.name == b.name);
+    listed
+}
+
+/// The reason why a unique index does not guarantee uniqueness, with the next steps. `None` for any other index.
+pub fn uniqueness_problem(info: &IndexInfo) -> Option<String> {
+    let saved = SavedIndex::of(info);
+    let (keyspace, name) = (quoted(&info.keyspace), quoted(&info.name));
+    let index = format!("the unique index `{name}` of `{keyspace}`");
+    if info.checking {
+        let waiting = match info.waiting_for.as_slice() {
+            [] => String::new(),
+            nodes => format!(", and waits for {}", nodes.join(", ")),
+        };
+        return Some(format!(
+            "{index} is still checking its rows for duplicates{waiting}; `hansa index list {keyspace}` shows the result"
+        ));
+    }
+    let duplicates = match info.duplicates {
+        0 => return None,
+        1 => "1 duplicate".to_owned(),
+        count => format!("{count} duplicates"),
+    };
+    let list = saved.command_with("query", " --duplicates --level strong");
+    Some(format!(
+        "{index} is not ready, because its last check found {duplicates}. List the duplicates with:\n  {list}\n\
+         Change or delete those rows, and repeat the check with:\n  {}",
+        saved.command()
+    ))
+}
+
+/// An option with its value, after a space.
+fn option(name: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!(" {name}{separator}{}", quoted(value))
 }
 
 /// Quotes a word for the shell, if necessary. The result is printable ASCII.
@@ -120,5 +193,43 @@ mod tests {
             saved.command(),
             r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique"
         );
+    }
+
+    #[test]
+    fn a_definition_without_the_field_unique_loads_and_does_not_replace_a_unique_index() {
+        let old = r#"{"keyspace":"k","name":"-i","match":[],"order":[],"key_prefix":"-p","map_field":null,"order_unencrypted":false}"#;
+        let mut saved: SavedIndex = serde_json::from_str(old).unwrap();
+        assert_eq!(
+            saved.command(),
+            "hansa index create --key-prefix=-p -- k -i"
+        );
+        let listed = [IndexInfo {
+            keyspace: "k".to_owned(),
+            name: "-i".to_owned(),
+            spec: Some(saved.spec()),
+            ..IndexInfo::default()
+        }];
+        assert!(saved.is_in(&listed));
+        saved.unique = true;
+        assert!(!saved.is_in(&listed));
+    }
+
+    #[test]
+    fn a_check_is_unfinished_while_any_node_lists_it_as_running() {
+        let index = |keyspace: &str, checking, duplicates| IndexInfo {
+            keyspace: keyspace.to_owned(),
+            checking,
+            duplicates,
+            ..IndexInfo::default()
+        };
+        let listed = vec![
+            index("a", false, 0),
+            index("a", false, 1),
+            index("b", false, 0),
+            index("other", false, 1),
+            index("a", true, 0),
+        ];
+        let keyspaces = ["a", "b"].map(str::to_owned);
+        assert_eq!(unconfirmed(listed, &keyspaces), [index("a", true, 0)]);
     }
 }

@@ -18,10 +18,15 @@ pub(crate) struct SavedIndexes {
 }
 
 impl SavedIndexes {
-    pub(crate) fn of(mut indexes: Vec<IndexInfo>) -> SavedIndexes {
-        for it in &mut indexes {
-            (it.ready, it.nodes) = (false, Vec::new());
-        }
+    /// Keeps only the definitions, because every change of the contents is saved as a new version.
+    pub(crate) fn of(listed: Vec<IndexInfo>) -> SavedIndexes {
+        let definition = |it: IndexInfo| IndexInfo {
+            keyspace: it.keyspace,
+            name: it.name,
+            spec: it.spec,
+            ..IndexInfo::default()
+        };
+        let indexes = listed.into_iter().map(definition).collect();
         SavedIndexes {
             indexes,
             is_unknown: false,

@@ -6,13 +6,13 @@
 //! The records in the keyspaces are the only progress. The first record fixes the time for all keyspaces, and shows that the settings and
 //! the levels are in place. A repeated command therefore does not revert what an operator has changed since.
 
-mod indexes;
 mod rules;
 mod selection;
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, ensure};
+use hansa_backup::indexes::SavedIndex;
 use hansa_backup::selection::KEYS_TYPE;
 use hansa_client::admin::{KeyspaceInfo, TopologyReply};
 
@@ -23,10 +23,9 @@ use super::job::Job;
 use super::keys::KeyOptions;
 use super::record::{Record, RecordStore};
 use super::source::{ArchiveOptions, check_location};
-use super::target;
 use super::time::{TimeArgument, describe, now_ms};
+use super::{indexes, target};
 use crate::archive::Archive;
-use crate::archive::indexes::SavedIndexes;
 use crate::archive::settings::Kind;
 use crate::clock::format_time;
 use crate::nodes::Nodes;
@@ -66,7 +65,7 @@ pub(crate) struct ClusterOptions {
 struct Plan {
     time_ms: u64,
     topology: TopologyReply,
-    indexes: SavedIndexes,
+    indexes: Vec<SavedIndex>,
     jobs: Vec<Job>,
     /// The keyspaces that stay empty, each with the reason.
     left_out: Vec<(String, &'static str)>,
@@ -223,7 +222,7 @@ async fn make_plan(
     Ok(Plan {
         time_ms,
         topology,
-        indexes: archive.indexes_at(time_ms).await?,
+        indexes: indexes::saved(archive, time_ms).await,
         jobs,
         left_out: selection.left_out,
         rules,
@@ -286,9 +285,12 @@ pub(crate) async fn restore_cluster(options: ClusterOptions) -> anyhow::Result<(
         true => "wrote no rows now: an earlier command ",
         false => "",
     };
+    let targets: Vec<String> = plan.jobs.iter().map(|it| it.target.clone()).collect();
     for job in plan.jobs {
         job.run(&options.backup, &archive, &nodes).await?;
     }
+    // The access rules may forbid this listing, and must be restored whatever its result is.
+    let uniqueness = indexes::check_unique(&nodes, &targets, &plan.indexes).await;
     for (name, reason) in &plan.left_out {
         println!("left `{name}` empty, because {reason}");
     }
@@ -305,5 +307,5 @@ pub(crate) async fn restore_cluster(options: ClusterOptions) -> anyhow::Result<(
         format_time(plan.time_ms),
         nodes.cluster_id
     );
-    Ok(())
+    uniqueness
 }

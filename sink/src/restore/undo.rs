@@ -19,6 +19,7 @@ use prost::Message as _;
 
 use super::calls::{Batch, Caller, archived_row, find_nodes};
 use super::history::{History, PastRow, date_by_write, sort_changes};
+use super::indexes;
 use super::progress::{Progress, row_count};
 use super::source::{SourceOptions, check_location, keeps_residency, newest_settings};
 use super::spool::{Sorted, Spool};
@@ -431,8 +432,8 @@ fn may_hold(name: &str, prefix: &str, nodes: &Nodes) -> bool {
     part.starts_with(prefix) || prefix.starts_with(part)
 }
 
-/// Prints the plan, and returns it with the rows to write.
-async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, Spool)>)> {
+/// Prints the plan, and returns it with the rows to write and the nodes.
+async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, Spool)>, Nodes)> {
     let (source, backup, now) = (&options.source, &options.source.backup, now_ms());
     let (from, to) = (options.from.resolve(now)?, options.to.resolve(now)?);
     let from_ms = from.context("--from cannot be `latest`; give the time before the changes")?;
@@ -504,7 +505,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         }
         window.check_transactions(&archive, options).await?;
     }
-    Ok((plan, work))
+    Ok((plan, work, nodes))
 }
 
 fn confirm(same_window: &str) -> anyhow::Result<()> {
@@ -522,7 +523,7 @@ fn confirm(same_window: &str) -> anyhow::Result<()> {
 }
 
 pub(crate) async fn undo(options: UndoOptions) -> anyhow::Result<()> {
-    let (plan, work) = make_plan(&options).await.context("nothing was written")?;
+    let (plan, work, nodes) = make_plan(&options).await.context("nothing was written")?;
     let planned = plan.tally.writes();
     let Some((first, _)) = work.first().filter(|_| !options.dry_run) else {
         return Ok(());
@@ -554,5 +555,6 @@ pub(crate) async fn undo(options: UndoOptions) -> anyhow::Result<()> {
         stdout(),
         "done: put back {put_back}, removed {removed}{rest}"
     )?;
-    tally.check_finished(&same_window)
+    tally.check_finished(&same_window)?;
+    indexes::check_unique(&nodes, std::slice::from_ref(&options.source.keyspace), &[]).await
 }

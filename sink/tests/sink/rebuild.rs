@@ -180,6 +180,8 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
         assert_eq!(site.get(name).await, "Lyon");
         assert_eq!(site.keyspace(name).await["ttl_ms"], ttl_ms);
     }
+    let found = site.hansa("index query late by-town Lyon").await;
+    assert!(found.starts_with("ada\t"), "{found}");
     site.await_backup().await;
 
     // A supervisor starts the node again on an empty disk.

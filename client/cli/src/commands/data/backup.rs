@@ -21,7 +21,7 @@
 //! 3. `shards.rs`: processing several shards concurrently.
 //! 4. `create.rs`, `verify.rs` and `restore.rs`: the three subcommands.
 //! 5. `subjects.rs`: copying the keys of data subjects from another running cluster.
-//! 6. `indexes.rs`: saving and restoring the definitions of secondary indexes.
+//! 6. `indexes.rs`: saving and restoring the definitions of secondary indexes, and reporting duplicates.
 
 pub(crate) mod args;
 pub(crate) mod create;

@@ -36,6 +36,9 @@ data, restore into a new cluster. If the command is interrupted, run it again.
 After the rows, the command creates the backup's indexes that the cluster lacks. In the cluster that the backup came \
 from, it only prints the commands that create them, because they may have been dropped on purpose.
 
+If a restored keyspace has a unique index, the command waits up to a minute for its check, and exits with code 6 if the \
+check finds duplicates. All rows are restored in that case.
+
 Examples:
   hansa backup restore backups/2026-01-01 --endpoint http://new-1:7101
   hansa backup restore backups/2026-01-01 carts stock")]

@@ -1,30 +1,66 @@
-//! Saves the definitions of secondary indexes in a backup's manifest, and creates the missing indexes after a restore.
+//! Saves the definitions of secondary indexes in a backup's manifest. After a restore, creates the missing indexes, and reports duplicates
+//! in unique indexes.
 
-use hansa_backup::indexes::SavedIndex;
+use hansa_backup::indexes::{CHECK_WAIT, SavedIndex, unconfirmed, uniqueness_problem};
 use hansa_client::admin::IndexInfo;
-use hansa_client::{Error, IndexSpec};
+use hansa_client::{Admin, Error, IndexSpec};
 
 use super::files::Plan;
-use crate::connect::builder;
-use crate::connect::nodes::ReachableNodes;
+use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
+use crate::connect::{builder, poll_until};
 use crate::terminal::exit::Failure;
+use crate::terminal::progress::ProgressBar;
 
-/// The cluster's indexes, according to the first node that lists them. A cluster that is too old for indexes has none.
+/// The state of the indexes after a restore.
+#[derive(Default)]
+pub(super) struct RestoredIndexes {
+    pub(super) created: Vec<SavedIndex>,
+    /// The indexes that the backup's own cluster no longer has.
+    pub(super) skipped: Vec<SavedIndex>,
+    /// The reasons why the restored rows are not known to satisfy the unique indexes.
+    pub(super) warnings: Vec<String>,
+    pub(super) has_duplicates: bool,
+}
+
+/// Joins the listings of the nodes that have answered. Nodes that are too old for indexes have none.
+fn joined(
+    replies: impl IntoIterator<Item = Result<Vec<IndexInfo>, Error>>,
+) -> Result<Vec<IndexInfo>, Error> {
+    let (mut listings, mut failed) = (Vec::new(), None);
+    for reply in replies {
+        match reply {
+            Ok(indexes) => listings.push(indexes),
+            Err(error) if error.reason() == "NOT_SERVED" => {}
+            Err(error) => failed = Some(error),
+        }
+    }
+    match failed {
+        Some(error) if listings.is_empty() => Err(error),
+        _ => Ok(listings.concat()),
+    }
+}
+
+/// The cluster's indexes, according to the first node that lists them.
 async fn list(nodes: &ReachableNodes) -> Result<Vec<IndexInfo>, Error> {
-    let mut listed = Ok(Vec::new());
+    let mut failures = Vec::new();
     for node in nodes.all() {
         match node.list_indexes().await {
             Ok(indexes) => return Ok(indexes),
-            Err(error) if error.reason() == "NOT_SERVED" => {}
-            Err(error) => listed = Err(error),
+            failure => failures.push(failure),
         }
     }
-    listed
+    joined(failures)
 }
 
+/// Whether the plan has this keyspace, or one of its parts.
 fn covers(plan: &Plan, keyspace: &str) -> bool {
-    plan.keyspaces.iter().any(|it| it.name == keyspace)
+    plan.keyspaces.iter().any(|it| it.whole() == keyspace)
+}
+
+/// The saved indexes of the keyspaces that are being restored.
+fn selected(plan: &Plan) -> impl Iterator<Item = &SavedIndex> {
+    plan.indexes.iter().filter(|it| covers(plan, &it.keyspace))
 }
 
 /// Adds the indexes of the plan's keyspaces to the plan. A failure is only recorded, because it must not cost the backup of the rows.
@@ -49,29 +85,72 @@ pub(crate) fn warning(plan: &Plan) -> String {
     })
 }
 
-/// The indexes of the plan's keyspaces that the cluster does not have. If the cluster cannot list its indexes, all of them.
-pub(super) async fn missing(nodes: &ReachableNodes, plan: &Plan) -> Vec<SavedIndex> {
-    let mut missing = plan.indexes.clone();
-    missing.retain(|it| covers(plan, &it.keyspace));
-    if !missing.is_empty() {
-        for existing in list(nodes).await.unwrap_or_default() {
-            missing.retain(|it| it.keyspace != existing.keyspace || it.name != existing.name);
-        }
-    }
-    missing
-}
-
 /// The commands that create these indexes, each on a line of its own.
 pub(super) fn commands(indexes: &[SavedIndex]) -> String {
     let line = |it: &SavedIndex| format!("\n  {}", it.command());
     indexes.iter().map(line).collect()
 }
 
-/// Creates indexes after the rows have been restored.
-pub(super) async fn create(
+/// Checks that the keyspaces of another cluster can get the backup's unique indexes.
+pub(super) fn check_keyspaces(plan: &Plan, cluster: &ClusterInfo) -> Result<(), Failure> {
+    for index in selected(plan).filter(|it| it.is_unique() && plan.cluster_id != cluster.id) {
+        let keyspace = &index.keyspace;
+        if cluster.keyspace(keyspace)?.mixing != "strong_only" {
+            return Err(Failure::local(format!(
+                "keyspace `{keyspace}` has the unique index `{}` in the backup, so it must accept only strong writes; nothing was \
+                 restored. First run `hansa topology apply --set keyspaces.{keyspace}.mixing=strong_only --set \
+                 keyspaces.{keyspace}.default_level=strong`",
+                index.name.escape_debug()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Completes a restore whose rows have been merged.
+pub(super) async fn restore(
     reach: &ConnectionOptions,
-    indexes: &[SavedIndex],
-) -> Result<(), Failure> {
+    nodes: &ReachableNodes,
+    plan: &Plan,
+    cluster: &ClusterInfo,
+) -> Result<RestoredIndexes, Failure> {
+    let (missing, mut restored) = (missing(nodes, plan).await?, RestoredIndexes::default());
+    // A restore into the original cluster does not undo later changes, and dropping an index is such a change.
+    if plan.cluster_id == cluster.id {
+        restored.skipped = missing;
+    } else {
+        create(reach, &missing).await?;
+        restored.created = missing;
+    }
+    match wait_for_checks(nodes, plan).await {
+        Ok(indexes) => {
+            restored.has_duplicates = indexes.iter().any(|it| it.duplicates > 0);
+            restored.warnings = indexes.iter().filter_map(uniqueness_problem).collect();
+        }
+        Err(error) => restored.warnings.push(format!(
+            "cannot list the indexes: {error}; if a restored keyspace has a unique index, check its state with `hansa index list`"
+        )),
+    }
+    Ok(restored)
+}
+
+/// The indexes of the plan's keyspaces that the cluster does not have.
+async fn missing(nodes: &ReachableNodes, plan: &Plan) -> Result<Vec<SavedIndex>, Failure> {
+    let mut saved: Vec<SavedIndex> = selected(plan).cloned().collect();
+    if !saved.is_empty() {
+        let listed = list(nodes).await.map_err(|error| {
+            Failure::Afterwards(format!(
+                "the rows are restored, but the cluster has not listed its indexes: {error}. Check them with `hansa index list`; \
+                 these commands create the backup's indexes:{}",
+                commands(&saved)
+            ))
+        })?;
+        saved.retain(|it| !it.is_in(&listed));
+    }
+    Ok(saved)
+}
+
+async fn create(reach: &ConnectionOptions, indexes: &[SavedIndex]) -> Result<(), Failure> {
     if indexes.is_empty() {
         return Ok(());
     }
@@ -91,4 +170,40 @@ pub(super) async fn create(
         created.map_err(|error| failed(error, &indexes[at..]))?;
     }
     Ok(())
+}
+
+/// Returns the unique indexes of the plan's keyspaces that have duplicates, or are still being checked after [`CHECK_WAIT`].
+async fn wait_for_checks(nodes: &ReachableNodes, plan: &Plan) -> Result<Vec<IndexInfo>, Error> {
+    let keyspaces: Vec<String> = plan.keyspaces.iter().map(|it| it.name.clone()).collect();
+    let bar = ProgressBar::new();
+    let query = || async {
+        bar.show(0, 0, || "checking unique indexes for duplicates".to_owned());
+        let list = |node: Admin| async move { node.list_indexes().await };
+        let listed = joined(nodes.query(|_| true, list).await.into_values());
+        listed.map(|all| unconfirmed(all, &keyspaces))
+    };
+    let has_ended =
+        |it: &Result<Vec<IndexInfo>, Error>| it.iter().flatten().all(|index| !index.checking);
+    poll_until(CHECK_WAIT, has_ended, query).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use hansa_backup::format::Keyspace;
+    use hansa_client::admin::KeyspaceInfo;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_of_a_part_covers_the_indexes_of_its_parent() {
+        let part = Keyspace::of(&KeyspaceInfo {
+            name: "people-eu".to_owned(),
+            part_of: "people".to_owned(),
+            ..KeyspaceInfo::default()
+        });
+        let plan = Plan::new("home".to_owned(), BTreeMap::new(), vec![part]);
+        assert!(covers(&plan, "people") && !covers(&plan, "orders"));
+    }
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::args::RestoreArgs;
 use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
+use super::indexes::RestoredIndexes;
 use super::shards::{Progress, each, merge};
 use super::subjects::copy_keys;
 use super::{indexes, size, verify};
@@ -48,6 +49,7 @@ pub(super) async fn run(
     for saved in &plan.keyspaces {
         check_protection(saved, cluster.keyspace(&saved.name)?, args.other_regions)?;
     }
+    indexes::check_keyspaces(&plan, &cluster)?;
     let shards = plan.shards();
     check_files(&directory, &manifest, &shards)?;
     let keys: BTreeSet<&str> = plan
@@ -73,15 +75,13 @@ pub(super) async fn run(
         0 => failure,
         _ => Failure::Partly(Box::new(failure)),
     })?;
-    let missing = indexes::missing(&work.nodes, &plan).await;
-    // A restore into the original cluster does not undo later changes, and dropping an index is such a change.
-    let (created, skipped) = match plan.cluster_id == cluster.id {
-        true => (Vec::new(), missing),
-        false => (missing, Vec::new()),
+    let indexes = indexes::restore(reach, &work.nodes, &plan, &cluster).await?;
+    let printed = print(output, &work, &cluster.id, &plan, &indexes);
+    let code = match indexes.has_duplicates {
+        true => Code::Applied,
+        false => Code::Ok,
     };
-    indexes::create(reach, &created).await?;
-    let printed = print(output, &work, &cluster.id, &plan, &created, &skipped);
-    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), code)
 }
 
 /// Checks that the backup contains the keyspaces in `names`, and that the cluster has each keyspace of `plan` with the same type. Also
@@ -208,9 +208,9 @@ fn print(
     work: &RestoreJob,
     cluster: &str,
     plan: &Plan,
-    created: &[SavedIndex],
-    skipped: &[SavedIndex],
+    restored: &RestoredIndexes,
 ) -> Result<(), Failure> {
+    let (created, skipped) = (&restored.created, &restored.skipped);
     let shards = plan.shards().len();
     let rows = work.progress.rows.load(Ordering::Relaxed);
     let bytes = work.progress.bytes.load(Ordering::Relaxed);
@@ -222,6 +222,7 @@ fn print(
             "bytes": bytes,
             "created_indexes": created.len(),
             "skipped_indexes": skipped.iter().map(SavedIndex::command).collect::<Vec<_>>(),
+            "index_warnings": restored.warnings,
             "indexes_error": plan.indexes_error,
         }));
     }
@@ -236,8 +237,11 @@ fn print(
     if !skipped.is_empty() {
         let commands = indexes::commands(skipped);
         text += &format!(
-            "indexes that were dropped after the backup are not restored; to create them again, run:{commands}\n"
+            "indexes that were dropped or replaced after the backup are not restored; to create them again, run:{commands}\n"
         );
+    }
+    for warning in &restored.warnings {
+        text += &format!("warning: {warning}\n");
     }
     text += &indexes::warning(plan);
     output.value(text.as_bytes())

@@ -1,0 +1,138 @@
+//! Creates the saved secondary indexes before a restore writes its rows, and reports on unique indexes afterwards.
+
+use anyhow::{bail, ensure};
+use futures::future::join_all;
+use hansa_backup::indexes::{CHECK_WAIT, SavedIndex, unconfirmed, uniqueness_problem};
+use hansa_client::admin::IndexInfo;
+use hansa_client::{Client, Error, ErrorKind, IndexSpec};
+use tokio::time::{Instant, sleep};
+
+use super::calls::{RETRY_AFTER, SETTLES_WITHIN};
+use super::progress::Progress;
+use crate::archive::Archive;
+use crate::connect::ConnectionOptions;
+use crate::nodes::Nodes;
+
+/// The definitions at a time. If they are unavailable, warns and returns none, so that the rows can still be restored.
+pub(super) async fn saved(archive: &Archive, time_ms: u64) -> Vec<SavedIndex> {
+    // Version 0.2.0 saved no topology, and its clusters had no indexes.
+    if archive.catalog().topologies.is_empty() {
+        return Vec::new();
+    }
+    let problem = match archive.indexes_at(time_ms).await {
+        Ok(saved) if !saved.is_unknown => {
+            return saved.indexes.iter().map(SavedIndex::of).collect();
+        }
+        Ok(_) => "the backup could not list the indexes at this time".to_owned(),
+        Err(error) => format!("cannot read the definitions of the indexes: {error:#}"),
+    };
+    eprintln!("warning: {problem}; create any indexes with `hansa index create`");
+    Vec::new()
+}
+
+/// A rejected index does not stop the restore of the rows, because an index can be created at any time.
+pub(super) async fn create(
+    indexes: &[SavedIndex],
+    connection: &ConnectionOptions,
+) -> anyhow::Result<()> {
+    if indexes.is_empty() {
+        return Ok(());
+    }
+    let (client, retry_until) = (connection.client().await?, Instant::now() + SETTLES_WITHIN);
+    for index in indexes {
+        let (keyspace, name) = (&index.keyspace, &index.name);
+        match create_one(&client, index, retry_until).await {
+            Ok(_) => println!("created index `{name}` of `{keyspace}`"),
+            Err(error) => eprintln!(
+                "warning: cannot create index `{name}` of `{keyspace}`: {error}; create it later with:\n  {}",
+                index.command()
+            ),
+        }
+    }
+    Ok(())
+}
+
+/// Retries, because a node may not know a new keyspace, its settings or the stored format of a new cluster yet.
+async fn create_one(client: &Client, index: &SavedIndex, until: Instant) -> Result<bool, Error> {
+    let spec = IndexSpec::from(index.spec());
+    let is_final = |it: &Error| it.kind() == ErrorKind::Denied || it.reason() == "INDEX_EXISTS";
+    loop {
+        match client
+            .create_index(&index.keyspace, &index.name, &spec)
+            .await
+        {
+            Err(error) if !is_final(&error) && Instant::now() < until => sleep(RETRY_AFTER).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Joins the listings of all nodes. Returns `None` if no node has answered.
+async fn list(nodes: &Nodes) -> Option<Vec<IndexInfo>> {
+    let calls = nodes.responding.iter().map(|it| it.admin.list_indexes());
+    let mut listed: Option<Vec<IndexInfo>> = None;
+    for reply in join_all(calls).await {
+        let indexes = match reply {
+            Ok(indexes) => indexes,
+            // A cluster with such an old node cannot have indexes.
+            Err(error) if error.reason() == "NOT_SERVED" => Vec::new(),
+            Err(_) => continue,
+        };
+        listed.get_or_insert_default().extend(indexes);
+    }
+    listed
+}
+
+/// Waits up to [`CHECK_WAIT`] for the unique indexes of the keyspaces that have received rows. Fails if an index has duplicates, or if a
+/// unique index in `expected` does not exist.
+pub(super) async fn check_unique(
+    nodes: &Nodes,
+    keyspaces: &[String],
+    expected: &[SavedIndex],
+) -> anyhow::Result<()> {
+    let Some(listed) = wait_for_checks(nodes, keyspaces).await else {
+        let problem = "no node has listed the indexes; check the state of any unique index with `hansa index list`";
+        if expected.iter().any(SavedIndex::is_unique) {
+            bail!("the rows are written, but {problem}");
+        }
+        eprintln!("warning: {problem}");
+        return Ok(());
+    };
+    let mut problems = Vec::new();
+    for index in expected {
+        if index.is_unique() && !index.is_in(&listed) {
+            problems.push(format!(
+                "the unique index `{}` of `{}` does not exist as it was saved; create it with:\n  {}",
+                index.name,
+                index.keyspace,
+                index.command()
+            ));
+        }
+    }
+    for index in unconfirmed(listed, keyspaces) {
+        match uniqueness_problem(&index) {
+            Some(problem) if index.checking => eprintln!("warning: {problem}"),
+            problem => problems.extend(problem),
+        }
+    }
+    ensure!(
+        problems.is_empty(),
+        "the rows are written, but {}",
+        problems.join("\n")
+    );
+    Ok(())
+}
+
+/// Returns the last listing.
+async fn wait_for_checks(nodes: &Nodes, keyspaces: &[String]) -> Option<Vec<IndexInfo>> {
+    let (began, mut progress) = (Instant::now(), Progress::new("unique indexes"));
+    let is_checking = |it: &IndexInfo| it.checking && keyspaces.contains(&it.keyspace);
+    loop {
+        let listed = list(nodes).await?;
+        if !listed.iter().any(is_checking) || began.elapsed() >= CHECK_WAIT {
+            return Some(listed);
+        }
+        progress.show(|| "checking the rows for duplicates".to_owned());
+        sleep(RETRY_AFTER).await;
+    }
+}
