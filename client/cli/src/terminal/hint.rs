@@ -87,6 +87,9 @@ fn of_value(reason: &str, hansa: &str) -> Option<String> {
             "use a smaller amount (BY): this amount would overflow the 64-bit counter".to_owned()
         }
         "BELOW_ZERO" => "subtract a smaller amount, or add to the quota first".to_owned(),
+        "NOT_UNIQUE" => format!(
+            "use another value, or first change the row that has it; `{hansa} index query KEYSPACE INDEX VALUE` finds that row"
+        ),
         "BUNDLE_FULL" => {
             "delete registers that the bundle no longer needs, or use another partition key"
                 .to_owned()
@@ -375,7 +378,10 @@ fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
 fn of_session(reason: &str, after: &str) -> Option<String> {
     Some(match reason {
         "SESSION_UNAVAILABLE" => {
-            format!("retry{after}, or continue in the region that the session used before")
+            format!(
+                "retry{after}, or continue in the region that the session used before; if a node is down, start it, or repeat the \
+                 command without --session"
+            )
         }
         "SESSION_LOST" => {
             "reread the data that you depend on, then repeat the command; the session remains \

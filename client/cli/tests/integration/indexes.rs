@@ -1,5 +1,7 @@
 //! Secondary indexes and strong scans on real nodes, through the binary.
 
+use std::process::Output;
+
 use serde_json::{Value as Json, json};
 
 use crate::nodes::{Cluster, Shape, code, err};
@@ -21,6 +23,29 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
+/// Runs a command that must exit with this code.
+fn output_of(cluster: &Cluster, line: &str, wanted: i32) -> Output {
+    let output = cluster.hansa(&words(line));
+    assert_eq!(code(&output), wanted, "{line}: {output:?}");
+    output
+}
+
+/// Like [`output_of`], but joins both output streams.
+fn text_of(cluster: &Cluster, line: &str, wanted: i32) -> String {
+    let output = output_of(cluster, line, wanted);
+    String::from_utf8_lossy(&output.stdout).into_owned() + &err(&output)
+}
+
+/// Like [`output_of`], but returns the JSON, which must match the schema of the command.
+fn json_of(cluster: &Cluster, line: &str, wanted: i32) -> Json {
+    let output = output_of(cluster, &format!("{line} -o json"), wanted);
+    let shown: Json = serde_json::from_slice(&output.stdout).unwrap();
+    let mut schema: Json = serde_json::from_str(&cluster.ok(&["config", "schema"])).unwrap();
+    schema["$ref"] = format!("#/$defs/{}", words(line)[..2].join("%20")).into();
+    jsonschema::validate(&schema, &shown).unwrap();
+    shown
+}
+
 #[test]
 fn indexes_and_strong_scans_work_across_regions() {
     let mut cluster = Cluster::start(THREE);
@@ -31,14 +56,12 @@ fn indexes_and_strong_scans_work_across_regions() {
         let key = |row: &str| row.split('\t').next().unwrap().to_owned();
         at(endpoint, line).lines().map(key).collect::<Vec<_>>()
     };
-    let schema: Json = serde_json::from_str(&cluster.ok(&["config", "schema"])).unwrap();
     let described = |verb: &str, rest: &str| {
-        let shown: Json =
-            serde_json::from_str(&at(here, &format!("index {verb} {rest} -o json"))).unwrap();
-        let mut schema = schema.clone();
-        schema["$ref"] = format!("#/$defs/index%20{verb}").into();
-        jsonschema::validate(&schema, &shown).unwrap();
-        shown
+        json_of(
+            &cluster,
+            &format!("index {verb} {rest} --endpoint {here}"),
+            0,
+        )
     };
 
     let folder = tempfile::tempdir().unwrap();
@@ -118,4 +141,82 @@ fn indexes_and_strong_scans_work_across_regions() {
     cluster.stop(2..);
     let unchecked = cluster.hansa(&words(&verify));
     assert_eq!(code(&unchecked), 1, "{}", err(&unchecked));
+}
+
+/// Starts one node, and waits for the stored format that indexes need.
+fn start_with_users(id: &'static str, is_strong_only: bool) -> Cluster {
+    const LOCKS: (&str, &str, &str) = ("locks", "register", "strong_only");
+    let cluster = Cluster::start(Shape {
+        id,
+        regions: 1,
+        shards: 2,
+        keyspaces: match is_strong_only {
+            true => &[LOCKS, ("users", "register", "strong_only")],
+            false => &[LOCKS, ("users", "register", "strong_wins")],
+        },
+    });
+    cluster.until(&words("kv scan locks --level strong"), 0);
+    cluster
+}
+
+#[test]
+fn unique_index_reports_duplicates_rejects_writes_and_is_restored() {
+    let home = start_with_users("home", true);
+    // A new unique index waits for the deadlines of earlier writes, so these are short.
+    let put = |cluster: &Cluster, row: &str| {
+        let line = format!("kv put users {row} --level strong --timeout 2s");
+        cluster.until(&words(&line), 0);
+    };
+    put(&home, "ada a@x");
+    put(&home, "ben a@x");
+    let create = "index create users by-email --match value:string --unique";
+    let list = "index query users by-email --duplicates --level strong";
+    let verify = "index verify users by-email";
+    assert_eq!(json_of(&home, create, 1)["duplicates"], 1);
+    let listed = json_of(&home, "index list users", 0);
+    assert_eq!(listed["indexes"][0]["state"], "duplicates");
+    let advice = text_of(&home, verify, 1);
+    assert!(advice.contains(list) && advice.contains(create), "{advice}");
+
+    let found = json_of(&home, list, 0);
+    let [duplicate] = found["rows"].as_array().unwrap().as_slice() else {
+        panic!("{found}");
+    };
+    put(
+        &home,
+        &format!("{} b@x", duplicate["key"].as_str().unwrap()),
+    );
+    assert!(text_of(&home, create, 0).contains("and ready"));
+    assert_eq!(json_of(&home, verify, 0)["verified"], true);
+
+    let rejected = text_of(&home, "kv put users cem a@x --level strong", 3);
+    for part in ["NOT_UNIQUE", "`by-email`", "applied: no", "index query"] {
+        assert!(rejected.contains(part), "{rejected}");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let line = |key: &str, value: &str| json!({"keyspace": "users", "key": key, "op": "put", "value": value});
+    let (file, lines) = (path("users"), [line("cem", "c@x"), line("dan", "b@x")]);
+    std::fs::write(&file, format!("{}\n{}\n", lines[0], lines[1])).unwrap();
+    let stopped = text_of(&home, &format!("kv import {file} --level strong"), 6);
+    assert!(stopped.contains("line 2: NOT_UNIQUE"), "{stopped}");
+
+    let (first, second) = (path("first"), path("second"));
+    home.ok(&["backup", "create", &first, "users"]);
+    let restore = format!("backup restore {first} --timeout 3s");
+    let refused = text_of(&start_with_users("weak", false), &restore, 2);
+    assert!(refused.contains("mixing=strong_only"), "{refused}");
+
+    // The restore creates the index, whose check finds the row that the other cluster already has.
+    let away = start_with_users("away", true);
+    put(&away, "eva c@x");
+    let restored = json_of(&away, &restore, 6);
+    assert_eq!(restored["created_indexes"], 1);
+    let warning = restored["index_warnings"][0].as_str().unwrap();
+    assert!(warning.contains(list), "{warning}");
+
+    // That row also makes the ready index of the first cluster repeat its check.
+    away.ok(&["backup", "create", &second, "users"]);
+    let merged = text_of(&home, &format!("backup restore {second}"), 6);
+    assert!(merged.contains("found 1 duplicate."), "{merged}");
 }

@@ -1,17 +1,16 @@
 //! `hansa index`: creates, lists, queries, verifies and drops secondary indexes. See `docs/build/indexes.md`.
 //!
-//! `args.rs` defines the subcommands, and `report.rs` prints listings and verifications. A query is printed like a scan, so it is
-//! implemented in `kv/index_query.rs`.
+//! `args.rs` defines the subcommands, `wait.rs` follows a new index, and `report.rs` prints listings and verifications. A query is printed
+//! like a scan, so it is implemented in `kv/index_query.rs`.
 
 pub(crate) mod args;
 mod report;
+mod wait;
 
-use std::time::{Duration, Instant};
-
+use hansa_backup::indexes::uniqueness_problem;
 use hansa_client::admin::IndexInfo;
-use hansa_client::{Changes, Client};
+use hansa_client::{Client, Error};
 use serde_json::json;
-use tokio::time::sleep;
 
 use self::args::{IndexCommand, IndexName, NewIndex};
 use super::kv;
@@ -20,7 +19,6 @@ use crate::connect::client_in;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::hint::invocation;
 use crate::terminal::output::Output;
-use crate::terminal::progress::{PERIOD, ProgressBar};
 use crate::terminal::text::Encoding;
 
 pub(crate) async fn run(options: &KvOptions, command: IndexCommand) -> Result<Code, Failure> {
@@ -36,13 +34,13 @@ pub(crate) async fn run(options: &KvOptions, command: IndexCommand) -> Result<Co
         IndexCommand::Verify(index) => {
             let client = connect(options).await?;
             let nodes = client.verify_index(&index.keyspace, &index.name).await?;
-            report::verification(output, &nodes)
+            report::verification(output, find(&client, &index).await?.as_ref(), &nodes)
         }
         IndexCommand::Drop(index) => {
             let client = connect(options).await?;
             let changed = client.drop_index(&index.keyspace, &index.name).await?;
             let state = if changed { "dropped" } else { "does not exist" };
-            print_change(output, &index, changed, state)
+            print_change(output, &index, changed, state, 0)
         }
     }
 }
@@ -57,75 +55,63 @@ async fn connect(options: &KvOptions) -> Result<Client, Failure> {
     client_in(&options.reach, options.region.as_deref(), options.stay).await
 }
 
+async fn find(client: &Client, index: &IndexName) -> Result<Option<IndexInfo>, Error> {
+    let all = client.list_indexes(&index.keyspace).await?;
+    Ok(all.into_iter().find(|it| it.name == index.name))
+}
+
 async fn create(options: &KvOptions, output: Output, new: &NewIndex) -> Result<Code, Failure> {
     let (client, index, spec) = (connect(options).await?, &new.index, new.spec());
     let changed = client
         .create_index(&index.keyspace, &index.name, &spec)
         .await?;
-    let done = if changed { "created" } else { "already exists" };
-    if !new.wait {
+    let done = match (changed, new.unique) {
+        (false, _) => "already exists",
+        (true, false) => "created",
+        // The index may have existed with duplicates.
+        (true, true) => "checked for duplicates",
+    };
+    if !new.wait && !new.unique {
         let state = format!(
             "{done}; `{} index list` shows whether it is ready",
             invocation()
         );
-        return print_change(output, index, changed, &state);
+        return print_change(output, index, changed, &state, 0);
     }
-    let info = wait_until_ready(&client, index, options.reach.patience.timeout).await?;
+    let info = wait::until_settled(&client, output, index, options.reach.patience.timeout).await?;
     for it in info.nodes.iter().filter(|it| !it.error.is_empty()) {
         output.remark(&format!(
             "warning: the progress of node {} is unknown ({}); the node builds the index when it is back",
             it.node, it.error
         ));
     }
-    print_change(output, index, changed, &format!("{done}, and ready"))
-}
-
-/// Polls the index's progress. Gives up if no node has reported the index for the time `timeout`.
-async fn wait_until_ready(
-    client: &Client,
-    index: &IndexName,
-    timeout: Duration,
-) -> Result<IndexInfo, Failure> {
-    let (bar, mut seen_at) = (ProgressBar::new(), Instant::now());
-    loop {
-        let listed = client.list_indexes(&index.keyspace).await;
-        let may_pass = listed.as_ref().err().is_none_or(Changes::goes_on_after);
-        match listed.map(|all| all.into_iter().find(|it| it.name == index.name)) {
-            Ok(Some(info)) if info.ready => return Ok(info),
-            Ok(Some(info)) => {
-                seen_at = Instant::now();
-                let (complete, shards) = report::shards(&info.nodes);
-                bar.show(complete, shards, || {
-                    let rows = report::backfilled_rows(&info);
-                    format!("{complete} of {shards} shard replicas indexed, {rows} rows read")
-                });
-            }
-            // The node that answers may not have learned of the index yet.
-            _ if may_pass && seen_at.elapsed() < timeout => {}
-            Ok(None) => {
-                return Err(Failure::Afterwards(
-                    "the index was created, but is not listed; check with `hansa index list` whether it was dropped".to_owned(),
-                ));
-            }
-            Err(error) => {
-                return Err(Failure::Afterwards(format!(
-                    "the index was created, but its progress is unknown: {error}; check it with `hansa index list`"
-                )));
-            }
-        }
-        sleep(PERIOD).await;
+    let state = match info.ready {
+        true => format!("{done}, and ready"),
+        false => format!("{done}, but not ready"),
+    };
+    let code = print_change(output, index, changed, &state, info.duplicates);
+    if let Some(problem) = uniqueness_problem(&info) {
+        output.remark(&problem);
     }
+    code
 }
 
+/// Prints the result of a creation or a drop, and returns the exit code.
 fn print_change(
     output: Output,
     index: &IndexName,
     changed: bool,
     state: &str,
+    duplicates: u64,
 ) -> Result<Code, Failure> {
     let IndexName { keyspace, name } = index;
-    let shown = json!({"keyspace": keyspace, "name": name, "changed": changed});
+    let mut shown = json!({"keyspace": keyspace, "name": name, "changed": changed});
+    let mut code = Code::Ok;
+    if duplicates > 0 {
+        shown["duplicates"] = duplicates.into();
+        code = Code::No;
+    }
     let text = format!("index {} of {keyspace}: {state}\n", name.escape_debug());
     let printed = output.either(&shown, &text);
-    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), code)
 }

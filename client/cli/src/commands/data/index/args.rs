@@ -18,15 +18,25 @@ these types. Other rows are stored as usual.
 The nodes index the existing rows in the background while they serve requests. Until then, queries can fail with \
 INDEX_BUILDING. Interrupting --wait does not stop the indexing. The command needs a majority of the regions.
 
+A unique index needs a strong_only register keyspace. With --unique, the command waits until every node enforces the \
+index and the existing rows are checked. If they have duplicates, it exits with code 1. List them with `index query \
+--duplicates`, change or delete them, and run the command again. Uniqueness is guaranteed once the index is ready.
+
 Examples:
   hansa index create orders by-status --match /status:string --order /placed:number --wait
+  hansa index create accounts by-email --match /email:string --unique
   hansa index create users by-town --map-field town --match value:string"
     )]
     Create(NewIndex),
     /// List indexes with their fields, and their progress in each region
     #[command(after_help = "\
-The progress is the number of shard replicas whose existing rows are indexed. An index is ready when it is complete on \
-every node that responds.
+The progress is the number of shard replicas whose existing rows are indexed.
+
+States:
+  building    The existing rows are being indexed.
+  checking    A unique index waits until every node enforces it, and then checks the rows.
+  duplicates  The last check of a unique index has found duplicates.
+  ready       The index is complete on every node that responds, and has passed any check.
 
 Example:
   hansa index list orders")]
@@ -45,12 +55,14 @@ If the index has match fields and you give no values, the command lists all inde
 Examples:
   hansa index query orders by-status open --gte 1700000000 --limit 10
   hansa index query orders by-status open --count --level strong
-  hansa index query orders by-status open --start-after 1001 --start-after-order 1700000000")]
+  hansa index query orders by-status open --start-after 1001 --start-after-order 1700000000
+  hansa index query accounts by-email --duplicates --level strong")]
     Query(Box<IndexQueryArgs>),
     /// Compare the entries of an index with the rows on every node
     #[command(after_help = "\
-Exits with code 1 if a row is missing from the index on any node, or if a node was not checked completely. Stale \
-entries belong to no row. Queries skip them, so they are not a failure.
+Exits with code 1 if a row is missing from the index on any node, if a node was not checked completely, or if a unique \
+index is still checking its rows or has found duplicates. Stale entries belong to no row. Queries skip them, so they are \
+not a failure.
 
 Example:
   hansa index verify orders by-status")]
@@ -88,7 +100,11 @@ pub(crate) struct NewIndex {
     /// Name of the register field that holds the indexed value; required in a map keyspace
     #[arg(long, value_name = "NAME")]
     map_field: Option<String>,
-    /// Allow order fields from values to be stored unencrypted; required for such fields if the cluster encrypts data at rest
+    /// Reject a write if another row has the same match fields; implies --wait
+    #[arg(long, requires = "matched")]
+    pub(super) unique: bool,
+    /// Allow order fields from values, and hashes of unique values, to be stored unencrypted; required for them if the cluster
+    /// encrypts data at rest
     #[arg(long)]
     order_unencrypted: bool,
     /// Wait until the existing rows are indexed, and show the progress
@@ -126,6 +142,9 @@ impl NewIndex {
         }
         if let Some(name) = &self.map_field {
             spec = spec.map_field(name);
+        }
+        if self.unique {
+            spec = spec.unique();
         }
         if self.order_unencrypted {
             spec = spec.order_unencrypted();

@@ -1,5 +1,6 @@
 //! Prints the output of `hansa index list` and `hansa index verify`.
 
+use hansa_backup::indexes::uniqueness_problem;
 use hansa_client::admin::{IndexField, IndexInfo, IndexNode, IndexVerification};
 use serde_json::{Value as Json, json};
 
@@ -17,6 +18,26 @@ pub(super) fn backfilled_rows(index: &IndexInfo) -> u64 {
     index.nodes.iter().map(|it| it.backfilled_rows).sum()
 }
 
+/// The progress or the result of a unique index's check, unless the check has passed.
+pub(super) fn check_progress(index: &IndexInfo) -> Option<String> {
+    if !index.checking {
+        return (index.duplicates > 0).then(|| format!("duplicates: {}", index.duplicates));
+    }
+    Some(match index.waiting_for.as_slice() {
+        [] => format!("{} rows checked for duplicates", index.checked_rows),
+        nodes => format!("waiting for {} to enforce the index", nodes.join(", ")),
+    })
+}
+
+fn state(index: &IndexInfo) -> &'static str {
+    match (index.ready, index.checking, index.duplicates) {
+        (true, ..) => "ready",
+        (_, true, _) => "checking",
+        (_, _, 0) => "building",
+        _ => "duplicates",
+    }
+}
+
 pub(super) fn listing(output: Output, indexes: &[IndexInfo]) -> Result<(), Failure> {
     if output.is_json() {
         let all: Vec<Json> = indexes.iter().map(index_json).collect();
@@ -29,11 +50,17 @@ pub(super) fn listing(output: Output, indexes: &[IndexInfo]) -> Result<(), Failu
         "order",
         "key prefix",
         "map field",
+        "unique",
         "state",
         "rows read",
         "progress",
     ];
-    output.report(&head, &indexes.iter().map(index_row).collect::<Vec<_>>())
+    output.report(&head, &indexes.iter().map(index_row).collect::<Vec<_>>())?;
+    let failed = indexes.iter().filter(|it| it.duplicates > 0);
+    for problem in failed.filter_map(uniqueness_problem) {
+        output.remark(&problem);
+    }
+    Ok(())
 }
 
 fn unless_empty(text: &str) -> Option<&str> {
@@ -50,6 +77,7 @@ fn index_row(index: &IndexInfo) -> Vec<String> {
         let one = |it: &IndexField| format!("{}:{}", it.source, it.r#type);
         cell(&fields.iter().map(one).collect::<Vec<_>>().join(" "))
     };
+    let check = check_progress(index).map(|it| format!("; {it}"));
     vec![
         index.keyspace.clone(),
         cell(&index.name),
@@ -57,9 +85,10 @@ fn index_row(index: &IndexInfo) -> Vec<String> {
         fields(&spec.order),
         cell(&String::from_utf8_lossy(&spec.key_prefix)),
         cell(spec.map_field.as_deref().unwrap_or_default()),
-        if index.ready { "ready" } else { "building" }.to_owned(),
+        if spec.unique { "yes" } else { "no" }.to_owned(),
+        state(index).to_owned(),
         backfilled_rows(index).to_string(),
-        progress(&index.nodes),
+        progress(&index.nodes) + &check.unwrap_or_default(),
     ]
 }
 
@@ -100,12 +129,17 @@ fn index_json(index: &IndexInfo) -> Json {
         "key_prefix": String::from_utf8_lossy(&spec.key_prefix),
         "map_field": spec.map_field,
         "order_unencrypted": spec.order_unencrypted,
+        "unique": spec.unique,
+        "state": state(index),
         "ready": index.ready,
+        "waiting_for": index.waiting_for,
+        "checked_rows": index.checked_rows,
+        "duplicates": index.duplicates,
         "nodes": index.nodes.iter().map(node).collect::<Json>(),
     })
 }
 
-/// The reason why a verification has failed, and the next step.
+/// The reason why the comparison of the entries has failed, and the next step.
 fn problem(nodes: &[IndexVerification]) -> Option<&'static str> {
     if nodes.iter().any(|it| it.missing > 0) {
         Some("entries are missing, so queries can omit rows: drop the index, and create it again")
@@ -118,9 +152,20 @@ fn problem(nodes: &[IndexVerification]) -> Option<&'static str> {
     }
 }
 
-/// Prints the results, and returns the exit code.
-pub(super) fn verification(output: Output, nodes: &[IndexVerification]) -> Result<Code, Failure> {
-    let problem = problem(nodes);
+/// Prints the results, and returns the exit code. `index` is from a listing after the verification.
+pub(super) fn verification(
+    output: Output,
+    index: Option<&IndexInfo>,
+    nodes: &[IndexVerification],
+) -> Result<Code, Failure> {
+    let mut problems = Vec::from_iter(problem(nodes).map(str::to_owned));
+    match index {
+        Some(index) => problems.extend(uniqueness_problem(index)),
+        None => problems.push(
+            "the index is not listed: check with `hansa index list` whether it was dropped"
+                .to_owned(),
+        ),
+    }
     let printed = if output.is_json() {
         let node = |it: &IndexVerification| {
             json!({
@@ -134,7 +179,12 @@ pub(super) fn verification(output: Output, nodes: &[IndexVerification]) -> Resul
             })
         };
         let nodes: Json = nodes.iter().map(node).collect();
-        output.json(&json!({"verified": problem.is_none(), "nodes": nodes}))
+        output.json(&json!({
+            "verified": problems.is_empty(),
+            "checking": index.is_some_and(|it| it.checking),
+            "duplicates": index.map_or(0, |it| it.duplicates),
+            "nodes": nodes,
+        }))
     } else {
         let row = |it: &IndexVerification| {
             let mut cells = vec![it.node.clone(), it.region.clone()];
@@ -148,15 +198,12 @@ pub(super) fn verification(output: Output, nodes: &[IndexVerification]) -> Resul
         ];
         output.report(&head, &nodes.iter().map(row).collect::<Vec<_>>())
     };
-    output.remark(problem.unwrap_or("the index is complete on every node"));
-    code_after_printing(
-        printed,
-        if problem.is_some() {
-            Code::No
-        } else {
-            Code::Ok
-        },
-    )
+    let (remark, code) = match problems.is_empty() {
+        true => ("the index is complete on every node".to_owned(), Code::Ok),
+        false => (problems.join("\n"), Code::No),
+    };
+    output.remark(&remark);
+    code_after_printing(printed, code)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use clap::Args;
 use hansa_client::IndexQuery;
 
+use super::list::Selection;
 use super::range::{RangeArgs, StartAfterArgs};
 use super::{KvContext, call, list};
 use crate::commands::data::fields::FieldsOption;
@@ -33,6 +34,10 @@ pub(crate) struct IndexQueryArgs {
     /// Print the keys of the rows without their values
     #[arg(long, conflicts_with = "count")]
     keys_only: bool,
+    /// List only the duplicates of a unique index: of the rows with equal match fields, all except one; the list is complete once the
+    /// index's check has ended
+    #[arg(long, conflicts_with_all = ["count", "keys_only"])]
+    duplicates: bool,
     #[command(flatten)]
     fields: FieldsOption,
 }
@@ -51,7 +56,15 @@ pub(super) async fn run(work: &KvContext<'_>, args: &IndexQueryArgs) -> Result<C
         let order = args.start_after_order.iter().map(|it| encoding.decode(it));
         query = query.start_after(key, order.collect::<Result<Vec<_>, _>>()?);
     }
+    let selection = if args.duplicates {
+        query = query.duplicates();
+        Selection::Duplicates
+    } else if args.keys_only {
+        Selection::Keys
+    } else {
+        Selection::Rows
+    };
     let call = call!(work, query_index(&args.keyspace, query));
     let call = args.range.apply(encoding, args.fields.apply(call))?;
-    list::rows(work, call, &args.range, args.keys_only, false).await
+    list::rows(work, call, &args.range, selection).await
 }

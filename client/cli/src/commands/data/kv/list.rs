@@ -74,31 +74,45 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
         let show = |row: &RowKey| vec![encoding.show(&row.key.partition)];
         return list_keys(work, call.partition_keys().pages(), limit, &["key"], &show).await;
     }
-    rows(work, call, &args.range, args.keys_only, args.conflicts).await
+    let selection = match (args.keys_only, args.conflicts) {
+        (true, _) => Selection::Keys,
+        (_, true) => Selection::Conflicts,
+        _ => Selection::Rows,
+    };
+    rows(work, call, &args.range, selection).await
 }
 
-/// Prints or counts the rows of a call to which `range` has been applied. With `conflicts`, prints only the rows that have several
-/// concurrent values.
+/// The output of a scan or an index query.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Selection {
+    Rows,
+    Keys,
+    /// The rows that have several concurrent values. This command selects them.
+    Conflicts,
+    /// The duplicates of a unique index. The node selects them.
+    Duplicates,
+}
+
+/// Prints or counts the rows of a call to which `range` has been applied.
 pub(super) async fn rows(
     work: &KvContext<'_>,
     call: Call<Page>,
     range: &RangeArgs,
-    keys_only: bool,
-    conflicts: bool,
+    selection: Selection,
 ) -> Result<Code, Failure> {
     let (encoding, limit) = (work.encoding, range.limit);
     if range.count {
         return print_count(work, range, &call.count().await?);
     }
-    if keys_only {
+    if selection == Selection::Keys {
         let show =
             |row: &RowKey| key_cells(encoding, &row.key, row.field.as_ref(), row.element.as_ref());
         let head = ["key", "sort", "element"];
         return list_keys(work, call.keys_only().pages(), limit, &head, &show).await;
     }
-    // With `--conflicts`, this command filters the rows after it has fetched them, and may discard most of them. Request full pages in
-    // that case, even if `--limit` is small.
-    let size = page_size(limit.filter(|_| !conflicts));
+    // Conflicts and duplicates are selected from a page that has been read, and may be rare. Request full pages for them, even if
+    // `--limit` is small.
+    let size = page_size(limit.filter(|_| selection == Selection::Rows));
     let pages = call.page_size(size).projected().pages();
     let show = |row: &ProjectedRow| show_row(encoding, row);
     let shape = ItemFormat {
@@ -109,7 +123,8 @@ pub(super) async fn rows(
     let take = |mut page: ProjectedPage| {
         let several =
             |row: &ProjectedRow| matches!(&row.value, Some(Value::Siblings(it)) if it.len() > 1);
-        page.rows.retain(|row| !conflicts || several(row));
+        page.rows
+            .retain(|row| selection != Selection::Conflicts || several(row));
         (page.rows, page.receipt)
     };
     list(work, pages, limit, take, shape).await

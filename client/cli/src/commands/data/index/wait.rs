@@ -1,0 +1,77 @@
+//! Waits for a new index, and shows its progress.
+
+use std::time::{Duration, Instant};
+
+use hansa_client::admin::IndexInfo;
+use hansa_client::{Changes, Client};
+use tokio::time::sleep;
+
+use super::args::IndexName;
+use super::{find, report};
+use crate::terminal::exit::Failure;
+use crate::terminal::output::Output;
+use crate::terminal::progress::{PERIOD, ProgressBar};
+
+/// The time in which all connected nodes learn of a repeated check. Until then, a node may list the duplicates of the previous check.
+const SPREADS_WITHIN: Duration = Duration::from_secs(1);
+
+/// A node confirms a unique index four seconds after the deadline of its last unchecked write, so a shorter wait is normal.
+const WARN_AFTER: Duration = Duration::from_secs(15);
+
+/// Polls until the index is ready or has duplicates. Gives up if no node has reported the index for the time `timeout`.
+pub(super) async fn until_settled(
+    client: &Client,
+    output: Output,
+    index: &IndexName,
+    timeout: Duration,
+) -> Result<IndexInfo, Failure> {
+    let began = Instant::now();
+    let (mut bar, mut seen_at, mut has_warned) = (ProgressBar::new(), began, false);
+    loop {
+        let waited = began.elapsed();
+        let found = find(client, index).await;
+        let may_pass = found.as_ref().err().is_none_or(Changes::goes_on_after);
+        match found {
+            Ok(Some(info)) if info.ready || (info.duplicates > 0 && waited >= SPREADS_WITHIN) => {
+                return Ok(info);
+            }
+            Ok(Some(info)) => {
+                seen_at = Instant::now();
+                if !has_warned && !info.waiting_for.is_empty() && waited >= WARN_AFTER {
+                    // Dropping the old bar erases it.
+                    (bar, has_warned) = (ProgressBar::new(), true);
+                    output.remark(&format!(
+                        "warning: still waiting for {}; the check for duplicates starts when every node is running and has ended its \
+                         earlier writes, even if you interrupt this command",
+                        info.waiting_for.join(", ")
+                    ));
+                }
+                show(&bar, &info);
+            }
+            // The node that answers may not have learned of the index yet.
+            _ if may_pass && seen_at.elapsed() < timeout => {}
+            Ok(None) => {
+                return Err(Failure::Afterwards(
+                    "the index was created, but is not listed; check with `hansa index list` whether it was dropped".to_owned(),
+                ));
+            }
+            Err(error) => {
+                return Err(Failure::Afterwards(format!(
+                    "the index exists, but its progress is unknown: {error}; check it with `hansa index list`"
+                )));
+            }
+        }
+        sleep(PERIOD).await;
+    }
+}
+
+fn show(bar: &ProgressBar, info: &IndexInfo) {
+    if let Some(text) = report::check_progress(info) {
+        return bar.show(0, 0, || text);
+    }
+    let (complete, shards) = report::shards(&info.nodes);
+    bar.show(complete, shards, || {
+        let rows = report::backfilled_rows(info);
+        format!("{complete} of {shards} shard replicas indexed, {rows} rows read")
+    });
+}
