@@ -65,8 +65,10 @@ impl Way {
         match self {
             Way::Http(address) => {
                 let path = format!("/v1/kv/{name}");
-                let (_, _, body) = ask(*address, "POST", &path, &request.to_string()).await;
-                serde_json::from_str(&body).unwrap()
+                let (status, _, body) = ask(*address, "POST", &path, &request.to_string()).await;
+                let reply: Value = serde_json::from_str(&body).unwrap();
+                assert!(reply["reason"] != "NOT_UNIQUE" || status == 409, "{status}");
+                reply
             }
             Way::Grpc(client) => {
                 let asked = json!({ name: request });

@@ -1,7 +1,7 @@
 // The indexes of one keyspace: their progress, and creating, verifying and dropping them. All use `Kv.Indexes`.
 import { call } from "./api.js";
 import { gauge } from "./nodes.js";
-import { closeSearch, fieldName, openSearch } from "./search.js";
+import { closeSearch, fieldName, listDuplicates, openSearch } from "./search.js";
 import { byId, count, element, fill, linkButton, offer, onSubmit, preview, row, say } from "./view.js";
 
 const TYPES = ["string", "number", "bytes", "base64"];
@@ -23,16 +23,28 @@ function definition(spec) {
   const line = (label, ...parts) => element("div", "", element("span", "note", `${label} `), ...parts);
   const fields = (role) => spec[role].map((it) => line(role, ...fieldName(it)));
   const limits = [
+    spec.unique && line("unique"),
     spec.key_prefix !== "" && line("key prefix", preview(spec.key_prefix)),
     spec.map_field !== undefined && line("map field", preview(spec.map_field)),
   ];
   return element("div", "", ...fields("match"), ...fields("order"), ...limits.filter(Boolean));
 }
 
-function progress({ ready, nodes }) {
+const hasDuplicates = (index) => Number(index.duplicates) > 0;
+
+/** The state of a unique index that has not passed its check, or undefined. */
+function checkState(index) {
+  const state = (tone, label, detail) => element("div", "", element("span", `pill ${tone}`, label), element("div", "note", detail));
+  if (hasDuplicates(index)) return state("bad", count(index.duplicates, "duplicate"), "Change or delete them, and check again.");
+  if (!index.checking) return undefined;
+  return state("warn", "checking", index.waiting_for.length ? `waiting for ${index.waiting_for.join(", ")}` : `${count(index.checked_rows, "row")} checked`);
+}
+
+function progress(index) {
+  const { ready, nodes } = index;
   const [complete, all] = [sum(nodes, "complete_shards"), sum(nodes, "shards")];
   const detail = `${complete} of ${count(all, "shard")} · ${count(sum(nodes, "backfilled_rows"), "row")} read`;
-  const state = ready ? element("span", "pill good", "ready") : gauge(complete / Math.max(1, all), "", "building", detail);
+  const state = ready ? element("span", "pill good", "ready") : (checkState(index) ?? gauge(complete / Math.max(1, all), "", "building", detail));
   const unfinished = nodes.filter((it) => it.error || it.complete_shards < it.shards);
   const line = (it) => element("div", it.error ? "note bad" : "note", `${it.node}: ${it.error || `${it.complete_shards} of ${count(it.shards, "shard")}`}`);
   return element("div", "", state, ...unfinished.map(line));
@@ -40,6 +52,7 @@ function progress({ ready, nodes }) {
 
 function indexRow(index) {
   const actions = [linkButton("Query", () => openSearch(index)), linkButton("Verify", () => verify(index)), linkButton("Drop", () => drop(index))];
+  if (hasDuplicates(index)) actions.unshift(linkButton("Duplicates", () => listDuplicates(index)), linkButton("Check again", () => checkAgain(index)));
   return row([index.name, [definition(index.spec), "wide"], progress(index), [element("span", "", ...actions), "n"]]);
 }
 
@@ -95,6 +108,10 @@ async function drop({ keyspace, name }) {
   if (await changeIndex({ keyspace, name, drop: true }, "index-told", `Dropped ${name}.`, `The index ${name} no longer exists.`)) closeResults();
 }
 
+/** Creating a unique index again repeats its check. */
+const checkAgain = ({ keyspace, name, spec }) =>
+  changeIndex({ keyspace, name, create: spec }, "index-told", `Started another check of ${name}.`, `Another check of ${name} has already been started.`);
+
 const COUNTS = ["rows", "missing", "entries", "stale"];
 
 async function verify({ keyspace, name }) {
@@ -105,6 +122,7 @@ async function verify({ keyspace, name }) {
   say("verification-note", "Comparing the entries with the rows …");
   byId("verified").replaceChildren();
   byId("verification").hidden = false;
+  let index;
   try {
     let token = "";
     do {
@@ -117,12 +135,17 @@ async function verify({ keyspace, name }) {
       totals.set(page.node, { ...page, ...Object.fromEntries(counts), error: page.error || (total?.error ?? "") });
       fill("verified", [...totals.values()].map(line), "");
     } while (token !== "");
+    [index] = (await indexes({ keyspace, name })).indexes;
+    if (mine !== verifying) return;
   } catch (error) {
     if (mine === verifying) say("verification-note", `The verification is incomplete: ${error.message}`, "bad");
     return;
   }
   const nodes = [...totals.values()];
   if (sum(nodes, "missing")) say("verification-note", "Some rows lack their entry. Queries on those nodes omit them.", "bad");
+  else if (!index) say("verification-note", "The index no longer exists.", "bad");
+  else if (hasDuplicates(index)) say("verification-note", `The last check of this unique index found ${count(index.duplicates, "duplicate")}.`, "bad");
+  else if (index.checking) say("verification-note", "The verification is incomplete, because the index is still checking its rows for duplicates.", "warn");
   else if (nodes.some((it) => it.error)) say("verification-note", "The verification is incomplete, because some nodes were not checked.", "warn");
   else if (sum(nodes, "stale")) say("verification-note", "Every row has its entry. Some entries belong to no row, and queries skip them.", "warn");
   else say("verification-note", "The entries match the rows on every node.", "good");
@@ -146,6 +169,7 @@ async function create() {
     order: typedFields("order"),
     key_prefix: byId("index-key-prefix").value,
     map_field: byId("map-field").disabled ? undefined : byId("map-field").value,
+    unique: byId("index-unique").checked,
     order_unencrypted: byId("order-unencrypted").checked,
   };
   byId("create-index").disabled = true;

@@ -41,6 +41,7 @@ export function openSearch(opened) {
   byId("search-form").reset();
   byId("search-match").replaceChildren(...match.map(valueInput));
   byId("search-all-label").hidden = !match.length;
+  byId("search-duplicates-label").hidden = !index.spec.unique;
   byId("search-range").hidden = !order.length;
   offer("search-range-on", order.map((it, at) => [String(at), `${it.source} (${it.type})`]));
   byId("search-range-on").selectedIndex = 0;
@@ -57,18 +58,27 @@ async function loadRows(list) {
   const error = await load(list, "more-found");
   if (list !== query) return;
   const line = (it) => row([[link(preview(it.key), list.request.keyspace, it.key, it.sort), "wide"], [it.sort && preview(it.sort), "wide"], [content(it) ?? "", "wide"]]);
-  fill("found", list.rows.map(line), error ? "" : "No rows.");
+  fill("found", list.rows.map(line), list.isComplete ? "No rows." : "");
   byId("found-table").hidden = false;
   offerMore(list, "more-found");
   say("found-note", error?.message ?? describeRows(list), error ? "note bad" : "note");
 }
 
 function search() {
-  const request = { keyspace: index.keyspace, index: index.name };
+  const request = { keyspace: index.keyspace, index: index.name, duplicates: byId("search-duplicates").checked };
   // Numbers stay text, so that no digit is lost.
   const conditions = { match: typedValues("search-match"), order: typedValues("search-fixed"), prefix: byId("search-prefix").value, range: typedRange("search-") };
   say("found-note", "Loading …", "note");
   loadRows(newList("query_index", byId("search-all").checked ? request : { ...request, ...conditions }, byId("search-level").value));
+}
+
+/** Opens the form, and lists the duplicates of a unique index. */
+export function listDuplicates(opened) {
+  openSearch(opened);
+  byId("search-all").checked = byId("search-duplicates").checked = true;
+  byId("search-level").value = "strong";
+  showConditions();
+  search();
 }
 
 onSubmit("search-form", search);
