@@ -158,9 +158,9 @@ fn sortable_number(text: &[u8]) -> Option<Vec<u8>> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let exponent = i64::from(exponent.parse::<i32>().ok()?);
     let all = || whole.bytes().chain(fraction.bytes());
-    if all().next().is_none() || !all().all(|it| it.is_ascii_digit()) {
+    let exponent_digits = exponent.strip_prefix(['-', '+']).unwrap_or(exponent);
+    if !are_digits(all()) || !are_digits(exponent_digits.bytes()) {
         return None;
     }
     let Some(leading) = all().position(|it| it != b'0') else {
@@ -171,6 +171,8 @@ fn sortable_number(text: &[u8]) -> Option<Vec<u8>> {
     if count > NUMBER_DIGITS_MAX {
         return None;
     }
+    // Zero may have any exponent. For other numbers, no value is long enough to offset an exponent that overflows.
+    let exponent = i64::from(exponent.parse::<i32>().ok()?);
     let magnitude = whole.len() as i64 - leading as i64 - 1 + exponent;
     let mut bytes = vec![POSITIVE, u8::try_from(magnitude + EXPONENT_BIAS).ok()?];
     let mut digits = all().skip(leading).take(count).map(|it| it - b'0');
@@ -183,6 +185,11 @@ fn sortable_number(text: &[u8]) -> Option<Vec<u8>> {
         bytes[0] = NEGATIVE;
     }
     Some(bytes)
+}
+
+/// Whether the text consists of at least one digit.
+fn are_digits(mut text: impl Iterator<Item = u8>) -> bool {
+    text.next().is_some_and(|it| it.is_ascii_digit()) && text.all(|it| it.is_ascii_digit())
 }
 
 impl Encode for IndexField {

@@ -114,6 +114,16 @@ fn numbers_have_these_encodings() {
     for zero in ["0", "-0", "0.000", "0e999"] {
         assert_eq!(number(zero).unwrap(), [2]);
     }
+    for start in ["0e", "-0.0E+", "0e-"] {
+        let zero = format!("{start}{}", "9".repeat(40));
+        assert_eq!(
+            extract(zero.as_bytes(), "", FieldKind::Number).unwrap(),
+            [2]
+        );
+        assert_eq!(number(start), None);
+        assert_eq!(number(&format!("{zero}x")), None);
+    }
+    assert_eq!(number(&format!("1e{}2", "0".repeat(40))), number("100"));
     for text in ["123", "123.0", "+0123", "1.23e2", "12300E-2"] {
         assert_eq!(number(text).unwrap(), [3, 132, 13, 31, 0]);
     }
