@@ -177,6 +177,7 @@ impl ConfigurationFollower {
     /// configuration until the driver, the thread that runs the core, ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.report_drift(names);
+        self.edge.distrust_catalog();
         if let Some(kept) = names.configuration() {
             self.edge.follow(Arc::clone(kept)).await;
         }
@@ -190,8 +191,13 @@ impl ConfigurationFollower {
 
     /// Applies the newest configuration that the core knows.
     async fn catch_up(&mut self) {
+        let status = self.driver.status();
+        self.apply(status.configuration.clone()).await;
+        self.edge.review_catalog(&status);
+    }
+
+    async fn apply(&mut self, newest: Option<Arc<Configuration>>) {
         let (seen, kept) = self.versions;
-        let newest = self.driver.status().configuration.clone();
         let Some(newest) = newest.filter(|it| it.version > kept) else {
             return;
         };

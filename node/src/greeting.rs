@@ -125,6 +125,19 @@ impl Greeting {
         self.formats.written() >= FORMAT_4
     }
 
+    /// Whether the cluster writes this format or a newer one, according to the handshakes so far. `None` if they do not show that. The
+    /// format must be 3 or newer.
+    pub(crate) fn cluster_writes(&self, format: u8) -> Option<bool> {
+        let heard = self.formats.heard.lock();
+        let heard = heard.unwrap_or_else(PoisonError::into_inner);
+        if heard.written >= format {
+            return Some(true);
+        }
+        let mut newest = heard.newest.values().chain([&self.formats.most]);
+        // An agreement on an older format counts too, because a node can be down for the whole upgrade.
+        (heard.agreed >= FORMAT_3 || newest.any(|it| *it < format)).then_some(false)
+    }
+
     /// Whether a node, which may be this node, is known to accept this format.
     pub(crate) fn reads(&self, node: NodeId, format: u8) -> bool {
         let heard = self.formats.heard.lock();
@@ -339,6 +352,38 @@ mod tests {
             assert_eq!((hello.format_version, hello.newest_format), ours);
         }
         assert!(greeting.writes_format_3());
+    }
+
+    #[test]
+    fn an_older_format_is_known_only_from_an_agreement_or_from_a_node_that_holds_it_back() {
+        let opened = Opened {
+            incarnation: 1,
+            start: 1,
+            lost: false,
+        };
+        // The stored format, `format_max`, and the formats that one of the two peers writes and reads.
+        for (stored, most, peer, expected) in [
+            (None, None, None, None),
+            (None, None, Some((1, 4)), None),
+            (None, None, Some((4, 4)), Some(true)),
+            (Some(4), Some(3), None, Some(true)),
+            (None, None, Some((1, 3)), Some(false)),
+            (None, None, Some((3, 4)), Some(false)),
+            (None, Some(3), None, Some(false)),
+            (Some(3), None, None, Some(false)),
+        ] {
+            let greeting = Greeting::new(&names(), NodeId(0), opened, started(stored, 2, most));
+            if let Some((format_version, newest_format)) = peer {
+                let hello = PeerHello {
+                    format_version,
+                    newest_format,
+                    ..PeerHello::default()
+                };
+                greeting.heard(NodeId(1), &hello);
+            }
+            let known = greeting.cluster_writes(FORMAT_4);
+            assert_eq!(known, expected, "{stored:?} {most:?} {peer:?}");
+        }
     }
 
     #[test]

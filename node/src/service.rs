@@ -38,16 +38,17 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Reason, Reply, Request};
+use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::unstable::{Command, Reason, Reply, Request};
 use hansa_proto::v1;
 use tonic::Status;
 
 use self::admin::AdminState;
 use self::admin::health::NotServing;
-use self::indexes::IndexState;
+use self::indexes::{IndexState, checked_row};
 use self::kv::KvState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
@@ -238,6 +239,9 @@ impl Edge {
     /// Serves a request with the core. A write under a unique index becomes a transaction. At an edge site, the request must also follow
     /// the rules of the link.
     async fn execute(&self, request: Request) -> Result<Reply, Failure> {
+        if let Some(row) = checked_row(&request).filter(|it| self.may_miss_unique_index(it)) {
+            Box::pin(self.catch_up_catalog(row, request.deadline)).await?;
+        }
         if self.needs_unique_check(&request)? {
             return self.write_unique(request).await;
         }
@@ -251,6 +255,10 @@ impl Edge {
     /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.
     async fn submit(&self, request: Request) -> Result<Reply, Failure> {
         self.check_joined()?;
+        if request.level == Level::Strong && matches!(request.command, Command::Scan(_)) {
+            // If the format is known to be older, the core rejects the scan.
+            self.await_format(FORMAT_4, request.deadline).await?;
+        }
         let late = match request.command.is_read() {
             true => Applied::No,
             false => Applied::Maybe,

@@ -13,16 +13,20 @@
 //! 3. `indexes/progress.rs`: listing indexes with each node's progress.
 //! 4. `indexes/verify.rs`: comparing entries with rows on all nodes.
 //! 5. `indexes/unique.rs`: unique indexes.
+//! 6. `indexes/outdated.rs`: nodes whose catalog may be outdated.
 
 mod catalog;
+mod outdated;
 mod progress;
 mod unique;
 mod verify;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::Reason;
@@ -33,6 +37,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::catalog::Catalog;
 use self::catalog::{Definition, check_name, with_parts};
+pub(super) use self::unique::checked_row;
 use self::unique::{AppliedUnique, UniqueState};
 use self::verify::Cursors;
 use super::Edge;
@@ -46,6 +51,8 @@ use crate::wire;
 #[derive(Default)]
 pub(super) struct IndexState {
     applied: RwLock<Arc<AppliedCatalog>>,
+    /// Whether this node may have had a newer catalog before its startup or its data loss.
+    is_distrusted: AtomicBool,
     cursors: Cursors,
     unique: UniqueState,
     /// Set after the warning about unencrypted `order` fields.
@@ -55,6 +62,10 @@ pub(super) struct IndexState {
 /// The catalog that is in effect on this node.
 #[derive(Default)]
 struct AppliedCatalog {
+    /// The version of the catalog's configuration, or 0 before the first one.
+    version: u64,
+    /// The field of that configuration that encodes the catalog.
+    source: Bytes,
     catalog: Catalog,
     /// The indexes of each keyspace and part, by name.
     indexes: BTreeMap<KeyspaceId, BTreeMap<String, Arc<Index>>>,
@@ -123,6 +134,8 @@ impl Edge {
             }
         }
         Ok(AppliedCatalog {
+            version: configuration.version,
+            source: configuration.default_levels.clone(),
             catalog,
             indexes,
             unique,
@@ -147,7 +160,10 @@ impl Edge {
             return Err(Failure::invalid("page_token", message));
         }
         let changed = match &request.action {
-            None => false,
+            None => {
+                self.check_can_list(&request)?;
+                false
+            }
             Some(Action::Create(spec)) => {
                 self.create_index(principal, &request, spec, deadline)
                     .await?
@@ -170,6 +186,21 @@ impl Edge {
             changed,
             ..v1::IndexesReply::default()
         })
+    }
+
+    /// Fails with a temporary error if a listing could omit indexes only because this node's catalog is outdated.
+    fn check_can_list(&self, request: &v1::IndexesRequest) -> Result<(), Failure> {
+        let applied = self.applied_catalog();
+        let names = self.names();
+        let is_selected = |it: &Definition| {
+            let named = names.keyspace(&request.keyspace);
+            it.name == request.name
+                && named.is_none_or(|(id, ..)| names.whole_of(id) == it.keyspace())
+        };
+        match request.name.is_empty() || applied.catalog.definitions().any(is_selected) {
+            true => self.check_has_catalog(),
+            false => self.check_catalog_is_newest(),
+        }
     }
 
     /// Returns whether the index is new, or its check for duplicates has started again.

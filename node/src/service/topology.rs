@@ -19,6 +19,7 @@
 //! 5. `topology/defaults.rs`: setting default levels.
 //! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
 //! 7. `topology/indexes.rs`: changing the definitions of indexes.
+//! 8. `topology/stored_format.rs`: whether this node knows the cluster's stored format.
 
 mod deciding;
 mod defaults;
@@ -26,6 +27,7 @@ mod eviction;
 mod format1;
 mod indexes;
 mod joining;
+mod stored_format;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -34,7 +36,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
+use hansa_consistency::configuration::{Change, Configuration, FORMAT_4, MoveRefused};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, PeerStatus, Standing};
 use hansa_consistency::unstable::Reason;
@@ -337,14 +339,20 @@ impl Edge {
         names: &Names,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<PlannedTopology, Failure> {
-        let next = plan_topology(
-            names,
-            &self.fleet(names, &request.leave),
-            request,
-            &UnavailableVoters::of(&self.driver.status()),
-            self.driver.now().wall_ms,
-            self.reuse(names),
-        )?;
+        let (fleet, now_ms) = (self.fleet(names, &request.leave), self.driver.now().wall_ms);
+        let unable = UnavailableVoters::of(&self.driver.status());
+        let plan = |reuse| plan_topology(names, &fleet, request, &unable, now_ms, reuse);
+        let with_format_4 = || Reuse {
+            is_supported: true,
+            writes_format_4: true,
+            ..self.reuse(names)
+        };
+        let next =
+            plan(self.reuse(names)).map_err(|refused| match self.writes_format(FORMAT_4) {
+                // Only the stored format prevents the change, and this node does not know the format.
+                Err(unknown) if plan(with_format_4()).is_ok() => unknown,
+                _ => refused,
+            })?;
         self.check_can_configure()?;
         self.check_site_topology(names, &next.names)?;
         self.check_force_removal(names, &next.given_up)?;

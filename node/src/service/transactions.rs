@@ -27,6 +27,7 @@ mod purge;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::unstable::transaction::{
     self, AttemptIds, Call, Committed, KeptClaims, Observed, TRANSACTION_BYTES_MAX, Verdict,
@@ -87,9 +88,7 @@ impl Edge {
         mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
         let caller = Caller::current();
-        let unique = self.unique_indexes_of_call(&call);
-        call.unique.extend(unique);
-        let started = self.start_transaction(caller, &call, bytes).await;
+        let started = self.start_transaction(caller, &mut call, bytes).await;
         let (mut admitted, latched, capacity) =
             started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
         call.cleanup_time = *lock(&self.transactions.cleanup_time);
@@ -136,11 +135,11 @@ impl Edge {
         reply.await.map_err(ended)?
     }
 
-    /// Checks that this node may run the transaction, and waits for its turn.
+    /// Checks that this node may run the transaction, adds its unique indexes, and waits for its turn.
     async fn start_transaction(
         &self,
         caller: Caller,
-        call: &Call,
+        call: &mut Call,
         bytes: usize,
     ) -> Result<(Admitted, Latched, OwnedSemaphorePermit), Failure> {
         self.check_joined()?;
@@ -154,6 +153,9 @@ impl Edge {
         check_residency(&self.names(), &keyspaces)?;
         self.check_transaction_at_site(&keyspaces, call.deadline)
             .await?;
+        // If the format is known to be older, the core rejects the first step.
+        self.await_format(FORMAT_4, call.deadline).await?;
+        self.add_unique_indexes(call).await?;
         for target in &call.targets {
             self.hot_keys().note(&Command::Get(target.row.clone()));
         }

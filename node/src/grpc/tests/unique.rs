@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{Row, ShardId};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
@@ -191,4 +192,23 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     admin.merge_page(merge).await.unwrap();
     assert_eq!(put(&node, "d", "w").await, Err("NOT_UNIQUE"));
     assert_eq!(checked().await, ["e"]);
+}
+
+#[tokio::test]
+async fn a_write_waits_until_a_restarted_node_has_applied_the_catalog_of_its_core() {
+    let node = start().await;
+    node.create_index("users", "email", spec()).await;
+    put(&node, "a", "x").await.unwrap();
+    let without_indexes = Arc::new(Configuration {
+        version: 1,
+        ..Configuration::of_files(Arc::clone(node.edge.names().topology()))
+    });
+    let item = json!({"keyspace": "users", "key": "b", "value": user("x")});
+    let items = json!({"items": [{"keyspace": "users", "key": "b", "put": user("x")}]});
+    node.edge.distrust_catalog();
+    for (name, request) in [("put", item), ("transact", items)] {
+        // The next status restores the index.
+        node.edge.follow(Arc::clone(&without_indexes)).await;
+        assert_eq!(call(&node, name, &request).await, Err("NOT_UNIQUE"));
+    }
 }

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use hansa_backup::page::PageBuilder;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::{DecodeError, Encode as _};
-use hansa_consistency::configuration::{Moves, Placement};
+use hansa_consistency::configuration::{FORMAT_3, Moves, Placement};
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
@@ -368,8 +368,14 @@ impl Edge {
             .count()
             .max(1);
         let further = (regions - majority(regions)) as u8;
-        self.execute(plain(merge, Level::Eventual, further, deadline))
-            .await?;
+        let merged = self.execute(plain(merge, Level::Eventual, further, deadline));
+        if let Err(failure) = merged.await {
+            if failure.has_reason(Reason::Invalid) {
+                // The core rejects some rows before format 3.
+                self.writes_format(FORMAT_3)?;
+            }
+            return Err(failure);
+        }
         // If the keyspace accepts eventual writes and has one replica per region, the strong read below is not needed. With several
         // replicas, the merge may be acknowledged before every replica in a quorum has applied it.
         if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {

@@ -4,7 +4,8 @@
 //! A new index takes effect in three steps:
 //!
 //! 1. Each node that learns of the index checks all later writes against it.
-//! 2. Each node reports the index as *enforced* once its earlier, unchecked writes have ended.
+//! 2. Each node reports the index as *enforced* once its earlier, unchecked writes have ended and its store has the index. It then
+//!    enforces the index forever, also with a new store (`outdated.rs`).
 //! 3. After all nodes have done so, one node *checks* the existing rows: it makes each row the owner of its value, and counts the
 //!    duplicates. It stores the result in the catalog.
 //!
@@ -21,12 +22,12 @@ mod duplicates;
 mod sweep;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
 use hansa_consistency::unstable::transaction::Call;
@@ -67,6 +68,8 @@ pub(super) struct AppliedUnique {
     index: UniqueIndex,
     /// The time on the monotonic clock by which all unchecked writes have ended.
     enforced_from: Duration,
+    /// A store sequence at which the store has a configuration with this index.
+    stored_at: u64,
 }
 
 impl AppliedUnique {
@@ -74,6 +77,7 @@ impl AppliedUnique {
         AppliedUnique {
             index,
             enforced_from: Duration::MAX,
+            stored_at: u64::MAX,
         }
     }
 }
@@ -85,13 +89,25 @@ impl AppliedCatalog {
     }
 }
 
+/// The row of a write that a unique index could cover. The core rejects weaker writes in a keyspace that has a unique index.
+pub(in crate::service) fn checked_row(request: &Request) -> Option<&Row> {
+    match &request.command {
+        Command::Put(row, _) | Command::Delete(row) | Command::CompareAndSet(row, ..) => {
+            (request.level == Level::Strong && !row.is_internal()).then_some(row)
+        }
+        _ => None,
+    }
+}
+
 impl Edge {
     /// Determines when the indexes of `next` are enforced. The caller holds the lock of the applied catalog, so no write can start.
     pub(super) fn start_enforcing(&self, current: &AppliedCatalog, next: &mut AppliedCatalog) {
         for new in next.unique.values_mut().flatten() {
             let id = new.index.index.id;
             let last = self.indexes.unique.last_deadline(id.keyspace);
-            new.enforced_from = match (current.unique_index(id), last.load(Ordering::Relaxed)) {
+            let known = current.unique_index(id);
+            new.stored_at = known.map_or(self.driver.status().store_sequence, |it| it.stored_at);
+            new.enforced_from = match (known, last.load(Ordering::Relaxed)) {
                 (Some(known), _) => known.enforced_from,
                 (None, 0) => Duration::ZERO,
                 (None, ms) => Duration::from_millis(ms) + LATE_WRITES,
@@ -102,7 +118,9 @@ impl Edge {
     pub(super) fn is_enforced(&self, id: IndexId) -> bool {
         let applied = self.applied_catalog();
         let index = applied.unique_index(id);
-        index.is_some_and(|it| it.enforced_from <= self.driver.monotonic())
+        index.is_some_and(|it| {
+            it.enforced_from <= self.driver.monotonic() && self.driver.is_durable(it.stored_at)
+        })
     }
 
     /// Registers a write that ends by `deadline`, and then reads the catalog. Any index that `read` misses waits for the write.
@@ -119,18 +137,25 @@ impl Edge {
         read(&applied)
     }
 
-    /// The unique indexes of the keyspaces that a transaction writes.
-    pub(in crate::service) fn unique_indexes_of_call(&self, call: &Call) -> Vec<UniqueIndex> {
+    /// Adds the unique indexes of the keyspaces that a transaction writes.
+    pub(in crate::service) async fn add_unique_indexes(
+        &self,
+        call: &mut Call,
+    ) -> Result<(), Failure> {
         let written = call.targets.iter().filter(|it| it.writes);
-        let keyspaces: BTreeSet<_> = written.map(|it| it.row.shard().keyspace).collect();
-        let mut all = Vec::new();
-        for id in keyspaces {
+        let rows: BTreeMap<_, _> = written
+            .map(|it| (it.row.shard().keyspace, &it.row))
+            .collect();
+        for (id, row) in rows {
+            if self.may_miss_unique_index(row) {
+                Box::pin(self.catch_up_catalog(row, call.deadline)).await?;
+            }
             self.begin_write(id, call.deadline, |applied| {
                 let unique = applied.unique.get(&id).into_iter().flatten();
-                all.extend(unique.map(|it| it.index.clone()));
+                call.unique.extend(unique.map(|it| it.index.clone()));
             });
         }
-        all
+        Ok(())
     }
 
     /// Whether a request is a write that a unique index covers, and must therefore run as a transaction.
@@ -138,18 +163,12 @@ impl Edge {
         &self,
         request: &Request,
     ) -> Result<bool, Failure> {
-        let row = match &request.command {
-            // The core rejects weaker writes in a keyspace that has a unique index.
-            Command::Put(row, _) | Command::Delete(row) | Command::CompareAndSet(row, ..)
-                if request.level == Level::Strong && !row.is_internal() =>
-            {
-                row
-            }
-            // A restore registers its rows afterwards.
-            Command::Merge(row, ..) => {
-                return self.begin_write(row.shard().keyspace, request.deadline, |_| Ok(false));
-            }
-            _ => return Ok(false),
+        // A restore registers its rows afterwards.
+        if let Command::Merge(row, ..) = &request.command {
+            return self.begin_write(row.shard().keyspace, request.deadline, |_| Ok(false));
+        }
+        let Some(row) = checked_row(request) else {
+            return Ok(false);
         };
         let id = row.shard().keyspace;
         let (is_covered, changed_ms) = self.begin_write(id, request.deadline, |applied| {

@@ -115,8 +115,10 @@ impl Edge {
     ) -> Result<v1::IndexesReply, Failure> {
         let names = self.names();
         let id = wire::target(&names, &request.keyspace)?.id;
-        let unknown = || Failure::unknown_index(&request.keyspace, &request.name);
-        let number = self.index(id, &request.name).ok_or_else(unknown)?.id.number;
+        let Some(number) = self.index(id, &request.name).map(|it| it.id.number) else {
+            self.check_catalog_is_newest()?;
+            return Err(Failure::unknown_index(&request.keyspace, &request.name));
+        };
         let (start, handle) =
             decode_token(number, request.page_token.clone()).ok_or_else(Failure::page_token)?;
         let places: Vec<Place> = holders(&names, id)

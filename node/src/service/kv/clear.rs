@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{Row, sort_prefix};
-use hansa_consistency::request::Applied;
+use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::session::SessionToken;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::unstable::Command;
@@ -35,7 +36,9 @@ impl Edge {
         let template = options.request(Command::Delete(key.clone()));
         let mut clear = Clear::new(target.policy.value_type, key, prefix.clone(), template)
             .map_err(|refusal| Failure::from_refusal(self.names().cluster(), refusal))?;
-        if !self.greeting().is_some_and(|it| it.writes_format_4()) {
+        let scans_strongly =
+            options.level == Level::Strong && target.policy.value_type != ValueType::Bundle;
+        if scans_strongly && !self.await_format(FORMAT_4, options.deadline).await? {
             clear = clear.without_strong_scans();
         }
         let token = &request.page_token;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
@@ -158,8 +159,9 @@ impl Edge {
         if let Some(problem) = next.problems_added_to(current, &names).first() {
             return Err(Failure::invalid("rules", problem.to_string()));
         }
-        let writes_format_4 = self.greeting().is_some_and(|it| it.writes_format_4());
-        if let Some(why) = next.format_problem(current, writes_format_4) {
+        let writes_format_4 = self.writes_format(FORMAT_4);
+        if let Some(why) = next.format_problem(current, matches!(writes_format_4, Ok(true))) {
+            writes_format_4?;
             return Err(Failure::invalid("rules", why));
         }
         let now = self.driver.now().wall_ms / 1000;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use hansa_consistency::configuration::Change;
+use hansa_consistency::configuration::{Change, FORMAT_4};
 
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -34,7 +34,7 @@ impl Edge {
                 return Ok(has_changed);
             }
             self.check_can_configure()?;
-            if is_change && !self.greeting().is_some_and(|it| it.writes_format_4()) {
+            if is_change && !self.writes_format(FORMAT_4)? {
                 return Err(Failure::change_refused(
                     "indexes require stored format 4, which the cluster does not write yet; nothing was changed. Upgrade and start \
                      all nodes, remove any `format_max` setting, and try again",

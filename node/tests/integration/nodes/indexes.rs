@@ -106,7 +106,7 @@ async fn an_index_reaches_all_nodes_and_survives_a_change_of_levels_and_a_lost_d
     let conflict = manage(&first, create("/b")).await.unwrap_err();
     assert_eq!(conflict.code(), Code::AlreadyExists);
     until(async || {
-        let listed = manage(&second, None).await.unwrap().indexes;
+        let listed = manage(&second, None).await.unwrap_or_default().indexes;
         let is_complete = |it: &v1::IndexNode| it.complete_shards == 4;
         match &listed[..] {
             [it] if it.ready && it.nodes.len() == 3 && it.nodes.iter().all(is_complete) => Ok(()),

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::register::{Bundle, Expect};
@@ -164,7 +165,7 @@ impl Edge {
                            time, because that would reverse erasures";
             return Err(Failure::invalid("keyspace", message));
         }
-        if !self.greeting().is_some_and(|it| it.writes_format_3()) {
+        if !self.writes_format(FORMAT_3)? {
             return Err(Failure::not_served(
                 "restoring to a time requires stored format 3, which the cluster does not write \
                  yet; upgrade and start all nodes, remove any `format_max` setting, and try again",

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::unstable::index::{Criteria, Index, Selection};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
@@ -49,9 +50,12 @@ impl Edge {
         if request.index.is_empty() {
             return Err(Failure::invalid("index", "an index name is required"));
         }
-        let index = self
-            .index(keyspace, &request.index)
-            .ok_or_else(|| Failure::unknown_index(&request.keyspace, &request.index).at("index"))?;
+        let Some(index) = self.index(keyspace, &request.index) else {
+            self.check_catalog_is_newest()?;
+            return Err(Failure::unknown_index(&request.keyspace, &request.index).at("index"));
+        };
+        // A node that knows an index but not the format has an empty store, and would list no rows.
+        self.writes_format(FORMAT_4)?;
         let selection = selection_of(&index, request)?;
         Ok(QueriedIndex { index, selection })
     }

@@ -1,0 +1,55 @@
+//! Distinguishes a cluster that writes an older *stored format* from a node that does not know the cluster's format.
+//!
+//! A node with an empty store writes the oldest format until it hears from a peer (`greeting.rs`). It must not reject a request
+//! permanently or serve it with weaker guarantees for that reason, because the other nodes can probably serve the request.
+
+use std::time::Duration;
+
+use hansa_consistency::replica::Standing;
+use hansa_consistency::unstable::Reason;
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::limits::MEET_WITHIN;
+use crate::service::Edge;
+
+const UNKNOWN: &str = "this node cannot confirm that the cluster writes the stored format that the request needs, so nothing was \
+    applied; try another node, or retry when this node has reached its peers. A new or upgraded cluster switches formats when all of its \
+    nodes are running";
+
+impl Edge {
+    /// Whether the cluster writes this format or a newer one. Fails with a temporary error if this node does not know.
+    pub(in crate::service) fn writes_format(&self, format: u8) -> Result<bool, Failure> {
+        // A node that serves no peer port cannot switch formats.
+        let greeting = self.greeting();
+        let known = greeting.map_or(Some(false), |it| it.cluster_writes(format));
+        // Without a quorum, this node may have missed the switch.
+        let has_quorum = || {
+            let status = self.driver.status();
+            status.standing == Standing::Voting && status.strong_available
+        };
+        known
+            .filter(|writes| *writes || has_quorum())
+            .ok_or_else(|| Failure::rejected(Reason::NotHere, UNKNOWN))
+    }
+
+    /// Like [`Edge::writes_format`], but a node that has just started waits for its peers, for at most half of the time until `deadline`.
+    pub(in crate::service) async fn await_format(
+        &self,
+        format: u8,
+        deadline: Duration,
+    ) -> Result<bool, Failure> {
+        if let Ok(writes) = self.writes_format(format) {
+            return Ok(writes);
+        }
+        let patience = deadline.saturating_sub(self.driver.monotonic()) / 2;
+        let patience = patience.min(MEET_WITHIN.saturating_sub(self.started.elapsed()));
+        let learned = async {
+            let mut driver = self.driver.clone();
+            while self.writes_format(format).is_err() && driver.next_status().await {}
+        };
+        // Box this future, so that it does not enlarge the future of every request.
+        let _ = Box::pin(timeout(patience, learned)).await;
+        self.writes_format(format)
+    }
+}
