@@ -1,8 +1,8 @@
 //! Client operations that need several requests to the core, combined as in the real node (`node/src/service`).
 //!
 //! A batch requests all keys concurrently with the same context, and fails on the first error. A scan requests one
-//! range at a time, each within one shard. Later ranges of a page are at least as recent as earlier ranges; with a
-//! session, so are later pages. The combined reply has the lowest level, the merged context and the weakest receipt.
+//! range at a time, each within one shard. All ranges of a page have the same context. With a session, later pages are at
+//! least as recent as earlier pages. The combined reply has the lowest level, the merged context and the weakest receipt.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -67,7 +67,9 @@ struct Walk {
     /// The page size, and the space left in the current page.
     page: usize,
     room: usize,
-    /// The context of the current page's request, merged with the contexts of its replies.
+    /// The context of the current page's request.
+    context: Context,
+    /// The first page's context, merged with the contexts of all replies.
     seen: Context,
 }
 
@@ -196,12 +198,9 @@ impl Several {
                     self.rows.entry(key).or_insert(held);
                 }
                 let by_client = walk.advance_past(rows, next.as_ref(), &reply.context);
-                if by_client {
-                    // Only a session carries a page's context over to the next page.
-                    walk.seen = match self.level {
-                        Level::Session => walk.seen.clone(),
-                        Level::Eventual | Level::Strong => self.context.clone(),
-                    };
+                // Only a session carries a page's context over to the next page.
+                if by_client && self.level == Level::Session {
+                    walk.context = walk.seen.clone();
                 }
                 walk.next(self.level).map(|next| (next, by_client))
             }
@@ -261,7 +260,8 @@ impl Walk {
             remaining: range.limit.unwrap_or(usize::MAX),
             page,
             room: page,
-            seen: context,
+            seen: context.clone(),
+            context,
         })
     }
 
@@ -269,7 +269,7 @@ impl Walk {
     fn next(&self, level: Level) -> Option<Request> {
         let range = self.ranges.front().filter(|_| self.remaining > 0)?;
         let scan = Scan::new(REGISTERS, range, self.order, self.room.min(self.remaining));
-        Some(request(Command::Scan(scan), level, self.seen.clone()))
+        Some(request(Command::Scan(scan), level, self.context.clone()))
     }
 
     /// Advances past the returned rows. Returns whether this starts a new page.
