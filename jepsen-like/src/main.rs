@@ -154,7 +154,7 @@ enum Part {
     /// Measure the cost of secondary indexes and of strong range queries, and compare index queries with MongoDB.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Indexes(commands::indexes::IndexesArgs),
+    Indexes(Box<commands::indexes::IndexesArgs>),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.

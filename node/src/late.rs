@@ -31,13 +31,14 @@ use hansa_consistency::unstable::{Command, Refusal};
 use hansa_consistency::value::State;
 use tokio::task::spawn_blocking;
 
-use crate::driver::{DriverHandle, plain};
+use crate::driver::plain;
 use crate::limits::{
     LATE_ROWS_AT_ONCE, LATE_ROWS_LOOKED, LATE_ROWS_RETRY, LATE_STORE_RETRY, PAGE_BYTES_MAX,
     STATUS_INTERVAL,
 };
 use crate::open::heal::report::DAMAGED;
 use crate::open::renewal::{LATE, MERGED, Renewal, old_stores};
+use crate::service::Edge;
 use crate::store::directory::{replace_file, sync_names};
 use crate::store::keyring::Keyring;
 use crate::store::{self, Engine, Options, Store, StoreError};
@@ -49,7 +50,7 @@ pub(crate) struct LateRowMerger {
     pub(crate) keys: Option<Arc<Keyring>>,
     pub(crate) cluster: ClusterId,
     pub(crate) region: RegionId,
-    pub(crate) driver: DriverHandle,
+    pub(crate) edge: Arc<Edge>,
 }
 
 /// The file next to an old store that holds the key at which the merge resumes.
@@ -82,7 +83,7 @@ impl LateRowMerger {
             tracing::error!(%error, "cannot merge the writes that only an old store of this node has; retrying");
             tokio::time::sleep(LATE_STORE_RETRY).await;
         }
-        self.driver.late_merged();
+        self.edge.driver.late_merged();
     }
 
     async fn try_to_merge_all(&self) -> Result<(), StoreError> {
@@ -135,7 +136,7 @@ impl LateRowMerger {
     /// first waits until the node has recovered and votes again, because only then are the time ranges of those writes (*gaps*) known.
     async fn merge_after_healing(&self, aside: &Path) -> Result<(), StoreError> {
         self.until_writable().await;
-        let gaps = self.driver.own_gaps();
+        let gaps = self.edge.driver.own_gaps();
         // The operator may have deleted the directory.
         if !aside.join(LATE).exists() {
             return Ok(());
@@ -217,21 +218,31 @@ impl LateRowMerger {
     async fn merge_row(&self, row: Row, state: State) -> Result<(), Refusal> {
         loop {
             self.until_writable().await;
-            let deadline = self.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
+            let deadline = self.edge.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
             let merge = Command::Merge(row.clone(), self.cluster, state.clone());
             let submitted = self
+                .edge
                 .driver
                 .submit(plain(merge, Level::Eventual, 0, deadline));
             match submitted.await {
                 Err(refusal) if refusal.reason.may_pass_for_merge() => {}
-                done => return done.map(drop),
+                Err(refusal) => return Err(refusal),
+                Ok(_) => {
+                    if let Err(failure) = self.edge.register_restored_row(row, deadline).await {
+                        tracing::warn!(
+                            reason = failure.reason,
+                            "cannot check a late write against its unique indexes; to check all rows, drop and create those indexes"
+                        );
+                    }
+                    return Ok(());
+                }
             }
             tokio::time::sleep(LATE_ROWS_RETRY).await;
         }
     }
 
     async fn until_writable(&self) {
-        while self.driver.status().standing != Standing::Voting {
+        while self.edge.driver.status().standing != Standing::Voting {
             tokio::time::sleep(STATUS_INTERVAL).await;
         }
     }

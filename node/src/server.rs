@@ -573,7 +573,7 @@ impl ServiceParts<'_> {
             keys: self.keys.cloned(),
             cluster: names.cluster(),
             region: handle.status().region,
-            driver: handle.clone(),
+            edge: Arc::clone(&edge),
         };
         // The task handles are not needed, because both tasks end with the runtime.
         drop(rpc.handle().spawn(late.merge_all()));

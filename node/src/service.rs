@@ -48,7 +48,7 @@ use tonic::Status;
 
 use self::admin::AdminState;
 use self::admin::health::NotServing;
-use self::indexes::{IndexState, checked_row};
+use self::indexes::{IndexState, UniqueRoute, checked_row};
 use self::kv::KvState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
@@ -242,14 +242,18 @@ impl Edge {
         if let Some(row) = checked_row(&request).filter(|it| self.may_miss_unique_index(it)) {
             Box::pin(self.catch_up_catalog(row, request.deadline)).await?;
         }
-        if self.needs_unique_check(&request)? {
+        let UniqueRoute::Plain(write) = self.unique_route(&request)? else {
             return self.write_unique(request).await;
-        }
-        match self.link.get() {
+        };
+        let result = match self.link.get() {
             // Box this future, so that it does not enlarge the future of every request.
             Some(link) => Box::pin(self.execute_at_site(link, request)).await,
             None => self.submit(request).await,
+        };
+        if let Some(write) = write {
+            write.end(&result);
         }
+        result
     }
 
     /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 /// How long a restore waits for the checks of unique indexes. A check waits for unreachable nodes, so it can take any time.
 pub const CHECK_WAIT: Duration = Duration::from_secs(60);
 
+/// The field that an encrypting cluster rejects if an index would store values unencrypted.
+pub const CONSENT_FIELD: &str = "create.order_unencrypted";
+
 /// The definition of one index.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct SavedIndex {
@@ -78,6 +81,16 @@ impl SavedIndex {
                 false => other.keyspace == self.keyspace && other.name == self.name,
             }
         })
+    }
+
+    /// Like [`SavedIndex::command`], but adds the consent that an encrypting cluster has requested by rejecting this field.
+    pub fn command_after_error_in(&self, field: &str) -> String {
+        let order_unencrypted = self.order_unencrypted || field == CONSENT_FIELD;
+        SavedIndex {
+            order_unencrypted,
+            ..self.clone()
+        }
+        .command()
     }
 
     /// The shell command that creates the index.
@@ -189,6 +202,12 @@ mod tests {
             ..IndexInfo::default()
         });
         assert_eq!(saved.spec(), spec);
+        let plain = SavedIndex {
+            order_unencrypted: false,
+            ..saved.clone()
+        };
+        assert_eq!(plain.command_after_error_in("name"), plain.command());
+        assert_eq!(plain.command_after_error_in(CONSENT_FIELD), saved.command());
         assert_eq!(
             saved.command(),
             r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique"

@@ -37,8 +37,8 @@ use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::catalog::Catalog;
 use self::catalog::{Definition, check_name, with_parts};
-pub(super) use self::unique::checked_row;
-use self::unique::{AppliedUnique, UniqueState};
+use self::unique::{AppliedUnique, Generation, UniqueState};
+pub(super) use self::unique::{RunningWrite, UniqueRoute, checked_row};
 use self::verify::Cursors;
 use super::Edge;
 use super::topology::undecided;
@@ -71,6 +71,10 @@ struct AppliedCatalog {
     indexes: BTreeMap<KeyspaceId, BTreeMap<String, Arc<Index>>>,
     /// The unique indexes of each keyspace that has any.
     unique: BTreeMap<KeyspaceId, Vec<AppliedUnique>>,
+    /// The writes that have begun since the newest unique index took effect.
+    writes: Arc<Generation>,
+    /// The earlier generations of writes that may not have ended.
+    earlier_writes: Vec<Arc<Generation>>,
 }
 
 impl Edge {
@@ -139,6 +143,7 @@ impl Edge {
             catalog,
             indexes,
             unique,
+            ..AppliedCatalog::default()
         })
     }
 

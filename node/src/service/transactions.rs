@@ -42,6 +42,7 @@ use self::evaluator::NodeEvaluator;
 use self::host::NodeHost;
 use self::latches::{Latched, Latches};
 use super::Edge;
+use super::indexes::RunningWrite;
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::limits::{TRANSACTION_UNIT_BYTES, TRANSACTION_UNITS_RUNNING_MAX};
@@ -89,7 +90,7 @@ impl Edge {
     ) -> Result<Committed, Failure> {
         let caller = Caller::current();
         let started = self.start_transaction(caller, &mut call, bytes).await;
-        let (mut admitted, latched, capacity) =
+        let (mut admitted, latched, capacity, writes) =
             started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
         call.cleanup_time = *lock(&self.transactions.cleanup_time);
         let (edge, (reply_to, reply)) = (Arc::clone(self), oneshot::channel());
@@ -114,6 +115,7 @@ impl Edge {
             edge.metrics
                 .transactions
                 .count_call(outcome, ended.attempts);
+            writes.into_iter().for_each(|it| it.end(&result));
             drop(latched);
             let (is_measured, replied) = (result.is_ok() && ended.attempts > 0, Instant::now());
             // An error means that the client has stopped waiting.
@@ -141,7 +143,7 @@ impl Edge {
         caller: Caller,
         call: &mut Call,
         bytes: usize,
-    ) -> Result<(Admitted, Latched, OwnedSemaphorePermit), Failure> {
+    ) -> Result<(Admitted, Latched, OwnedSemaphorePermit, Vec<RunningWrite>), Failure> {
         self.check_joined()?;
         let mut keyspaces: Vec<KeyspaceId> = call
             .targets
@@ -155,7 +157,7 @@ impl Edge {
             .await?;
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
-        self.add_unique_indexes(call).await?;
+        let writes = self.add_unique_indexes(call).await?;
         for target in &call.targets {
             self.hot_keys().note(&Command::Get(target.row.clone()));
         }
@@ -177,7 +179,7 @@ impl Edge {
             .map_err(|index| contended(call, index))?;
         let capacity = Arc::clone(&state.capacity).acquire_many_owned(units as u32);
         match timeout_at(start_by, capacity).await {
-            Ok(Ok(capacity)) => Ok((admitted, latched, capacity)),
+            Ok(Ok(capacity)) => Ok((admitted, latched, capacity, writes)),
             _ => Err(admission::overloaded()),
         }
     }

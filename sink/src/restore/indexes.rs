@@ -2,7 +2,9 @@
 
 use anyhow::{bail, ensure};
 use futures::future::join_all;
-use hansa_backup::indexes::{CHECK_WAIT, SavedIndex, unconfirmed, uniqueness_problem};
+use hansa_backup::indexes::{
+    CHECK_WAIT, CONSENT_FIELD, SavedIndex, unconfirmed, uniqueness_problem,
+};
 use hansa_client::admin::IndexInfo;
 use hansa_client::{Client, Error, ErrorKind, IndexSpec};
 use tokio::time::{Instant, sleep};
@@ -45,7 +47,7 @@ pub(super) async fn create(
             Ok(_) => println!("created index `{name}` of `{keyspace}`"),
             Err(error) => eprintln!(
                 "warning: cannot create index `{name}` of `{keyspace}`: {error}; create it later with:\n  {}",
-                index.command()
+                index.command_after_error_in(error.field())
             ),
         }
     }
@@ -55,7 +57,11 @@ pub(super) async fn create(
 /// Retries, because a node may not know a new keyspace, its settings or the stored format of a new cluster yet.
 async fn create_one(client: &Client, index: &SavedIndex, until: Instant) -> Result<bool, Error> {
     let spec = IndexSpec::from(index.spec());
-    let is_final = |it: &Error| it.kind() == ErrorKind::Denied || it.reason() == "INDEX_EXISTS";
+    let is_final = |it: &Error| {
+        it.kind() == ErrorKind::Denied
+            || it.reason() == "INDEX_EXISTS"
+            || it.field() == CONSENT_FIELD
+    };
     loop {
         match client
             .create_index(&index.keyspace, &index.name, &spec)

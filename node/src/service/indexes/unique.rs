@@ -11,7 +11,7 @@
 //!
 //! # Reading order
 //!
-//! 1. This file: steps 1 and 2.
+//! 1. This file and `unique/running.rs`: steps 1 and 2.
 //! 2. `unique/writes.rs`: running a write of one row as a transaction.
 //! 3. `unique/check.rs`: step 3, and restored rows.
 //! 4. `unique/duplicates.rs`: listing the duplicates.
@@ -19,12 +19,12 @@
 
 mod check;
 mod duplicates;
+mod running;
 mod sweep;
 mod writes;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, Row};
@@ -34,13 +34,12 @@ use hansa_consistency::unstable::transaction::Call;
 use hansa_consistency::unstable::{Command, Reason, Refusal, Request};
 use tokio::time::{Instant, sleep_until};
 
+pub(super) use self::running::Generation;
+pub(in crate::service) use self::running::RunningWrite;
 use super::AppliedCatalog;
 use crate::failure::Failure;
 use crate::service::Edge;
 use crate::settings::Names;
-
-/// How long a write can still take effect after its deadline. An acceptor starts to recover an unfinished write after two seconds.
-const LATE_WRITES: Duration = Duration::from_secs(4);
 
 /// The time in which a decided change of the catalog reaches all connected nodes.
 const SWITCH: Duration = Duration::from_secs(1);
@@ -48,26 +47,17 @@ const SWITCH: Duration = Duration::from_secs(1);
 /// The part of an [`Edge`] that enforces unique indexes.
 #[derive(Default)]
 pub(super) struct UniqueState {
-    /// The latest deadline of any write that a unique index could cover, in milliseconds on the monotonic clock. Keyspaces share the
-    /// entries, which can only delay a check.
-    last_deadlines: [AtomicU64; 32],
     /// The progress of the checks that this node runs.
     checked_rows: Mutex<BTreeMap<IndexId, u64>>,
     /// Held while a restored duplicate starts a new check.
     restarting: tokio::sync::Mutex<()>,
 }
 
-impl UniqueState {
-    fn last_deadline(&self, keyspace: KeyspaceId) -> &AtomicU64 {
-        &self.last_deadlines[usize::from(keyspace.0) % self.last_deadlines.len()]
-    }
-}
-
 /// A unique index that is in effect on this node.
 pub(super) struct AppliedUnique {
     index: UniqueIndex,
-    /// The time on the monotonic clock by which all unchecked writes have ended.
-    enforced_from: Duration,
+    /// The writes that were not checked against this index.
+    unchecked: Vec<Arc<Generation>>,
     /// A store sequence at which the store has a configuration with this index.
     stored_at: u64,
 }
@@ -76,7 +66,7 @@ impl AppliedUnique {
     pub(super) fn new(index: UniqueIndex) -> AppliedUnique {
         AppliedUnique {
             index,
-            enforced_from: Duration::MAX,
+            unchecked: Vec::new(),
             stored_at: u64::MAX,
         }
     }
@@ -87,6 +77,14 @@ impl AppliedCatalog {
         let all = self.unique.get(&id.keyspace)?;
         all.iter().find(|it| it.index.index.id == id)
     }
+}
+
+/// The way in which a request is served.
+pub(in crate::service) enum UniqueRoute {
+    /// As usual. A write that a future unique index could cover is counted.
+    Plain(Option<RunningWrite>),
+    /// As a transaction, because a unique index covers the written row.
+    Transaction,
 }
 
 /// The row of a write that a unique index could cover. The core rejects weaker writes in a keyspace that has a unique index.
@@ -102,15 +100,21 @@ pub(in crate::service) fn checked_row(request: &Request) -> Option<&Row> {
 impl Edge {
     /// Determines when the indexes of `next` are enforced. The caller holds the lock of the applied catalog, so no write can start.
     pub(super) fn start_enforcing(&self, current: &AppliedCatalog, next: &mut AppliedCatalog) {
+        let now = self.driver.monotonic();
+        let earlier = current.earlier_writes.iter();
+        next.earlier_writes = earlier.filter(|it| !it.has_ended(now)).cloned().collect();
+        let mut all = next.unique.values().flatten();
+        match all.any(|it| current.unique_index(it.index.index.id).is_none()) {
+            true => next.earlier_writes.push(Arc::clone(&current.writes)),
+            false => next.writes = Arc::clone(&current.writes),
+        }
         for new in next.unique.values_mut().flatten() {
-            let id = new.index.index.id;
-            let last = self.indexes.unique.last_deadline(id.keyspace);
-            let known = current.unique_index(id);
-            new.stored_at = known.map_or(self.driver.status().store_sequence, |it| it.stored_at);
-            new.enforced_from = match (known, last.load(Ordering::Relaxed)) {
-                (Some(known), _) => known.enforced_from,
-                (None, 0) => Duration::ZERO,
-                (None, ms) => Duration::from_millis(ms) + LATE_WRITES,
+            (new.unchecked, new.stored_at) = match current.unique_index(new.index.index.id) {
+                Some(known) => (known.unchecked.clone(), known.stored_at),
+                None => (
+                    next.earlier_writes.clone(),
+                    self.driver.status().store_sequence,
+                ),
             };
         }
     }
@@ -119,7 +123,9 @@ impl Edge {
         let applied = self.applied_catalog();
         let index = applied.unique_index(id);
         index.is_some_and(|it| {
-            it.enforced_from <= self.driver.monotonic() && self.driver.is_durable(it.stored_at)
+            let has_ended =
+                |it: &Arc<Generation>| it.has_ended_in(id.keyspace, self.driver.monotonic());
+            it.unchecked.iter().all(has_ended) && self.driver.is_durable(it.stored_at)
         })
     }
 
@@ -129,19 +135,18 @@ impl Edge {
         keyspace: KeyspaceId,
         deadline: Duration,
         read: impl FnOnce(&AppliedCatalog) -> T,
-    ) -> T {
+    ) -> (RunningWrite, T) {
         let applied = self.indexes.applied.read();
         let applied = applied.unwrap_or_else(PoisonError::into_inner);
-        let last = self.indexes.unique.last_deadline(keyspace);
-        last.fetch_max(deadline.as_millis() as u64, Ordering::Relaxed);
-        read(&applied)
+        (applied.writes.begin(keyspace, deadline), read(&applied))
     }
 
     /// Adds the unique indexes of the keyspaces that a transaction writes.
     pub(in crate::service) async fn add_unique_indexes(
         &self,
         call: &mut Call,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<RunningWrite>, Failure> {
+        let mut running = Vec::new();
         let written = call.targets.iter().filter(|it| it.writes);
         let rows: BTreeMap<_, _> = written
             .map(|it| (it.row.shard().keyspace, &it.row))
@@ -150,28 +155,30 @@ impl Edge {
             if self.may_miss_unique_index(row) {
                 Box::pin(self.catch_up_catalog(row, call.deadline)).await?;
             }
-            self.begin_write(id, call.deadline, |applied| {
+            let (write, ()) = self.begin_write(id, call.deadline, |applied| {
                 let unique = applied.unique.get(&id).into_iter().flatten();
                 call.unique.extend(unique.map(|it| it.index.clone()));
             });
+            running.push(write);
         }
-        Ok(())
+        Ok(running)
     }
 
-    /// Whether a request is a write that a unique index covers, and must therefore run as a transaction.
-    pub(in crate::service) fn needs_unique_check(
+    /// Determines how a request keeps values unique.
+    pub(in crate::service) fn unique_route(
         &self,
         request: &Request,
-    ) -> Result<bool, Failure> {
+    ) -> Result<UniqueRoute, Failure> {
         // A restore registers its rows afterwards.
         if let Command::Merge(row, ..) = &request.command {
-            return self.begin_write(row.shard().keyspace, request.deadline, |_| Ok(false));
+            let (write, ()) = self.begin_write(row.shard().keyspace, request.deadline, |_| ());
+            return Ok(UniqueRoute::Plain(Some(write)));
         }
         let Some(row) = checked_row(request) else {
-            return Ok(false);
+            return Ok(UniqueRoute::Plain(None));
         };
         let id = row.shard().keyspace;
-        let (is_covered, changed_ms) = self.begin_write(id, request.deadline, |applied| {
+        let (write, (is_covered, changed_ms)) = self.begin_write(id, request.deadline, |applied| {
             let mut unique = applied.unique.get(&id).into_iter().flatten();
             let is_covered = unique.any(|it| it.index.covers(row));
             (is_covered, applied.catalog.unique_changed_ms(id))
@@ -181,10 +188,16 @@ impl Edge {
         if retried.is_some_and(|it| changed_ms > Some(it.issued.ms())) {
             let message = "a unique index of the keyspace was created or dropped after this request ID was issued, so the write may \
                            already have been applied; read the key to check. For a new write, use a new request ID";
+            write.end(&Ok(()));
             let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
             return Err(Failure::from_refusal(self.names().cluster(), refusal));
         }
-        Ok(is_covered)
+        if !is_covered {
+            return Ok(UniqueRoute::Plain(Some(write)));
+        }
+        // The transaction counts itself.
+        write.end(&Ok(()));
+        Ok(UniqueRoute::Transaction)
     }
 
     /// The Unix time by which a change that is proposed now is in effect on all connected nodes.

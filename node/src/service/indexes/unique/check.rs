@@ -216,7 +216,7 @@ impl Edge {
 
     /// Registers a row that a restore has merged. If the row is a duplicate, the whole index is checked again, because the restore may be
     /// about to change the other row.
-    pub(in crate::service) async fn register_restored_row(
+    pub(crate) async fn register_restored_row(
         &self,
         row: Row,
         deadline: Duration,

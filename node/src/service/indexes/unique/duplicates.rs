@@ -3,7 +3,7 @@
 use futures_util::future::try_join_all;
 use hansa_consistency::request::Found;
 use hansa_consistency::unstable::index::{Index, UniqueIndex};
-use hansa_consistency::unstable::{Answer, Command};
+use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_proto::v1;
 use hansa_proto::v1::scan_row::Content;
 
@@ -24,6 +24,14 @@ impl Edge {
             return Err(Failure::invalid("duplicates", message));
         }
         let applied = self.applied_catalog();
+        if applied
+            .catalog
+            .uniqueness(index.id.number)
+            .is_some_and(|it| it.duplicates.is_none())
+        {
+            let message = "the index is still checking its rows for duplicates; retry when `hansa index list` shows the result";
+            return Err(Failure::rejected(Reason::IndexBuilding, message));
+        }
         let unique = applied.unique_index(index.id).map(|it| it.index.clone());
         unique.ok_or_else(|| {
             Failure::invalid(

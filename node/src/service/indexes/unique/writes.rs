@@ -32,7 +32,7 @@ fn item_of(request: &Request) -> Option<Item> {
 }
 
 impl Edge {
-    /// Serves a write for which [`Edge::needs_unique_check`] is true.
+    /// Serves a write that a unique index covers.
     ///
     /// The future is boxed, because a transaction can make further requests, and to keep the future of every request small.
     pub(in crate::service) fn write_unique(

@@ -3,7 +3,7 @@
 
 use hansa_backup::indexes::{CHECK_WAIT, SavedIndex, unconfirmed, uniqueness_problem};
 use hansa_client::admin::IndexInfo;
-use hansa_client::{Admin, Error, IndexSpec};
+use hansa_client::{Admin, Error, ErrorKind, IndexSpec};
 
 use super::files::Plan;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
@@ -150,26 +150,36 @@ async fn missing(nodes: &ReachableNodes, plan: &Plan) -> Result<Vec<SavedIndex>,
     Ok(saved)
 }
 
+/// A rejected index does not stop the others.
 async fn create(reach: &ConnectionOptions, indexes: &[SavedIndex]) -> Result<(), Failure> {
     if indexes.is_empty() {
         return Ok(());
     }
-    let failed = |error: Error, rest: &[SavedIndex]| {
-        Failure::Afterwards(format!(
-            "the rows are restored, but an index could not be created: {error}. Create the remaining indexes with:{}",
-            commands(rest)
-        ))
-    };
-    let client = builder(reach).build().await;
-    let client = client.map_err(|error| failed(error, indexes))?;
-    for (at, index) in indexes.iter().enumerate() {
-        let spec = IndexSpec::from(index.spec());
-        let created = client
-            .create_index(&index.keyspace, &index.name, &spec)
-            .await;
-        created.map_err(|error| failed(error, &indexes[at..]))?;
+    let (mut problems, mut untried) = (String::new(), indexes);
+    match builder(reach).build().await {
+        Err(error) => problems = format!("\n{error}. Create the indexes with:"),
+        Ok(client) => {
+            while let Some((index, rest)) = untried.split_first() {
+                untried = rest;
+                let spec = IndexSpec::from(index.spec());
+                let created = client.create_index(&index.keyspace, &index.name, &spec);
+                let Err(error) = created.await else { continue };
+                let command = index.command_after_error_in(error.field());
+                problems += &format!("\n{error}. Create it with:\n  {command}");
+                // The other indexes would only wait for the same outage.
+                if error.kind() != ErrorKind::Invalid {
+                    break;
+                }
+            }
+        }
     }
-    Ok(())
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Afterwards(format!(
+            "the rows are restored, but some indexes could not be created:{problems}{}",
+            commands(untried)
+        ))),
+    }
 }
 
 /// Returns the unique indexes of the plan's keyspaces that have duplicates, or are still being checked after [`CHECK_WAIT`].

@@ -15,7 +15,7 @@ use crate::terminal::progress::{PERIOD, ProgressBar};
 /// The time in which all connected nodes learn of a repeated check. Until then, a node may list the duplicates of the previous check.
 const SPREADS_WITHIN: Duration = Duration::from_secs(1);
 
-/// A node confirms a unique index four seconds after the deadline of its last unchecked write, so a shorter wait is normal.
+/// A node confirms a unique index only after its unchecked writes have ended or timed out, so a shorter wait is normal.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 /// Polls until the index is ready or has duplicates. Gives up if no node has reported the index for the time `timeout`.

@@ -34,8 +34,7 @@ pub(crate) struct IndexQueryArgs {
     /// Print the keys of the rows without their values
     #[arg(long, conflicts_with = "count")]
     keys_only: bool,
-    /// List only the duplicates of a unique index: of the rows with equal match fields, all except one; the list is complete once the
-    /// index's check has ended
+    /// List only the duplicates of a unique index: of the rows with equal match fields, all except one
     #[arg(long, conflicts_with_all = ["count", "keys_only"])]
     duplicates: bool,
     #[command(flatten)]
