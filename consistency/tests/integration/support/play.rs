@@ -40,6 +40,7 @@
 //! hold KINDS A>B                           holds messages back from now on; `*` is any node, and `any` is any kind
 //! held, deliver, drop KINDS A>B            lists the held messages; delivers them now; drops them
 //! repeat KINDS A>B                         delivers held messages now, and keeps a copy held
+//! unhold KINDS A>B                         removes that one hold, and delivers its messages
 //! release                                  removes all holds, and delivers the held messages
 //! freeze NODE, sync NODE                   suspends the disk's syncs; resumes them
 //! crash NODE, start NODE                   ends the process, which loses unsynced writes; starts it again
@@ -186,7 +187,9 @@ impl Play {
             | "absences" | "until" => super::configure::run(&mut self.cluster, self.size, &words),
             "tick" => self.tick(words::duration(words.at(1))),
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
-            "hold" | "held" | "deliver" | "drop" | "repeat" | "release" => self.mail(&words),
+            "hold" | "unhold" | "held" | "deliver" | "drop" | "repeat" | "release" => {
+                self.mail(&words)
+            }
             "freeze" | "sync" | "crash" | "start" | "destroy" | "copy" | "rewind" | "restore"
             | "clock" | "epoch" | "evict" | "discard" | "discard_log" => self.machine(&words),
             "lose" | "damage" | "revert" | "repair" | "compare" | "repairs" => self.rows(&words),
@@ -679,6 +682,7 @@ impl Play {
             "hold" => self.cluster.post.hold(pattern()),
             "held" => return vec![self.held()],
             "release" => self.cluster.post.release(now),
+            "unhold" => self.cluster.post.release_only(now, &pattern()),
             verb => {
                 let taken = self.cluster.post.take_held(&pattern());
                 assert!(!taken.is_empty(), "nothing like that is held back");

@@ -16,7 +16,7 @@ pub(crate) struct Mail {
 }
 
 /// Selects messages by their [`Message::name`](hansa_consistency::unstable::Message::name), sender and receiver.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Pattern {
     /// The message names to match. An empty list matches every name.
     pub(crate) kinds: Vec<String>,
@@ -156,6 +156,15 @@ impl Post {
     pub(crate) fn release(&mut self, now: Duration) {
         self.holds.clear();
         for mail in std::mem::take(&mut self.held) {
+            self.send(now, Duration::ZERO, mail);
+        }
+    }
+
+    /// Removes one hold, and delivers its messages now.
+    pub(crate) fn release_only(&mut self, now: Duration, pattern: &Pattern) {
+        assert!(self.holds.contains(pattern), "there is no such hold");
+        self.holds.retain(|it| it != pattern);
+        for mail in self.take_held(pattern) {
             self.send(now, Duration::ZERO, mail);
         }
     }

@@ -431,7 +431,7 @@ impl Readers {
             let reader = &self.all[index];
             let rows = node.disk.records().into_iter();
             let rows = rows.filter_map(|(key, it)| Some((Row::from_bytes(key)?, it.state)));
-            let rows = rows.filter(|it| it.0.shard().keyspace == keyspace);
+            let rows = rows.filter(|it| it.0.shard().keyspace == keyspace && !it.0.is_internal());
             // Skip the rows that expire, because they also expire in the copy.
             let lasting = rows.filter(|it| it.1.is_found(Hlc(u64::MAX)));
             let shown: BTreeSet<_> = lasting

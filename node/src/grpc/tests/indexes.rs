@@ -26,7 +26,7 @@ encrypted_by = "people"
 "#;
 
 impl Running {
-    /// Switches to stored format 4, and from now on applies each configuration, as a whole node does.
+    /// Switches to stored format 4, and from now on applies each configuration and maintains unique indexes, as a whole node does.
     pub(crate) async fn allow_indexes(&self) {
         let (edge, mut driver) = (Arc::clone(&self.edge), self.edge.driver.clone());
         driver.format(FORMAT_4);
@@ -39,6 +39,10 @@ impl Running {
                     edge.follow(newest).await;
                 }
             }
+        });
+        let edge = Arc::clone(&self.edge);
+        tokio::spawn(async move {
+            tokio::join!(edge.check_unique_indexes(), edge.delete_stale_owner_rows());
         });
     }
 

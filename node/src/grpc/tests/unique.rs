@@ -25,10 +25,6 @@ shards = 1
 async fn start() -> Running {
     let node = run(&format!("{ALONE}{USERS}")).await;
     node.allow_indexes().await;
-    let edge = Arc::clone(&node.edge);
-    tokio::spawn(async move {
-        tokio::join!(edge.check_unique_indexes(), edge.delete_stale_owner_rows());
-    });
     node
 }
 

@@ -305,7 +305,7 @@ mod tests {
                 no_folder.path().join("x"),
                 Default::default,
             );
-            let mut edge = Edge::new(
+            let edge = Edge::new(
                 Arc::clone(names),
                 *node,
                 *opened,
@@ -314,12 +314,14 @@ mod tests {
                 defaults,
                 Traces::default(),
             );
-            Arc::get_mut(&mut edge).unwrap().security.audit = Some(Audit::new(
+            let mut edge = Arc::into_inner(edge).unwrap();
+            edge.security.audit = Some(Audit::new(
                 no_folder.path(),
                 crate::settings::LiveNames::new(Arc::clone(names)),
                 *node,
                 Arc::clone(metrics),
             ));
+            let edge = Arc::new(edge);
             let (principal, mut is_done) = (
                 edge.security.access.identify(&anybody(), driver.now()),
                 false,
