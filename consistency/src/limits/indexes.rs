@@ -18,6 +18,12 @@ pub const ROW_INDEXES_MAX: usize = 32;
 /// Unique indexes of one keyspace. Each of them can add three rows to the transaction of a write.
 pub const UNIQUE_INDEXES_MAX: usize = 8;
 
+/// Unique values that one transaction takes or gives up. Each costs as much as an item.
+pub(crate) const OWNER_CHANGES_MAX: usize = 400;
+
+/// Milliseconds that each row from a unique index adds to the timeout of a transaction's intents.
+pub(crate) const INTENT_MS_PER_OWNER: u64 = 5;
+
 /// Milliseconds by which an owner row outlives its row. The expiry times of both come from the clocks of different steps in one call.
 pub(crate) const OWNER_MARGIN_MS: u64 = 600_000;
 

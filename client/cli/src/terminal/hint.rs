@@ -159,6 +159,9 @@ fn of_index(error: &Error, hansa: &str) -> Option<String> {
             "retry when a majority of the regions is reachable".to_owned()
         }
         ("NOT_SERVED", _) => "finish upgrading all nodes, then repeat the command".to_owned(),
+        ("INVALID", "create.order_unencrypted") => {
+            "to accept this, repeat the command with --order-unencrypted".to_owned()
+        }
         ("INVALID", "match" | "order" | "prefix" | "range") if !is_change => {
             format!("compare the values with the index's fields in `{hansa} index list`")
         }

@@ -14,9 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use siphasher::sip128::SipHasher24;
 
-use super::Index;
+use super::{Index, IndexQuery, POSITION, Selection};
 use crate::clock::Hlc;
-use crate::key::{Row, ShardId};
+use crate::key::{KeyRange, Order, Row, ShardId};
 use crate::limits::TTL_MS_MAX;
 use crate::limits::indexes::OWNER_MARGIN_MS;
 use crate::register::Expect;
@@ -58,6 +58,24 @@ impl UniqueIndex {
             index: (hash % u128::from(self.shards)) as u16,
         };
         Some(owner_row(shard, id.number, hash))
+    }
+
+    /// A query for the first row that has the same unique value as this row, or `None` if the index does not include the value.
+    pub fn first_with_value_of(&self, row: &Row, value: &Bytes) -> Option<IndexQuery> {
+        let selection = Selection {
+            matched: self.index.key_of(row, value)?.matched,
+            partition: None,
+            range: KeyRange::new(
+                Bytes::from_static(&[POSITION]),
+                Bytes::from_static(&[POSITION + 1]),
+            ),
+        };
+        Some(IndexQuery::new(
+            self.index.id,
+            selection,
+            Order::Ascending,
+            1,
+        ))
     }
 
     /// A request that makes a scanned row the owner of its value, or `None` if the index does not include the value. It is cheaper than a

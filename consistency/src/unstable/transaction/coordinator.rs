@@ -21,6 +21,7 @@ use super::{
 };
 use crate::clock::Hlc;
 use crate::key::{RegionId, Row};
+use crate::limits::indexes::INTENT_MS_PER_OWNER;
 use crate::limits::transactions::{INTENT_BYTES_PER_MS, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_MAX};
 use crate::mutants::Mutant;
 use crate::record::RequestId;
@@ -339,7 +340,9 @@ impl<H: Host> Coordinator<'_, H> {
         let writes = evaluation.writes().iter().flatten();
         let written: usize = writes.flat_map(|it| &it.value).map(Bytes::len).sum();
         let bytes = written + Observed::total_bytes(&evaluation.values);
-        let usual = Duration::from_millis(INTENT_TIMEOUT_MS + bytes as u64 / INTENT_BYTES_PER_MS);
+        let added_rows = (self.targets.len() - self.call.targets.len()) as u64;
+        let extra_ms = bytes as u64 / INTENT_BYTES_PER_MS + added_rows * INTENT_MS_PER_OWNER;
+        let usual = Duration::from_millis(INTENT_TIMEOUT_MS + extra_ms);
         let left = self.call.deadline.saturating_sub(self.steps.host.now());
         let raised = (usual * 4u32.pow(self.doubts)).min(left);
         let timeout = usual.max(raised).max(self.call.cleanup_time * 3 / 2);

@@ -151,10 +151,10 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     };
     call(&node, "indexes", &create).await.unwrap();
     let duplicates = checked().await;
-    assert!(duplicates == ["a"] || duplicates == ["b"], "{duplicates:?}");
+    assert_eq!(duplicates, ["b"]);
     assert_eq!(put(&node, "d", "y").await, Err("NOT_UNIQUE"));
-    put(&node, &duplicates[0], "z").await.unwrap();
     assert_eq!(put(&node, "d", "x").await, Err("NOT_UNIQUE"));
+    put(&node, "b", "z").await.unwrap();
     assert_eq!(
         call(&node, "indexes", &create).await.unwrap()["changed"],
         true
@@ -162,7 +162,7 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     assert!(checked().await.is_empty());
 
     let source = run(&format!("{ALONE}{USERS}").replace("alone", "source")).await;
-    for (key, email) in [("e", "y"), ("f", "w")] {
+    for (key, email) in [("e", "y"), ("f", "w"), ("g", "y")] {
         put(&source, key, email).await.unwrap();
     }
     let read = v1::ReadShardRequest {
@@ -187,7 +187,12 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     let mut admin = AdminClient::new(channel(node.clients).await);
     admin.merge_page(merge).await.unwrap();
     assert_eq!(put(&node, "d", "w").await, Err("NOT_UNIQUE"));
-    assert_eq!(checked().await, ["e"]);
+    assert_eq!(checked().await, ["e", "g"]);
+    // The list stays complete after the owner of a duplicated value is deleted.
+    let owner = json!({"keyspace": "users", "key": "c"});
+    call(&node, "delete", &owner).await.unwrap();
+    let query = json!({"keyspace": "users", "index": "email", "duplicates": true, "options": {"level": "strong"}});
+    assert_eq!(keys(&node, "query_index", query).await.unwrap(), ["g"]);
 }
 
 #[tokio::test]
@@ -207,4 +212,19 @@ async fn a_write_waits_until_a_restarted_node_has_applied_the_catalog_of_its_cor
         node.edge.follow(Arc::clone(&without_indexes)).await;
         assert_eq!(call(&node, name, &request).await, Err("NOT_UNIQUE"));
     }
+}
+
+#[tokio::test]
+async fn transaction_with_too_many_unique_values_is_rejected() {
+    let node = start().await;
+    let create = async |name| node.create_index("users", name, spec()).await;
+    futures_util::future::join_all(["1", "2", "3", "4", "5"].map(create)).await;
+    let transact = async |count: usize| {
+        let item = |it: usize| json!({"keyspace": "users", "key": it.to_string(), "put": user(&it.to_string())});
+        let items: Vec<Value> = (0..count).map(item).collect();
+        let request = json!({"items": items, "options": {"deadline_ms": 60_000}});
+        call(&node, "transact", &request).await.map(drop)
+    };
+    assert_eq!(transact(81).await, Err("INVALID"));
+    assert_eq!(transact(80).await, Ok(()));
 }

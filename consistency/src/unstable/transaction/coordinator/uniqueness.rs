@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::{Coordinator, Evaluation};
 use crate::clock::Hlc;
 use crate::key::Row;
+use crate::limits::indexes::OWNER_CHANGES_MAX;
 use crate::mutants::Mutant;
 use crate::unstable::index::{UniqueIndex, owner_ttl, time_to_live};
 use crate::unstable::transaction::{Call, Host, Observed, Target, Verdict, Write};
@@ -58,6 +59,14 @@ impl<'a, H: Host> Coordinator<'a, H> {
             return Ok(());
         };
         let (changes, mut failed) = self.owner_changes(values, writes);
+        if changes.len() > OWNER_CHANGES_MAX {
+            let message = format!(
+                "the transaction takes or gives up {} values of unique indexes, but the limit is {OWNER_CHANGES_MAX}, so nothing was \
+                 written; split it into smaller transactions",
+                changes.len()
+            );
+            return Err(Refusal::not_applied(Reason::Invalid, message));
+        }
         let first_owner = self.targets.len();
         self.add_targets(changes.keys().cloned(), values).await?;
         writes.resize(self.targets.len(), None);

@@ -1,15 +1,19 @@
-//! Limits an index query to *duplicates*: the rows whose unique value another row owns.
+//! Limits an index query to *duplicates*: of the rows with one unique value, all except the first in the index.
+//!
+//! The owner rows cannot tell, because an owner may have given up its value since the check.
 
 use futures_util::future::try_join_all;
-use hansa_consistency::request::Found;
 use hansa_consistency::unstable::index::{Index, UniqueIndex};
-use hansa_consistency::unstable::{Answer, Command, Reason};
+use hansa_consistency::unstable::{Answer, Command};
 use hansa_proto::v1;
 use hansa_proto::v1::scan_row::Content;
 
 use crate::failure::Failure;
 use crate::service::Edge;
 use crate::wire::{Options, Target};
+
+/// The rows of a page that are looked up concurrently.
+const QUERIES_AT_ONCE: usize = 128;
 
 impl Edge {
     /// Validates a query for duplicates, and returns its index.
@@ -24,14 +28,6 @@ impl Edge {
             return Err(Failure::invalid("duplicates", message));
         }
         let applied = self.applied_catalog();
-        if applied
-            .catalog
-            .uniqueness(index.id.number)
-            .is_some_and(|it| it.duplicates.is_none())
-        {
-            let message = "the index is still checking its rows for duplicates; retry when `hansa index list` shows the result";
-            return Err(Failure::rejected(Reason::IndexBuilding, message));
-        }
         let unique = applied.unique_index(index.id).map(|it| it.index.clone());
         unique.ok_or_else(|| {
             Failure::invalid(
@@ -49,10 +45,14 @@ impl Edge {
         options: &Options,
         rows: &mut Vec<v1::ScanRow>,
     ) -> Result<(), Failure> {
-        let checks = rows
-            .iter()
-            .map(|it| self.is_duplicate(target, index, options, it));
-        let mut results = try_join_all(checks).await?.into_iter();
+        let mut results = Vec::with_capacity(rows.len());
+        for some in rows.chunks(QUERIES_AT_ONCE) {
+            let checks = some
+                .iter()
+                .map(|it| self.is_duplicate(target, index, options, it));
+            results.extend(try_join_all(checks).await?);
+        }
+        let mut results = results.into_iter();
         rows.retain(|_| results.next() == Some(true));
         Ok(())
     }
@@ -68,12 +68,23 @@ impl Edge {
         let Some(Content::Value(value)) = &listed.content else {
             return Ok(false);
         };
-        let Some(owner) = index.owner_of(&row, Some(value)) else {
+        let Some(mut query) = index.first_with_value_of(&row, value) else {
             return Ok(false);
         };
-        let read = self.execute(options.request(Command::Get(owner))).await?;
-        Ok(
-            matches!(read.answer, Answer::Read { found: Found::Value(owner), .. } if owner != row.as_bytes()),
-        )
+        loop {
+            let command = Command::QueryIndex(Box::new(query.clone()));
+            let Answer::IndexPage(page) = self.execute(options.request(command)).await?.answer
+            else {
+                return Err(Failure::internal(
+                    "internal error: an index query returned no page",
+                ));
+            };
+            match (page.rows.first(), page.next) {
+                (None, Some(next)) => {
+                    query.selection.range = query.selection.range.remainder(query.order, next)
+                }
+                (first, _) => return Ok(first.is_some_and(|it| it.row.row != row)),
+            }
+        }
     }
 }

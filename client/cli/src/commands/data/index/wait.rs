@@ -55,6 +55,11 @@ pub(super) async fn until_settled(
                     "the index was created, but is not listed; check with `hansa index list` whether it was dropped".to_owned(),
                 ));
             }
+            Err(error) if error.reason() == "UNKNOWN_KEYSPACE" => {
+                return Err(Failure::Afterwards(
+                    "the index was created, but its keyspace has been dropped since".to_owned(),
+                ));
+            }
             Err(error) => {
                 return Err(Failure::Afterwards(format!(
                     "the index exists, but its progress is unknown: {error}; check it with `hansa index list`"
