@@ -12,6 +12,7 @@
 //! | I5 | No strong read or clear shows a row in an older state than an earlier strong operation. | `checker.rs` |
 //! | I6 | A bounded read reflects the writes that are older than its bound. | `checker.rs` |
 //! | I7 | After healing, all backfills and sweeps end, and every query equals a filtered scan in every region. | `end.rs` |
+//! | I8 | The stored removal context covers each write that hides a value from an index. | `removals.rs` |
 //!
 //! # Reading order
 //!
@@ -30,6 +31,7 @@ mod entries;
 mod history;
 mod oracle;
 mod query;
+mod removals;
 mod report;
 mod setup;
 #[cfg(test)]
@@ -49,6 +51,7 @@ pub(super) use self::end::{finish, report};
 use self::entries::EntryChecks;
 use self::history::History;
 use self::oracle::Oracle;
+use self::removals::RemovalChecks;
 pub(crate) use self::report::Counts;
 pub(super) use self::setup::{SHAPES, Settings, setup};
 use super::node::Node;
@@ -69,6 +72,7 @@ pub(super) struct Indexes {
     pending: BTreeMap<u64, Pending>,
     history: History,
     entry_checks: EntryChecks,
+    removal_checks: RemovalChecks,
     counts: Counts,
     violations: Vec<String>,
 }
@@ -101,6 +105,7 @@ impl World {
             pending: BTreeMap::new(),
             history: History::default(),
             entry_checks: EntryChecks::default(),
+            removal_checks: RemovalChecks::new(&self.profile),
             counts: Counts::default(),
             violations: Vec::new(),
             settings,
@@ -162,6 +167,7 @@ impl Indexes {
 
     /// Notes an event that a node is about to handle.
     pub(super) fn before_step(&mut self, event: &Event, now_us: u64) {
+        self.removal_checks.before_step(event);
         let abandons_writes = match event {
             Event::Evict(_) => true,
             Event::Propose(Proposal {
@@ -179,6 +185,8 @@ impl Indexes {
     pub(super) fn after_step(&mut self, node: &Node, now_us: u64) {
         self.history.note_step(node, now_us);
         self.entry_checks.check_step(&self.oracle, node, now_us);
+        self.removal_checks
+            .check_step(&self.oracle, &self.history, node, now_us);
     }
 
     /// Notes that a node's disk may have lost synced data.

@@ -174,6 +174,7 @@ pub(in crate::sim) fn report(
     );
     let entries = indexes.entry_checks.violation.into_iter();
     let all = entries
+        .chain(indexes.removal_checks.violation)
         .chain(indexes.violations.into_iter().take(3))
         .chain(reads.into_iter().take(3));
     violations.extend(all.map(|it| ("indexes".to_owned(), it)));

@@ -187,6 +187,7 @@ impl Transactions {
                         .invariants
                         .transactions
                         .sent(call.request, row, prepare);
+                    self.observe_unique_prepare(world, call.request, row, prepare);
                     let chance = self.settings.faults.hasty_recovery;
                     if *is_recovered.get_or_insert_with(|| self.strikes(world, chance))
                         && self.random.chance(1500 / requests.len() as u64)

@@ -16,7 +16,9 @@ use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::index::{
     FieldKind, Index, IndexField, IndexId, Source, UniqueIndex,
 };
-use hansa_consistency::unstable::transaction::{Committed, Failed, Item, ItemChange, Observed};
+use hansa_consistency::unstable::transaction::{
+    Committed, Failed, Item, ItemChange, Observed, Prepare,
+};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::Outcome;
 
@@ -297,6 +299,21 @@ impl Transactions {
             }
         }
         self.observe(world, number, findings);
+    }
+
+    /// Records a prepare that writes a client's row under a unique index without a condition.
+    pub(super) fn observe_unique_prepare(
+        &mut self,
+        world: &World,
+        number: usize,
+        row: &Row,
+        prepare: &Prepare,
+    ) {
+        let action = self.requests[number].operation.action;
+        let is_indexed = matches!(action, Some(Action::Write | Action::Swap)) && !row.is_internal();
+        if is_indexed && prepare.write.is_some() && prepare.expect.is_none() {
+            self.observe(world, number, vec![Finding::Unconditional(row.clone())]);
+        }
     }
 
     /// Ends a request that has created an owner row.

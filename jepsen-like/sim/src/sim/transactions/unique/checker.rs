@@ -9,6 +9,7 @@
 //! | U2 | A snapshot equals a state from during its request, and has no checked value twice. |
 //! | U3 | After healing, the owner row of each live, checked value names the value's row, and does not expire before that row. |
 //! | U4 | A request fails with `NOT_UNIQUE` only if it would have left a duplicate in a state from during the request. |
+//! | U5 | Each prepare that writes a row under a unique index has an etag condition, even if the row keeps its value. |
 //!
 //! Clocks differ, so U1 ignores a value shortly before its expiry. U2 and U4 accept that a value with a time to live is present or absent.
 
@@ -43,6 +44,8 @@ pub(super) enum Finding {
     Registered(Row, usize),
     Snapshot(Values),
     NotUnique,
+    /// A prepare has written the row without an etag condition.
+    Unconditional(Row),
 }
 
 /// The rows after some commits.
@@ -138,6 +141,9 @@ impl Unique {
             let (request, states) = (&requests[*request], &states[commits.clone()]);
             let problem = match finding {
                 Finding::Registered(..) => None,
+                Finding::Unconditional(row) => {
+                    Some(format!("U5: a prepare of {row:?} has no condition"))
+                }
                 Finding::Snapshot(values) if !states.iter().any(|it| it.is_shown_by(values)) => {
                     Some("U2: a snapshot equals no state".to_owned())
                 }
