@@ -938,13 +938,13 @@ rules! {
     /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.
     StepsChangeDelegate: Script("the_steps_of_a_transaction_keep_their_delegate");
     /// A strong scan continues after the first report.
-    StrongScanQuorumOne: Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
+    StrongScanQuorumOne: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan ignores the rows that only other voters have.
-    StrongScanListsOwnRows: Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
+    StrongScanListsOwnRows: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan returns a local row although a voter has reported another state.
-    StrongScanIgnoresDifference: Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
+    StrongScanIgnoresDifference: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A voter does not report the rows whose accepted value may be newer than their state.
-    StrongScanIgnoresUnsettled: Script("a_strong_scan_returns_a_write_that_its_quorum_has_only_accepted");
+    StrongScanIgnoresUnsettled: Simulator, Script("a_strong_scan_returns_a_write_that_its_quorum_has_only_accepted");
     /// A voter does not report the rows that have intents.
     StrongScanIgnoresIntents: Script("a_strong_scan_waits_for_a_locked_row");
     /// A strong scan returns an eventual write without absorbing it.
@@ -954,49 +954,49 @@ rules! {
     /// A voter reports on a range before it has found its unsettled rows after a restart.
     StrongScanTrustsRestartedVoter: Script("a_restarted_voter_reads_its_slots_for_a_strong_scan");
     /// A strong clear lists its rows at level `session`.
-    StrongClearListsLocally: Script("a_strong_clear_deletes_the_rows_that_its_replica_lacks");
+    StrongClearListsLocally: Simulator, Script("a_strong_clear_deletes_the_rows_that_its_replica_lacks");
     /// A write leaves the index entry of the row's previous value.
-    IndexKeepsOldEntry: Script("only_the_winning_value_of_a_row_has_an_entry");
+    IndexKeepsOldEntry: Simulator, Script("only_the_winning_value_of_a_row_has_an_entry");
     /// A write that loses to the row's value gets an index entry.
-    IndexesLosingWrite: Script("only_the_winning_value_of_a_row_has_an_entry");
+    IndexesLosingWrite: Simulator, Script("only_the_winning_value_of_a_row_has_an_entry");
     /// A row that is copied from another replica does not change its index entries.
-    CopiedRowNotIndexed: Script("copied_rows_get_their_entries");
+    CopiedRowNotIndexed: Simulator, Script("copied_rows_get_their_entries");
     /// Tombstone collection leaves the index entries of an expired row.
-    CollectedRowKeepsEntry: Script("an_expired_row_loses_its_entry_when_it_is_collected");
+    CollectedRowKeepsEntry: Simulator, Script("an_expired_row_loses_its_entry_when_it_is_collected");
     /// A row copy deletes a row that its sender has collected, but leaves the row's index entries.
-    ForgottenRowKeepsEntry: Script("a_copy_deletes_the_entries_of_collected_rows");
+    ForgottenRowKeepsEntry: Simulator, Script("a_copy_deletes_the_entries_of_collected_rows");
     /// The repair of a damaged row does not search for the index entries of its lost value.
-    DamagedRowKeepsEntry: Script("a_replica_with_a_damaged_row_answers_no_query");
+    DamagedRowKeepsEntry: Simulator, Script("a_replica_with_a_damaged_row_answers_no_query");
     /// A shard that leaves a node leaves its index entries.
-    MovedShardKeepsEntries: Script("entries_move_with_their_shard");
+    MovedShardKeepsEntries: Simulator, Script("entries_move_with_their_shard");
     /// A node that discards damaged shards does not rebuild its indexes.
-    DiscardKeepsIndexes: Script("a_node_that_discards_a_shard_rebuilds_its_indexes");
+    DiscardKeepsIndexes: Simulator, Script("a_node_that_discards_a_shard_rebuilds_its_indexes");
     /// A backfill or a sweep ends after its first page.
     IndexPassEndsAfterPage: Script("a_replica_answers_only_after_its_backfill");
     /// A replica answers an index query before its backfill has passed the shard.
-    IncompleteIndexQueried: Script("a_replica_answers_only_after_its_backfill");
+    IncompleteIndexQueried: Simulator, Script("a_replica_answers_only_after_its_backfill");
     /// A replica answers an index query although a damaged row has missed changes.
     IndexIgnoresDamagedRow: Script("a_replica_with_a_damaged_row_answers_no_query");
     /// An index counts as complete after a restart, although a damaged row has missed a change.
     MissedChangeLeavesIndexComplete: Script("a_restart_does_not_hide_that_a_damaged_row_missed_a_write");
     /// The merged page of an index query extends beyond the end of one node's page.
-    IndexMergePassesPart: Script("a_merged_page_ends_with_the_shortest_part");
+    IndexMergePassesPart: Simulator, Script("a_merged_page_ends_with_the_shortest_part");
     /// A node answers an index query for all of its shards instead of the assigned ones.
-    IndexAssignmentIgnored: Script("a_query_reads_each_shard_on_one_node");
+    IndexAssignmentIgnored: Simulator, Script("a_query_reads_each_shard_on_one_node");
     /// A node checks the session token and the staleness bound of an index query in only one shard.
     IndexWaitsForOneShard: Script("a_query_waits_for_every_shard");
     /// The token of an index query does not cover the write that moved a row out of its range.
-    OverwriteLeavesNoMarker: Script("a_row_that_left_a_query_does_not_return");
+    OverwriteLeavesNoMarker: Simulator, Script("a_row_that_left_a_query_does_not_return");
     /// The token of an index query does not cover the write to which a value in its range has lost.
-    LosingWriteLeavesNoMarker: Script("a_value_that_lost_a_merge_does_not_return_to_a_query");
+    LosingWriteLeavesNoMarker: Simulator, Script("a_value_that_lost_a_merge_does_not_return_to_a_query");
     /// A removal marker is discarded without raising the floor of its index.
-    FoldedMarkerForgotten: Script("a_row_that_left_a_query_does_not_return");
+    FoldedMarkerForgotten: Simulator, Script("a_row_that_left_a_query_does_not_return");
     /// The floor of an index does not cover the removal markers from before a restart.
-    MarkersLostAtRestart: Script("a_row_that_left_a_query_does_not_return");
+    MarkersLostAtRestart: Simulator, Script("a_row_that_left_a_query_does_not_return");
     /// A row that is copied from another replica does not raise the floor of its index.
-    CopyLeavesIndexFloor: Script("a_value_that_a_copy_skipped_does_not_return_to_a_query");
+    CopyLeavesIndexFloor: Simulator, Script("a_value_that_a_copy_skipped_does_not_return_to_a_query");
     /// A backfill does not raise the floor of its index.
-    BackfillLeavesIndexFloor: Script("a_value_from_before_the_index_does_not_return_to_a_query");
+    BackfillLeavesIndexFloor: Simulator, Script("a_value_from_before_the_index_does_not_return_to_a_query");
     /// A copied row that replaces the local row also lowers its chosen ballot, so an accepted value stays unsettled without recovery.
     CopyLowersChosenBallot: Script("a_copied_row_keeps_the_local_chosen_ballot");
 }

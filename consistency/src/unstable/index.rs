@@ -56,6 +56,9 @@ pub use verify::{Verification, verify};
 /// The first byte of every position. It gives the range of all positions an upper bound.
 const POSITION: u8 = 1;
 
+/// The space that a key reserves for each field, so that it rarely has to grow.
+const USUAL_FIELD_BYTES: usize = 32;
+
 /// The ID of an index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct IndexId {
@@ -171,11 +174,13 @@ impl Index {
         if !is_covered || !fields.parts.partition.starts_with(&self.key_prefix) {
             return None;
         }
-        let mut matched = BytesMut::new();
+        let mut matched = BytesMut::with_capacity(USUAL_FIELD_BYTES * self.matched.len());
         for field in &self.matched {
             escape(&mut matched, &fields.extract(field, MATCH_BYTES_MAX)?);
         }
-        let mut position = BytesMut::from(&[POSITION][..]);
+        let bytes = 1 + USUAL_FIELD_BYTES * self.ordered.len() + fields.row.as_bytes().len();
+        let mut position = BytesMut::with_capacity(bytes);
+        position.put_u8(POSITION);
         for field in &self.ordered {
             escape(&mut position, &fields.extract(field, ORDER_BYTES_MAX)?);
         }

@@ -205,7 +205,7 @@ impl Replica {
             TaskKind::Index { may_backfill } => {
                 let records = self.batches.index_rows;
                 let reader = PrefetchReader::new(reads, records..=records, INDEX_STEP_BYTES);
-                self.read_index_pass(&Turn::new(now, &reader), *may_backfill);
+                self.predict_index_pass(&Turn::new(now, &reader), *may_backfill);
             }
             TaskKind::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);

@@ -21,7 +21,7 @@ use crate::unstable::TaskKind;
 use crate::unstable::index::{IndexId, StoredIndex};
 
 /// One page of a pass.
-pub(crate) struct PassPage {
+struct PassPage {
     index: IndexId,
     is_backfill: bool,
     /// The entries to add in a backfill, or to delete in a sweep.
@@ -64,8 +64,18 @@ impl Replica {
         self.schedule_index_pass(turn.now.monotonic + Duration::from_millis(INDEX_PAUSE_MS));
     }
 
+    /// Makes the reads of the next step, for a prediction. It omits the entries of a backfill, because parsing is most of the work.
+    pub(crate) fn predict_index_pass(&self, turn: &Turn<'_>, may_backfill: bool) {
+        self.read_index_pass(turn, may_backfill, false);
+    }
+
     /// Reads the next page of a pass.
-    pub(crate) fn read_index_pass(&self, turn: &Turn<'_>, may_backfill: bool) -> Option<PassPage> {
+    fn read_index_pass(
+        &self,
+        turn: &Turn<'_>,
+        may_backfill: bool,
+        needs_entries: bool,
+    ) -> Option<PassPage> {
         let stored = self.next_index_pass();
         let stored = stored.filter(|it| may_backfill || it.backfill.is_none())?;
         let from = stored.backfill.as_ref().or(stored.sweep.as_ref())?;
@@ -79,7 +89,7 @@ impl Replica {
             damage: None,
         };
         let read = match page.is_backfill {
-            true => self.read_backfill(turn, stored, from, &mut page),
+            true => self.read_backfill(turn, stored, from, needs_entries, &mut page),
             false => self.read_sweep(turn, stored, from, &mut page),
         };
         if let Err(damage) = read {
@@ -101,6 +111,7 @@ impl Replica {
         turn: &Turn<'_>,
         stored: &StoredIndex,
         from: &Bytes,
+        needs_entries: bool,
         page: &mut PassPage,
     ) -> Result<(), Damaged> {
         let (prefix, mut bytes, mut damage) = (&stored.index.key_prefix, 0, None);
@@ -123,12 +134,9 @@ impl Replica {
                 }
                 (page.rows, bytes) = (page.rows + 1, bytes + key.len() + value.len());
                 page.context.join(&record.context());
-                page.entries.extend(
-                    record
-                        .state
-                        .bytes()
-                        .and_then(|it| stored.entry_of(&row, it)),
-                );
+                let value = record.state.bytes().filter(|_| needs_entries);
+                page.entries
+                    .extend(value.and_then(|it| stored.entry_of(&row, it)));
                 ControlFlow::Continue(())
             },
         )?;
@@ -177,7 +185,7 @@ impl Replica {
 
     /// Runs one step of a pass.
     pub(crate) fn continue_index_pass(&mut self, turn: &mut Turn<'_>, may_backfill: bool) {
-        let Some(mut page) = self.read_index_pass(turn, may_backfill) else {
+        let Some(mut page) = self.read_index_pass(turn, may_backfill, true) else {
             return;
         };
         let id = page.index;

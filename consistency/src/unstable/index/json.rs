@@ -62,9 +62,20 @@ impl<'a> Document<'a> {
             true => Cow::Owned(token.replace("~1", "/").replace("~0", "~")),
             false => Cow::Borrowed(token),
         };
-        let is_named =
-            |at: &usize| unescape(self.0[*at].name).is_some_and(|it| *it == *name.as_bytes());
-        children.filter(is_named).last()
+        children
+            .filter(|at| spells(self.0[*at].name, name.as_bytes()))
+            .last()
+    }
+}
+
+/// Whether an escaped string stands for `name`. Most names differ before any escape, and need not be unescaped.
+fn spells(escaped: &[u8], name: &[u8]) -> bool {
+    let is_equal = |(byte, other): &(&u8, &u8)| byte == other && **byte != b'\\';
+    let equal = escaped.iter().zip(name).take_while(is_equal).count();
+    match escaped.get(equal) {
+        None => equal == name.len(),
+        Some(b'\\') => unescape(escaped).is_some_and(|it| *it == *name),
+        Some(_) => false,
     }
 }
 
