@@ -1,6 +1,8 @@
 //! The coordinator of one call: reads and evaluates the transaction, and tries to commit it until the deadline.
 
 mod errors;
+#[cfg(feature = "mutants")]
+mod mutants;
 mod uniqueness;
 mod validation;
 
@@ -390,7 +392,9 @@ impl<H: Host> Coordinator<'_, H> {
         };
         let mut requests = Vec::new();
         for (at, target) in self.targets.iter().enumerate() {
-            let is_checked = target.reads && !self.skips_check(at, evaluation);
+            let is_checked = target.reads;
+            #[cfg(feature = "mutants")]
+            let is_checked = is_checked && !self.skips_check(at, evaluation);
             let expect = is_checked.then(|| evaluation.values[at].etag.clone());
             let write = evaluation.writes().get(at).cloned().flatten();
             requests.push(prepare(&target.row, expect, write, Vec::new()));

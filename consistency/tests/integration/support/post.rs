@@ -162,7 +162,7 @@ impl Post {
 
     /// Removes one hold, and delivers its messages now.
     pub(crate) fn release_only(&mut self, now: Duration, pattern: &Pattern) {
-        assert!(self.holds.contains(pattern), "there is no such hold");
+        assert!(self.holds.contains(pattern), "this pattern is not held");
         self.holds.retain(|it| it != pattern);
         for mail in self.take_held(pattern) {
             self.send(now, Duration::ZERO, mail);

@@ -203,16 +203,4 @@ impl<'a, H: Host> Coordinator<'a, H> {
             _ => values[at].value.as_ref(),
         }
     }
-
-    /// Whether a mutant omits the etag condition of the target at this position.
-    pub(super) fn skips_check(&self, at: usize, evaluation: &Evaluation) -> bool {
-        self.steps.broken(match self.call.targets.get(at) {
-            Some(target) if target.reads || evaluation.values.len() > self.call.targets.len() => {
-                return false;
-            }
-            Some(_) => Mutant::KeptValueNotChecked,
-            None if self.row(at).is_internal() => Mutant::OwnerNotChecked,
-            None => Mutant::FormerOwnerNotChecked,
-        })
-    }
 }
