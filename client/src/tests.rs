@@ -22,6 +22,8 @@ mod transaction;
 
 use std::time::Duration;
 
+use hansa_proto::v1;
+
 use crate::fake::{Cluster, Seen};
 use crate::{Builder, Client};
 
@@ -33,6 +35,19 @@ async fn three() -> (Cluster, Client) {
         .build()
         .await
         .unwrap();
+    (cluster, client)
+}
+
+/// Starts the regions `us` and `eu`, and a client in `us`. A key of `profiles` that starts with a region's name must stay in that region.
+async fn two_homes() -> (Cluster, Client) {
+    let cluster = Cluster::start(&["us", "eu"]).unwrap();
+    let home = |region: &'static str| v1::Home {
+        keyspace: "profiles".to_owned(),
+        prefix: region.into(),
+        regions: vec![region.to_owned()],
+    };
+    cluster.options().homes = vec![home("us"), home("eu")];
+    let client = builder(&cluster).region("us").build().await.unwrap();
     (cluster, client)
 }
 

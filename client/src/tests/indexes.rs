@@ -1,6 +1,4 @@
-use hansa_proto::v1;
-
-use super::{asked, builder, three};
+use super::{asked, builder, three, two_homes};
 use crate::fake::{Cluster, Fault};
 use crate::{Applied, ErrorKind, IndexQuery};
 
@@ -54,14 +52,7 @@ async fn index_calls_and_scan_positions_fail_on_the_fake_cluster() {
 
 #[tokio::test]
 async fn index_query_keeps_every_value_in_the_regions_of_an_equal_key() {
-    let cluster = Cluster::start(&["us", "eu"]).unwrap();
-    let home = |region: &'static str| v1::Home {
-        keyspace: "profiles".to_owned(),
-        prefix: region.into(),
-        regions: vec![region.to_owned()],
-    };
-    cluster.options().homes = vec![home("us"), home("eu")];
-    let client = builder(&cluster).region("us").build().await.unwrap();
+    let (cluster, client) = two_homes().await;
     let query = || IndexQuery::of("by-key").matching("open");
     for european in [
         query().matching("eu/ada"),

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
-use hansa_proto::{MESSAGE_BYTES_MAX, v1};
+use hansa_proto::MESSAGE_BYTES_MAX;
 
-use super::{asked, builder, three};
+use super::{asked, builder, three, two_homes};
 use crate::fake::{Cluster, Fault};
 use crate::{Applied, Consistency, ErrorKind, Item};
 
@@ -141,14 +141,7 @@ async fn transact_explains_an_older_node() {
 
 #[tokio::test]
 async fn transact_goes_only_to_a_region_that_may_serve_all_items() {
-    let cluster = Cluster::start(&["us", "eu"]).unwrap();
-    let home = |region: &'static str| v1::Home {
-        keyspace: "profiles".to_owned(),
-        prefix: region.into(),
-        regions: vec![region.to_owned()],
-    };
-    cluster.options().homes = vec![home("us"), home("eu")];
-    let client = builder(&cluster).region("us").build().await.unwrap();
+    let (cluster, client) = two_homes().await;
     let european = client
         .transact()
         .read("profiles", "any")
