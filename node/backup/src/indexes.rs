@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const CHECK_WAIT: Duration = Duration::from_secs(60);
 
 /// The field that an encrypting cluster rejects if an index would store values unencrypted.
-pub const CONSENT_FIELD: &str = "create.order_unencrypted";
+const CONSENT_FIELD: &str = "create.order_unencrypted";
 
 /// The definition of one index.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -125,6 +125,41 @@ impl SavedIndex {
     }
 }
 
+/// Whether an error with this reason and field rejects the creation of an index permanently. After any other error, a retry can succeed,
+/// because the node may not know a new keyspace, its settings or the stored format of a new cluster yet.
+pub fn is_final_rejection(reason: &str, field: &str) -> bool {
+    matches!(
+        reason,
+        "ACCESS_DENIED" | "UNAUTHENTICATED" | "RESIDENCY" | "INDEX_EXISTS"
+    ) || field == CONSENT_FIELD
+}
+
+/// Joins the listings of the nodes that have answered. If none has, returns the last error. Ignores nodes that are too old for indexes.
+pub fn join_listings<E>(
+    replies: impl IntoIterator<Item = Result<Vec<IndexInfo>, E>>,
+    reason: impl Fn(&E) -> &str,
+) -> Result<Vec<IndexInfo>, E> {
+    let (mut listings, mut failed) = (Vec::new(), None);
+    for reply in replies {
+        match reply {
+            Ok(indexes) => listings.push(indexes),
+            Err(error) if reason(&error) == "NOT_SERVED" => {}
+            Err(error) => failed = Some(error),
+        }
+    }
+    match failed {
+        Some(error) if listings.is_empty() => Err(error),
+        _ => Ok(listings.concat()),
+    }
+}
+
+/// Whether a unique index of these keyspaces is being checked for duplicates.
+pub fn has_running_check(listed: &[IndexInfo], keyspaces: &[String]) -> bool {
+    listed
+        .iter()
+        .any(|it| it.checking && keyspaces.contains(&it.keyspace))
+}
+
 /// The unique indexes of these keyspaces that are being checked or have duplicates.
 ///
 /// `listed` should join the listings of all nodes, because the node that has restarted a check knows that before the others.
@@ -234,6 +269,19 @@ mod tests {
     }
 
     #[test]
+    fn joined_listings_fail_only_if_a_node_has_failed_and_none_has_answered() {
+        let listed = || Ok(vec![IndexInfo::default()]);
+        let old = || Err("NOT_SERVED".to_owned());
+        let down = || Err("UNREACHABLE".to_owned());
+        let join =
+            |replies: [Result<Vec<IndexInfo>, String>; 2]| join_listings(replies, String::as_str);
+        assert_eq!(join([listed(), listed()]).unwrap().len(), 2);
+        assert_eq!(join([listed(), down()]), listed());
+        assert_eq!(join([old(), old()]), Ok(Vec::new()));
+        assert_eq!(join([down(), old()]), down());
+    }
+
+    #[test]
     fn a_check_is_unfinished_while_any_node_lists_it_as_running() {
         let index = |keyspace: &str, checking, duplicates| IndexInfo {
             keyspace: keyspace.to_owned(),
@@ -249,6 +297,8 @@ mod tests {
             index("a", true, 0),
         ];
         let keyspaces = ["a", "b"].map(str::to_owned);
+        assert!(has_running_check(&listed, &keyspaces));
+        assert!(!has_running_check(&listed, &keyspaces[1..]));
         assert_eq!(unconfirmed(listed, &keyspaces), [index("a", true, 0)]);
     }
 }

@@ -3,10 +3,11 @@
 use anyhow::{bail, ensure};
 use futures::future::join_all;
 use hansa_backup::indexes::{
-    CHECK_WAIT, CONSENT_FIELD, SavedIndex, unconfirmed, uniqueness_problem,
+    CHECK_WAIT, SavedIndex, has_running_check, is_final_rejection, join_listings, unconfirmed,
+    uniqueness_problem,
 };
 use hansa_client::admin::IndexInfo;
-use hansa_client::{Client, Error, ErrorKind, IndexSpec};
+use hansa_client::{Client, Error, IndexSpec};
 use tokio::time::{Instant, sleep};
 
 use super::calls::{RETRY_AFTER, SETTLES_WITHIN};
@@ -54,14 +55,10 @@ pub(super) async fn create(
     Ok(())
 }
 
-/// Retries, because a node may not know a new keyspace, its settings or the stored format of a new cluster yet.
+/// Retries until the time `until`, unless the rejection is final.
 async fn create_one(client: &Client, index: &SavedIndex, until: Instant) -> Result<bool, Error> {
     let spec = IndexSpec::from(index.spec());
-    let is_final = |it: &Error| {
-        it.kind() == ErrorKind::Denied
-            || it.reason() == "INDEX_EXISTS"
-            || it.field() == CONSENT_FIELD
-    };
+    let is_final = |it: &Error| is_final_rejection(it.reason(), it.field());
     loop {
         match client
             .create_index(&index.keyspace, &index.name, &spec)
@@ -71,22 +68,6 @@ async fn create_one(client: &Client, index: &SavedIndex, until: Instant) -> Resu
             outcome => return outcome,
         }
     }
-}
-
-/// Joins the listings of all nodes. Returns `None` if no node has answered.
-async fn list(nodes: &Nodes) -> Option<Vec<IndexInfo>> {
-    let calls = nodes.responding.iter().map(|it| it.admin.list_indexes());
-    let mut listed: Option<Vec<IndexInfo>> = None;
-    for reply in join_all(calls).await {
-        let indexes = match reply {
-            Ok(indexes) => indexes,
-            // A cluster with such an old node cannot have indexes.
-            Err(error) if error.reason() == "NOT_SERVED" => Vec::new(),
-            Err(_) => continue,
-        };
-        listed.get_or_insert_default().extend(indexes);
-    }
-    listed
 }
 
 /// Waits up to [`CHECK_WAIT`] for the unique indexes of the keyspaces that have received rows. Fails if an index has duplicates, or if a
@@ -129,13 +110,13 @@ pub(super) async fn check_unique(
     Ok(())
 }
 
-/// Returns the last listing.
+/// Returns the last listings of all nodes, or `None` if no node has answered.
 async fn wait_for_checks(nodes: &Nodes, keyspaces: &[String]) -> Option<Vec<IndexInfo>> {
     let (began, mut progress) = (Instant::now(), Progress::new("unique indexes"));
-    let is_checking = |it: &IndexInfo| it.checking && keyspaces.contains(&it.keyspace);
     loop {
-        let listed = list(nodes).await?;
-        if !listed.iter().any(is_checking) || began.elapsed() >= CHECK_WAIT {
+        let calls = nodes.responding.iter().map(|it| it.admin.list_indexes());
+        let listed = join_listings(join_all(calls).await, Error::reason).ok()?;
+        if !has_running_check(&listed, keyspaces) || began.elapsed() >= CHECK_WAIT {
             return Some(listed);
         }
         progress.show(|| "checking the rows for duplicates".to_owned());

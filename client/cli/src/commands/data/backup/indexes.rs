@@ -1,7 +1,10 @@
 //! Saves the definitions of secondary indexes in a backup's manifest. After a restore, creates the missing indexes, and reports duplicates
 //! in unique indexes.
 
-use hansa_backup::indexes::{CHECK_WAIT, SavedIndex, unconfirmed, uniqueness_problem};
+use hansa_backup::indexes::{
+    CHECK_WAIT, SavedIndex, has_running_check, is_final_rejection, join_listings, unconfirmed,
+    uniqueness_problem,
+};
 use hansa_client::admin::IndexInfo;
 use hansa_client::{Admin, Error, ErrorKind, IndexSpec};
 
@@ -23,24 +26,6 @@ pub(super) struct RestoredIndexes {
     pub(super) has_duplicates: bool,
 }
 
-/// Joins the listings of the nodes that have answered. Nodes that are too old for indexes have none.
-fn joined(
-    replies: impl IntoIterator<Item = Result<Vec<IndexInfo>, Error>>,
-) -> Result<Vec<IndexInfo>, Error> {
-    let (mut listings, mut failed) = (Vec::new(), None);
-    for reply in replies {
-        match reply {
-            Ok(indexes) => listings.push(indexes),
-            Err(error) if error.reason() == "NOT_SERVED" => {}
-            Err(error) => failed = Some(error),
-        }
-    }
-    match failed {
-        Some(error) if listings.is_empty() => Err(error),
-        _ => Ok(listings.concat()),
-    }
-}
-
 /// The cluster's indexes, according to the first node that lists them.
 async fn list(nodes: &ReachableNodes) -> Result<Vec<IndexInfo>, Error> {
     let mut failures = Vec::new();
@@ -50,7 +35,7 @@ async fn list(nodes: &ReachableNodes) -> Result<Vec<IndexInfo>, Error> {
             failure => failures.push(failure),
         }
     }
-    joined(failures)
+    join_listings(failures, Error::reason)
 }
 
 /// Whether the plan has this keyspace, or one of its parts.
@@ -167,7 +152,9 @@ async fn create(reach: &ConnectionOptions, indexes: &[SavedIndex]) -> Result<(),
                 let command = index.command_after_error_in(error.field());
                 problems += &format!("\n{error}. Create it with:\n  {command}");
                 // The other indexes would only wait for the same outage.
-                if error.kind() != ErrorKind::Invalid {
+                if error.kind() != ErrorKind::Invalid
+                    && !is_final_rejection(error.reason(), error.field())
+                {
                     break;
                 }
             }
@@ -189,12 +176,16 @@ async fn wait_for_checks(nodes: &ReachableNodes, plan: &Plan) -> Result<Vec<Inde
     let query = || async {
         bar.show(0, 0, || "checking unique indexes for duplicates".to_owned());
         let list = |node: Admin| async move { node.list_indexes().await };
-        let listed = joined(nodes.query(|_| true, list).await.into_values());
-        listed.map(|all| unconfirmed(all, &keyspaces))
+        let replies = nodes.query(|_| true, list).await;
+        join_listings(replies.into_values(), Error::reason)
     };
-    let has_ended =
-        |it: &Result<Vec<IndexInfo>, Error>| it.iter().flatten().all(|index| !index.checking);
-    poll_until(CHECK_WAIT, has_ended, query).await
+    let has_ended = |listed: &Result<Vec<IndexInfo>, Error>| {
+        !listed
+            .as_ref()
+            .is_ok_and(|it| has_running_check(it, &keyspaces))
+    };
+    let listed = poll_until(CHECK_WAIT, has_ended, query).await?;
+    Ok(unconfirmed(listed, &keyspaces))
 }
 
 #[cfg(test)]
