@@ -14,6 +14,7 @@
 //!   format at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
@@ -128,6 +129,9 @@ impl Greeting {
     /// Whether the cluster writes this format or a newer one, according to the handshakes so far. `None` if they do not show that. The
     /// format must be 3 or newer.
     pub(crate) fn cluster_writes(&self, format: u8) -> Option<bool> {
+        if self.formats.agreed.load(Ordering::Acquire) >= format {
+            return Some(true);
+        }
         let heard = self.formats.heard.lock();
         let heard = heard.unwrap_or_else(PoisonError::into_inner);
         if heard.written >= format {
@@ -156,6 +160,8 @@ pub struct Formats {
     /// The newest format that this node may write.
     most: u8,
     heard: Mutex<FormatState>,
+    /// A copy of `FormatState::agreed`, which requests read without the lock.
+    agreed: AtomicU8,
     driver: Option<DriverHandle>,
 }
 
@@ -193,6 +199,7 @@ impl Formats {
                 epoch: 0,
                 peer_epoch: 0,
             }),
+            agreed: AtomicU8::new(FORMAT),
             driver: None,
         };
         // Load the agreed format from the store. Errors can be ignored, because the core read the same record when it opened the
@@ -285,6 +292,8 @@ impl Formats {
         if let Some(driver) = self.driver.as_ref().filter(|_| written > FORMAT) {
             driver.format(written);
         }
+        // Publish the format last, so that a request that needs it cannot reach the core before the notification.
+        self.agreed.store(heard.agreed, Ordering::Release);
     }
 }
 
