@@ -61,6 +61,9 @@ struct PageRequest<'a> {
 #[derive(Default)]
 struct Page {
     rows: Vec<v1::ScanRow>,
+    /// The partition and sort keys of the first `hashed_rows` rows. It stays empty for a page that needs only one read.
+    listed: HashSet<(Bytes, Bytes)>,
+    hashed_rows: usize,
     count: u64,
     /// The items that count against the page size. A *bundle*, which stores all registers of a partition key in one row, is one item,
     /// however many registers it has.
@@ -364,13 +367,15 @@ impl PageRequest<'_> {
 
 impl Page {
     /// Removes the rows that the page already lists. Between two reads of an index, a write can move a row to a later position.
-    fn omit_repeated(&self, rows: &mut Vec<v1::ScanRow>) {
-        let listed: HashSet<_> = self
-            .rows
-            .iter()
-            .map(|it| (&it.key[..], &it.sort[..]))
-            .collect();
-        rows.retain(|it| !listed.contains(&(&it.key[..], &it.sort[..])));
+    fn omit_repeated(&mut self, rows: &mut Vec<v1::ScanRow>) {
+        if self.rows.is_empty() {
+            return;
+        }
+        let keys = |it: &v1::ScanRow| (it.key.clone(), it.sort.clone());
+        let added = &self.rows[self.hashed_rows..];
+        self.listed.extend(added.iter().map(keys));
+        self.hashed_rows = self.rows.len();
+        rows.retain(|it| !self.listed.contains(&keys(it)));
     }
 
     /// Adds the selected fields of `rows` to the page. `items` and `bytes` are the count and size of the stored rows that they came from.
@@ -480,6 +485,10 @@ mod tests {
             rows.insert(1, row("ada", "1", "new"));
             page.omit_repeated(&mut rows);
             assert_eq!(rows, others);
+            page.add(select, rows.clone(), 2, 0);
+            rows.extend([row("ada", "1", "newest"), row("cy", "1", "")]);
+            page.omit_repeated(&mut rows);
+            assert_eq!(rows, [row("cy", "1", "")]);
         }
     }
 }
