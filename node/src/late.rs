@@ -215,7 +215,7 @@ impl LateRowMerger {
     }
 
     /// Merges one row, and retries temporary errors indefinitely.
-    async fn merge_row(&self, row: Row, state: State) -> Result<(), Refusal> {
+    pub(crate) async fn merge_row(&self, row: Row, state: State) -> Result<(), Refusal> {
         loop {
             self.until_writable().await;
             let deadline = self.edge.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);

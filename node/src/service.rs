@@ -242,8 +242,11 @@ impl Edge {
         if let Some(row) = checked_row(&request).filter(|it| self.may_miss_unique_index(it)) {
             Box::pin(self.catch_up_catalog(row, request.deadline)).await?;
         }
-        let UniqueRoute::Plain(write) = self.unique_route(&request)? else {
-            return self.write_unique(request).await;
+        let write = match self.unique_route(&request)? {
+            UniqueRoute::Plain(write) => write,
+            UniqueRoute::Transaction(write, unique) => {
+                return self.write_unique(request, write, unique).await;
+            }
         };
         let result = match self.link.get() {
             // Box this future, so that it does not enlarge the future of every request.

@@ -238,6 +238,8 @@ impl Edge {
         let about = request.name.clone();
         let created = self.recorded(principal, "create_index", Some(id), about, created);
         let is_changed = created.await?;
+        self.await_repeated_check(id, &request.name, is_changed, deadline)
+            .await;
         self.await_unique_change(id, deadline).await;
         Ok(is_changed)
     }

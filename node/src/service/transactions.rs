@@ -84,12 +84,26 @@ impl Edge {
     /// `evaluate` may run several times, and its error ends the call. Values are never encrypted in `evaluate` or in the result.
     pub(crate) async fn run_transaction(
         self: &Arc<Edge>,
+        call: Call,
+        bytes: usize,
+        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+    ) -> Result<Committed, Failure> {
+        self.run_transaction_for(None, call, bytes, evaluate).await
+    }
+
+    /// Like [`Edge::run_transaction`]. If the transaction serves a `write` that is already counted, `call` must have the unique indexes
+    /// that were in effect when that write began.
+    pub(in crate::service) async fn run_transaction_for(
+        self: &Arc<Edge>,
+        write: Option<RunningWrite>,
         mut call: Call,
         bytes: usize,
         mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
         let caller = Caller::current();
-        let started = self.start_transaction(caller, &mut call, bytes).await;
+        let started = self
+            .start_transaction(caller, write, &mut call, bytes)
+            .await;
         let (mut admitted, latched, capacity, writes) =
             started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
         call.cleanup_time = *lock(&self.transactions.cleanup_time);
@@ -141,6 +155,7 @@ impl Edge {
     async fn start_transaction(
         &self,
         caller: Caller,
+        write: Option<RunningWrite>,
         call: &mut Call,
         bytes: usize,
     ) -> Result<(Admitted, Latched, OwnedSemaphorePermit, Vec<RunningWrite>), Failure> {
@@ -157,7 +172,10 @@ impl Edge {
             .await?;
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
-        let writes = self.add_unique_indexes(call).await?;
+        let writes = match write {
+            Some(write) => vec![write],
+            None => self.add_unique_indexes(call).await?,
+        };
         for target in &call.targets {
             self.hot_keys().note(&Command::Get(target.row.clone()));
         }

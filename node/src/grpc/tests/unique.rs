@@ -8,11 +8,14 @@ use hansa_consistency::key::{Row, ShardId};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::unstable::index::owner_range;
+use hansa_consistency::value::State;
+use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 use hansa_proto::v1::admin_client::AdminClient;
 use serde_json::{Value, json};
 
 use super::indexes::{call, keys};
 use super::*;
+use crate::late::LateRowMerger;
 
 const USERS: &str = r#"
 [[keyspaces]]
@@ -155,10 +158,13 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     assert_eq!(put(&node, "d", "y").await, Err("NOT_UNIQUE"));
     assert_eq!(put(&node, "d", "x").await, Err("NOT_UNIQUE"));
     put(&node, "b", "z").await.unwrap();
+    let repeated_at = std::time::Instant::now();
     assert_eq!(
         call(&node, "indexes", &create).await.unwrap()["changed"],
         true
     );
+    // The reply waits until other nodes would no longer list the previous result.
+    assert!(repeated_at.elapsed() >= Duration::from_secs(1));
     assert!(checked().await.is_empty());
 
     let source = run(&format!("{ALONE}{USERS}").replace("alone", "source")).await;
@@ -193,6 +199,45 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     call(&node, "delete", &owner).await.unwrap();
     let query = json!({"keyspace": "users", "index": "email", "duplicates": true, "options": {"level": "strong"}});
     assert_eq!(keys(&node, "query_index", query).await.unwrap(), ["g"]);
+}
+
+#[tokio::test]
+async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
+    let node = start().await;
+    node.create_index("users", "email", spec()).await;
+    let names = node.edge.names();
+    let merger = LateRowMerger {
+        dir: Default::default(),
+        engine: Engine::Memory,
+        keys: None,
+        cluster: names.cluster(),
+        region: node.edge.region(),
+        edge: Arc::clone(&node.edge),
+    };
+    let keyspace = names.keyspace("users").unwrap().0;
+    let merge = async |key: &str, seq| {
+        let origin = Origin {
+            node: NodeId(0),
+            incarnation: 0,
+        };
+        let stamp = Stamp {
+            strong_version: 0,
+            hlc: now(&node.edge.driver),
+            tag: Tag::Entry(Dot { origin, seq }),
+        };
+        let row = Row::new(keyspace, 1, key.as_bytes(), b"", None).unwrap();
+        let state = State::register(stamp, Some(user("x").into()));
+        merger.merge_row(row, state).await.unwrap();
+        node.listed_index("users", "email").await
+    };
+    assert_eq!(merge("a", 1).await["ready"], true);
+    assert_eq!(put(&node, "b", "x").await, Err("NOT_UNIQUE"));
+
+    assert_eq!(merge("c", 2).await["ready"], false);
+    node.until(async || node.listed_index("users", "email").await["checking"] == false)
+        .await;
+    let listed = node.listed_index("users", "email").await;
+    assert_eq!(listed["duplicates"].to_string().trim_matches('"'), "1");
 }
 
 #[tokio::test]

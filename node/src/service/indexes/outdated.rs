@@ -24,7 +24,7 @@ use crate::service::Edge;
 
 /// Whether the core has heard the configuration versions of a majority of regions.
 fn has_heard_majority(status: &Status) -> bool {
-    // The first version needs the votes of all regions, so one peer can confirm that there is no version.
+    // The first version needs the votes of all regions, so one peer can confirm that this version does not exist yet.
     let is_voting = |it: &PeerStatus| it.reachable && it.votes;
     status.deciders_missed.is_empty()
         || (status.configuration.is_none() && status.peers.iter().any(is_voting))

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hansa_consistency::configuration::{Moves, Placement};
-use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
+use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -22,11 +21,9 @@ pub(super) type Holders = BTreeMap<NodeId, BTreeMap<KeyspaceId, u32>>;
 pub(super) type NodeProgress = Result<BTreeMap<(u32, u32), v1::IndexProgress>, String>;
 
 pub(super) fn holders(names: &Names, id: KeyspaceId) -> Holders {
-    let (topology, none, mut all) = (names.topology(), Moves::default(), Holders::new());
-    let moves = names.moves().unwrap_or(&none);
+    let mut all = Holders::new();
     for keyspace in with_parts(names, id) {
-        for index in 0..topology.keyspace(keyspace).map_or(0, |it| it.shards) {
-            let placement = Placement::of(topology, moves, ShardId { keyspace, index });
+        for (_, placement) in names.placements(keyspace) {
             for node in placement.holders().nodes() {
                 *all.entry(node).or_default().entry(keyspace).or_default() += 1;
             }

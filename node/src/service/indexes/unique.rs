@@ -34,6 +34,7 @@ use hansa_consistency::unstable::transaction::Call;
 use hansa_consistency::unstable::{Command, Reason, Refusal, Request};
 use tokio::time::{Instant, sleep_until};
 
+use self::check::Check;
 pub(super) use self::running::Generation;
 pub(in crate::service) use self::running::RunningWrite;
 use super::AppliedCatalog;
@@ -47,8 +48,8 @@ const SWITCH: Duration = Duration::from_secs(1);
 /// The part of an [`Edge`] that enforces unique indexes.
 #[derive(Default)]
 pub(super) struct UniqueState {
-    /// The progress of the checks that this node runs.
-    checked_rows: Mutex<BTreeMap<IndexId, u64>>,
+    /// The checks that this node runs.
+    checks: Mutex<BTreeMap<IndexId, Check>>,
     /// Held while a restored duplicate starts a new check.
     restarting: tokio::sync::Mutex<()>,
 }
@@ -73,6 +74,11 @@ impl AppliedUnique {
 }
 
 impl AppliedCatalog {
+    fn unique_indexes(&self, keyspace: KeyspaceId) -> impl Iterator<Item = &UniqueIndex> {
+        let all = self.unique.get(&keyspace).into_iter().flatten();
+        all.map(|it| &it.index)
+    }
+
     fn unique_index(&self, id: IndexId) -> Option<&AppliedUnique> {
         let all = self.unique.get(&id.keyspace)?;
         all.iter().find(|it| it.index.index.id == id)
@@ -83,8 +89,8 @@ impl AppliedCatalog {
 pub(in crate::service) enum UniqueRoute {
     /// As usual. A write that a future unique index could cover is counted.
     Plain(Option<RunningWrite>),
-    /// As a transaction, because a unique index covers the written row.
-    Transaction,
+    /// As a transaction, because a unique index covers the written row. The list has all unique indexes of the keyspace.
+    Transaction(RunningWrite, Vec<UniqueIndex>),
 }
 
 /// The row of a write that a unique index could cover. The core rejects weaker writes in a keyspace that has a unique index.
@@ -156,8 +162,7 @@ impl Edge {
                 Box::pin(self.catch_up_catalog(row, call.deadline)).await?;
             }
             let (write, ()) = self.begin_write(id, call.deadline, |applied| {
-                let unique = applied.unique.get(&id).into_iter().flatten();
-                call.unique.extend(unique.map(|it| it.index.clone()));
+                call.unique.extend(applied.unique_indexes(id).cloned());
             });
             running.push(write);
         }
@@ -178,10 +183,10 @@ impl Edge {
             return Ok(UniqueRoute::Plain(None));
         };
         let id = row.shard().keyspace;
-        let (write, (is_covered, changed_ms)) = self.begin_write(id, request.deadline, |applied| {
-            let mut unique = applied.unique.get(&id).into_iter().flatten();
-            let is_covered = unique.any(|it| it.index.covers(row));
-            (is_covered, applied.catalog.unique_changed_ms(id))
+        let (write, (unique, changed_ms)) = self.begin_write(id, request.deadline, |applied| {
+            let is_covered = applied.unique_indexes(id).any(|it| it.covers(row));
+            let unique = is_covered.then(|| applied.unique_indexes(id).cloned().collect());
+            (unique, applied.catalog.unique_changed_ms(id))
         });
         // A transaction and a plain write remember their request IDs in different places.
         let retried = request.request_id.filter(|_| request.retry_of.is_some());
@@ -192,12 +197,10 @@ impl Edge {
             let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
             return Err(Failure::from_refusal(self.names().cluster(), refusal));
         }
-        if !is_covered {
-            return Ok(UniqueRoute::Plain(Some(write)));
-        }
-        // The transaction counts itself.
-        write.end(&Ok(()));
-        Ok(UniqueRoute::Transaction)
+        Ok(match unique {
+            Some(unique) => UniqueRoute::Transaction(write, unique),
+            None => UniqueRoute::Plain(Some(write)),
+        })
     }
 
     /// The Unix time by which a change that is proposed now is in effect on all connected nodes.
@@ -211,6 +214,24 @@ impl Edge {
         let left = changed_ms.map_or(0, |it| it.saturating_sub(self.hlc().ms()));
         if left > 0 {
             sleep_until(deadline.min(Instant::now() + Duration::from_millis(left))).await;
+        }
+    }
+
+    /// Waits until all connected nodes know of a repeated check, because until then they list the duplicates of the previous check. A
+    /// request that has not changed the catalog also waits while the check is running, because it may be a retry.
+    pub(super) async fn await_repeated_check(
+        &self,
+        keyspace: KeyspaceId,
+        name: &str,
+        is_changed: bool,
+        deadline: Instant,
+    ) {
+        let applied = self.applied_catalog();
+        let is_repeated = applied.catalog.find(keyspace, name).is_some_and(|index| {
+            index.unique.is_some_and(|it| it.round > 0) && (is_changed || index.is_checking())
+        });
+        if is_repeated {
+            sleep_until(deadline.min(Instant::now() + SWITCH)).await;
         }
     }
 

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hansa_consistency::codec::Encoder;
-use hansa_consistency::configuration::{Configuration, Move, Moves, same_places};
-use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId};
+use hansa_consistency::configuration::{Configuration, Move, Moves, Placement, same_places};
+use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
@@ -274,6 +274,19 @@ impl Names {
     /// The rebalancing state in the configuration.
     pub(crate) fn moves(&self) -> Option<&Moves> {
         self.configuration.as_ref().map(|it| &it.moves)
+    }
+
+    /// The shards of a keyspace, each with its current replicas.
+    pub(crate) fn placements(
+        &self,
+        keyspace: KeyspaceId,
+    ) -> impl Iterator<Item = (ShardId, Placement)> {
+        let (topology, none) = (self.topology(), Moves::default());
+        let shards = topology.keyspace(keyspace).map_or(0, |it| it.shards);
+        (0..shards).map(move |index| {
+            let (shard, moves) = (ShardId { keyspace, index }, self.moves().unwrap_or(&none));
+            (shard, Placement::of(topology, moves, shard))
+        })
     }
 
     /// The rebalancing toward this topology, if it is in progress.

@@ -19,6 +19,7 @@ use crate::failure::Failure;
 use crate::limits::{APPLY_WITHIN, STATUS_INTERVAL};
 use crate::lock::lock;
 use crate::service::Edge;
+use crate::service::indexes::catalog::Definition;
 use crate::service::indexes::progress::{holders, unconfirmed};
 
 /// The rows in one page, which are registered concurrently.
@@ -30,47 +31,52 @@ const PAGE_WITHIN: Duration = Duration::from_secs(20);
 /// The pause after a failed step.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The position of a check. It stays valid while the catalog has the same round.
-struct Check {
+/// The progress of a check. It stays valid while the catalog has the same round.
+#[derive(Clone)]
+pub(super) struct Check {
     id: IndexId,
     round: u32,
     shard: u16,
     /// The storage key at which the shard's next page starts, or `None` for its first page.
     from: Option<Bytes>,
+    rows: u64,
     duplicates: u64,
+}
+
+impl Check {
+    fn new(id: IndexId, round: u32) -> Check {
+        Check {
+            id,
+            round,
+            shard: 0,
+            from: None,
+            rows: 0,
+            duplicates: 0,
+        }
+    }
 }
 
 impl Edge {
     pub(in crate::service::indexes) fn checked_rows(&self, id: IndexId) -> u64 {
-        lock(&self.indexes.unique.checked_rows)
-            .get(&id)
-            .copied()
-            .unwrap_or(0)
+        let checks = lock(&self.indexes.unique.checks);
+        checks.get(&id).map_or(0, |it| it.rows)
     }
 
     /// Runs this node's checks until the future is dropped.
     pub(crate) async fn check_unique_indexes(self: &Arc<Edge>) {
         let mut configuration = self.watch_configuration();
-        let mut checks: Vec<Check> = Vec::new();
+        let checks = &self.indexes.unique.checks;
         loop {
             let due = self.due_checks();
-            checks.retain(|it| due.contains(&(it.id, it.round)));
-            lock(&self.indexes.unique.checked_rows)
-                .retain(|id, _| checks.iter().any(|it| it.id == *id));
-            for &(id, round) in &due {
-                if checks.iter().all(|it| it.id != id) && self.is_enforced_everywhere(id).await {
-                    checks.push(Check {
-                        id,
-                        round,
-                        shard: 0,
-                        from: None,
-                        duplicates: 0,
-                    });
-                }
-            }
+            lock(checks).retain(|_, it| due.contains(&(it.id, it.round)));
             let mut has_advanced = false;
-            for check in &mut checks {
-                match self.advance_check(check).await {
+            for &(id, round) in &due {
+                let running = lock(checks).get(&id).cloned();
+                if running.is_none() && !self.is_enforced_everywhere(id).await {
+                    continue;
+                }
+                let mut check = running.unwrap_or_else(|| Check::new(id, round));
+                match self.advance_check(&mut check).await {
                     Ok(()) => has_advanced = true,
                     Err(failure) => tracing::warn!(
                         keyspace = self.names().keyspace_name(check.id.keyspace),
@@ -79,15 +85,17 @@ impl Edge {
                         "cannot check a unique index for duplicates; retrying"
                     ),
                 }
+                lock(checks).insert(id, check);
             }
             if due.is_empty() {
                 // The sender belongs to `self`, so it is never dropped.
                 let _ = configuration.changed().await;
             } else if !has_advanced {
-                sleep(if checks.is_empty() {
-                    STATUS_INTERVAL
-                } else {
+                let has_failed = !lock(checks).is_empty();
+                sleep(if has_failed {
                     RETRY_AFTER
+                } else {
+                    STATUS_INTERVAL
                 })
                 .await;
             }
@@ -97,17 +105,19 @@ impl Edge {
     /// The indexes that this node must check, with their rounds.
     fn due_checks(&self) -> Vec<(IndexId, u32)> {
         let (names, applied) = (self.names(), self.applied_catalog());
-        let due = |id: IndexId| {
-            let unique = applied
-                .catalog
-                .uniqueness(id.number)
-                .filter(|it| it.duplicates.is_none())?;
+        let due = |index: &Definition| {
+            let id = IndexId {
+                keyspace: index.keyspace(),
+                number: index.number,
+            };
+            // The index of a purged keyspace is not in effect.
+            applied.unique_index(id)?;
             let nodes = holders(&names, id.keyspace).into_keys();
             let checker = nodes.min_by_key(|it| names.is_witness(names.region_of(*it)))?;
-            (checker == self.node).then_some((id, unique.round))
+            (checker == self.node).then_some((id, index.unique?.round))
         };
-        let all = applied.unique.values().flatten();
-        all.filter_map(|it| due(it.index.index.id)).collect()
+        let all = applied.catalog.definitions();
+        all.filter(|it| it.is_checking()).filter_map(due).collect()
     }
 
     async fn is_enforced_everywhere(&self, id: IndexId) -> bool {
@@ -160,9 +170,7 @@ impl Edge {
         {
             duplicates += u64::from(!is_unique?);
         }
-        *lock(&self.indexes.unique.checked_rows)
-            .entry(check.id)
-            .or_default() += rows.len() as u64;
+        check.rows += rows.len() as u64;
         check.duplicates += duplicates;
         check.shard += u16::from(next.is_none());
         check.from = next;
@@ -222,12 +230,8 @@ impl Edge {
         deadline: Duration,
     ) -> Result<(), Failure> {
         let applied = self.applied_catalog();
-        let unique = applied
-            .unique
-            .get(&row.shard().keyspace)
-            .into_iter()
-            .flatten();
-        for index in unique.map(|it| &it.index).filter(|it| it.covers(&row)) {
+        let unique = applied.unique_indexes(row.shard().keyspace);
+        for index in unique.filter(|it| it.covers(&row)) {
             if !self.register(index, row.clone(), deadline).await? {
                 self.restart_check(index.index.id.number).await?;
             }

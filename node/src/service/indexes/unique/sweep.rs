@@ -8,8 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::{Moves, Placement};
-use hansa_consistency::key::{Row, ShardId};
+use hansa_consistency::key::Row;
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::request::Level;
@@ -63,17 +62,10 @@ impl Edge {
     }
 
     fn stale_owner_ranges(&self) -> Vec<Range<Bytes>> {
-        let (names, none, mut ranges) = (self.names(), Moves::default(), Vec::new());
-        let (topology, moves) = (names.topology(), names.moves().unwrap_or(&none));
+        let (names, mut ranges) = (self.names(), Vec::new());
         for (keyspace, numbers) in self.applied_catalog().catalog.dropped_numbers() {
-            for index in 0..topology.keyspace(keyspace).map_or(0, |it| it.shards) {
-                let shard = ShardId { keyspace, index };
-                if Placement::of(topology, moves, shard)
-                    .holders()
-                    .nodes()
-                    .next()
-                    == Some(self.node)
-                {
+            for (shard, placement) in names.placements(keyspace) {
+                if placement.holders().nodes().next() == Some(self.node) {
                     ranges.push(owner_range(shard, numbers.clone()));
                 }
             }

@@ -5,9 +5,11 @@ use std::slice::from_ref;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hansa_consistency::register::Expect;
+use hansa_consistency::unstable::index::UniqueIndex;
 use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange, evaluate};
 use hansa_consistency::unstable::{Answer, Command, Reply, Request};
 
+use super::RunningWrite;
 use crate::failure::Failure;
 use crate::service::Edge;
 
@@ -38,11 +40,18 @@ impl Edge {
     pub(in crate::service) fn write_unique(
         &self,
         request: Request,
+        write: RunningWrite,
+        unique: Vec<UniqueIndex>,
     ) -> BoxFuture<'_, Result<Reply, Failure>> {
-        Box::pin(self.write_as_transaction(request))
+        Box::pin(self.write_as_transaction(request, write, unique))
     }
 
-    async fn write_as_transaction(&self, request: Request) -> Result<Reply, Failure> {
+    async fn write_as_transaction(
+        &self,
+        request: Request,
+        write: RunningWrite,
+        unique: Vec<UniqueIndex>,
+    ) -> Result<Reply, Failure> {
         let Some(item) = item_of(&request) else {
             return Err(Failure::internal(
                 "internal error: a write cannot become a transaction",
@@ -53,6 +62,7 @@ impl Edge {
             _ => 0,
         };
         let call = Call {
+            unique,
             digest: item.digest(),
             context: request.context,
             request_id: request.request_id,
@@ -60,7 +70,7 @@ impl Edge {
             ..Call::new(vec![item.target()], request.deadline)
         };
         let edge = self.shared()?;
-        let committed = edge.run_transaction(call, bytes, move |values| {
+        let committed = edge.run_transaction_for(Some(write), call, bytes, move |values| {
             Ok(evaluate(from_ref(&item), values))
         });
         let mut committed = committed.await.map_err(without_items)?;

@@ -12,9 +12,6 @@ use crate::terminal::exit::Failure;
 use crate::terminal::output::Output;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
-/// The time in which all connected nodes learn of a repeated check. Until then, a node may list the duplicates of the previous check.
-const SPREADS_WITHIN: Duration = Duration::from_secs(1);
-
 /// A node confirms a unique index only after its unchecked writes have ended or timed out, so a shorter wait is normal.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
@@ -32,9 +29,7 @@ pub(super) async fn until_settled(
         let found = find(client, index).await;
         let may_pass = found.as_ref().err().is_none_or(Changes::goes_on_after);
         match found {
-            Ok(Some(info)) if info.ready || (info.duplicates > 0 && waited >= SPREADS_WITHIN) => {
-                return Ok(info);
-            }
+            Ok(Some(info)) if info.ready || info.duplicates > 0 => return Ok(info),
             Ok(Some(info)) => {
                 seen_at = Instant::now();
                 if !has_warned && !info.waiting_for.is_empty() && waited >= WARN_AFTER {
