@@ -1,8 +1,9 @@
 //! `Admin.EvictRegion`: lets tombstone collection continue without a region that will be down for a long time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use hansa_consistency::key::{KeyspaceId, RegionId};
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::replica::{PeerStatus, Status};
 use hansa_consistency::request::Applied;
@@ -13,6 +14,7 @@ use crate::access::Principal;
 use crate::failure::Failure;
 use crate::limits::{EVICTED_WITHIN, STATUS_INTERVAL};
 use crate::service::Edge;
+use crate::settings::Names;
 
 impl Edge {
     /// Evicts a region and records the request in the audit log.
@@ -78,6 +80,15 @@ impl Edge {
             let status = driver.status();
             status.peers.iter().filter(of_it).all(|it| it.evicted)
         };
+        let lost = needed_lost_nodes(&names, &status.peers, region);
+        if !lost.is_empty() && !is_evicted() {
+            let nodes: Vec<&str> = lost.iter().map(|it| names.node_name(*it)).collect();
+            return refused(format!(
+                "without this region, at least one keyspace would have no majority, because some nodes have lost data ({}); nothing \
+                 was changed. Retry when `hansa status` shows that they vote again. They may need this region to recover",
+                nodes.join(", ")
+            ));
+        }
         let mut turn = self.lock_for_change().await?;
         // If another change is decided first, propose the eviction again.
         while let Some(known) = turn.newest().filter(|_| !is_evicted()) {
@@ -121,4 +132,70 @@ fn leaves_majorities(topology: &Topology, status: &Status, region: RegionId) -> 
             let left = voting().filter(|it| *it != region && !is_evicted(it));
             keyspace.regions.is_empty() || left.count() >= majority(voting().count())
         })
+}
+
+/// The nodes that have lost data, and that replicate a shard which would lack a quorum without them and `region`. The core ignores a
+/// request for such an eviction.
+fn needed_lost_nodes(names: &Names, peers: &[PeerStatus], region: RegionId) -> BTreeSet<NodeId> {
+    let (mut absent, mut lost) = (BTreeSet::new(), BTreeSet::new());
+    for peer in peers {
+        if peer.region == region || peer.evicted {
+            absent.insert(peer.node);
+        } else if peer.lost {
+            lost.insert(peer.node);
+        }
+    }
+    let mut needed = BTreeSet::new();
+    for (id, _) in (0..).map(KeyspaceId).zip(&names.topology().keyspaces) {
+        for (_, placement) in names.placements(id) {
+            let servers = placement.servers();
+            if !servers.reached(|it| !absent.contains(&it) && !lost.contains(&it)) {
+                needed.extend(servers.nodes().filter(|it| lost.contains(it)));
+            }
+        }
+    }
+    needed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::TopologySpec;
+
+    /// Returns the needed nodes when region 1 is evicted. Each region has one node.
+    fn needed(regions: u16, lost: &[u16]) -> Vec<u16> {
+        let mut text = "cluster_id = 'test'\nepoch = 1\n".to_owned();
+        for it in 0..regions {
+            text += &format!(
+                "[[regions]]\nname = 'r{it}'\n\
+                 nodes = [{{ name = 'n{it}', peer_address = '127.0.0.1:1{it}', client_address = '127.0.0.1:2{it}' }}]\n"
+            );
+        }
+        text += "[[keyspaces]]\nname = 'users'\ntype = 'register'\n";
+        let topology = TopologySpec::from_text("t".as_ref(), &text).unwrap();
+        let names = topology.names().unwrap();
+        let peer = |it: u16| PeerStatus {
+            node: NodeId(it),
+            region: names.region_of(NodeId(it)),
+            reachable: it != 1,
+            votes: !lost.contains(&it),
+            lost: lost.contains(&it),
+            evicted: false,
+            clock_disputed: false,
+            round_trip: None,
+            staleness: None,
+            shards_behind: 0,
+        };
+        let peers: Vec<PeerStatus> = (1..regions).map(peer).collect();
+        let needed = needed_lost_nodes(&names, &peers, RegionId(1));
+        needed.iter().map(|it| it.0).collect()
+    }
+
+    #[test]
+    fn eviction_names_lost_nodes_only_if_a_quorum_needs_them() {
+        assert!(needed(3, &[1]).is_empty());
+        assert_eq!(needed(3, &[1, 2]), [2]);
+        assert!(needed(5, &[2]).is_empty());
+        assert_eq!(needed(5, &[2, 4]), [2, 4]);
+    }
 }
