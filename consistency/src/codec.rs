@@ -79,6 +79,9 @@ pub trait Encode: Sized {
 /// The initial capacity of an encoder, in bytes. Most records and all tokens fit without a reallocation.
 const ENCODED_TYPICALLY: usize = 512;
 
+/// The capacity that an encoder reserves after a long byte string, for the short fields that usually follow a value.
+const TRAILING_BYTES: usize = 96;
+
 /// A decoder reserves memory for at most this many items of a list before it has read them.
 const LIST_ITEMS_RESERVED_MAX: usize = 16;
 
@@ -130,11 +133,12 @@ impl Encoder {
         encoder
     }
 
-    /// Returns the bytes without the spare capacity, because some encodings are kept for a long time.
+    /// Returns the bytes with little spare capacity, because some encodings are kept for a long time.
     pub fn finish(self) -> Bytes {
         match self.out.len() <= ENCODED_TYPICALLY {
             // Copying a small buffer is faster than shrinking its allocation.
             true => shared_copy(&self.out),
+            false if self.out.capacity() - self.out.len() <= TRAILING_BYTES => self.out.into(),
             false => self.out.into_boxed_slice().into(),
         }
     }
@@ -171,6 +175,10 @@ impl Encoder {
     /// Writes a byte string.
     pub fn bytes(&mut self, value: &[u8]) {
         self.number(value.len() as u64);
+        if value.len() > self.out.capacity() - self.out.len() {
+            // An exact fit would make the next field double the buffer, and copy the string again.
+            self.out.reserve(value.len() + TRAILING_BYTES);
+        }
         self.out.extend_from_slice(value);
     }
 
@@ -628,6 +636,16 @@ mod tests {
         for length in 0..=bytes.len() {
             assert_eq!(shared_copy(&bytes[..length])[..], bytes[..length]);
         }
+    }
+
+    #[test]
+    fn a_long_value_is_copied_once_when_it_is_encoded() {
+        let mut out = Encoder::record();
+        out.bytes(&[7; 4000]);
+        let (buffer, capacity) = (out.out.as_ptr(), out.out.capacity());
+        out.number(u64::MAX);
+        assert_eq!(out.out.capacity(), capacity);
+        assert_eq!(out.finish().as_ptr(), buffer);
     }
 
     #[test]

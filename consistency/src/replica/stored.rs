@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use bytes::Bytes;
 
 use super::step::{Turn, damaged};
-use crate::codec::Encode;
+use crate::codec::{Encode, shared_copy};
 use crate::key::{ShardId, partition_prefix};
 use crate::layout;
 use crate::message::Run;
@@ -83,7 +83,7 @@ pub(crate) fn read_page(
             spare -= bytes;
         }
         room = room.saturating_sub(bytes);
-        records.push((Bytes::copy_from_slice(key), value));
+        records.push((shared_copy(key), value));
         ControlFlow::Continue(())
     })?;
     Ok((records, more))
@@ -113,8 +113,8 @@ pub(crate) fn read_run(
     let mut entries = Vec::new();
     turn.reader
         .scan(Family::Log, &from, Some(&to), &mut |key, value: Bytes| {
-            let expected = layout::entry(shard, origin, first + entries.len() as Seq);
-            if key != &expected[..] {
+            let expected = (shard, origin, first + entries.len() as Seq);
+            if layout::entry_of(key) != Some(expected) {
                 return ControlFlow::Break(());
             }
             *budget = budget.saturating_sub(value.len());

@@ -63,11 +63,14 @@ impl Replica {
             return;
         };
         let committed = held.applied(origin);
-        let silent = !held.is_awaited_elsewhere(origin, first..=committed);
-        let others = held.other_ends(origin);
         let (me, placement) = (self.me.node, Arc::clone(&held.placement));
         let committers = placement.committers(me);
         let is_far = |node: &NodeId| *node != me && !committers.is_some_and(|own| own.has(*node));
+        if !placement.holders().nodes().any(|node| is_far(&node)) {
+            return self.send_committed(turn, shard, origin, committed);
+        }
+        let silent = !held.is_awaited_elsewhere(origin, first..=committed);
+        let others = held.other_ends(origin);
         let records = entries.iter().map(|it| &it.record);
         let piece = first_chunk(records, self.batches.push_bytes);
         let whole = piece.len() == entries.len();

@@ -6,15 +6,18 @@ use bytes::Bytes;
 
 use crate::port::{Family, Write};
 
-/// A step with more writes than this keeps them in a tree, because inserting into a sorted list takes linear time.
-const LISTED_MAX: usize = 16;
+/// A step that writes more keys than this out of order keeps its writes in a tree, because inserting into a sorted list takes linear time.
+const UNORDERED_MAX: usize = 16;
 
-/// The last write to each key. At most one of the two fields has any writes.
+/// The last write to each key. The writes are either all in the list or all in the tree.
 ///
-/// Most steps write a few records. Their list becomes the step's `Effect::Persist` without a copy.
+/// Most steps write a few records, and a shard transfer writes many in ascending order. Their list becomes the step's `Effect::Persist`
+/// without a copy.
 #[derive(Default)]
 pub(super) struct Writes {
     list: Vec<Write>,
+    /// The number of writes that were inserted before the end of the list.
+    unordered: usize,
     tree: BTreeMap<(Family, Bytes), Option<Bytes>>,
 }
 
@@ -33,10 +36,17 @@ impl Writes {
     }
 
     pub(super) fn insert(&mut self, write: Write) {
-        if self.tree.is_empty() && self.list.len() < LISTED_MAX {
+        if self.unordered < UNORDERED_MAX {
+            let precedes = |last: &Write| (last.family, &last.key) < (write.family, &write.key);
+            if self.list.last().is_none_or(precedes) {
+                return self.list.push(write);
+            }
             match self.search(write.family, &write.key) {
                 Ok(at) => self.list[at] = write,
-                Err(at) => self.list.insert(at, write),
+                Err(at) => {
+                    self.list.insert(at, write);
+                    self.unordered += 1;
+                }
             }
             return;
         }
@@ -83,7 +93,7 @@ mod tests {
     proptest! {
         #[test]
         fn step_writes_behave_like_a_sorted_map_at_any_size(
-            inserted in proptest::collection::vec((0_usize..3, 0_u8..20, any::<Option<u8>>()), 0..3 * LISTED_MAX),
+            inserted in proptest::collection::vec((0_usize..3, 0_u8..20, any::<Option<u8>>()), 0..4 * UNORDERED_MAX),
         ) {
             let bytes = |byte: u8| Bytes::from(vec![byte]);
             let mut writes = Writes::default();

@@ -207,7 +207,9 @@ impl Replica {
                 continue;
             }
             history.prepend(shard, &run, Hlc::from_ms(turn.now.wall_ms));
-            for (seq, record) in (1..=newest).rev().zip(run.entries) {
+            // Writes in ascending order need no sorting.
+            for (before, record) in (run.begin.0..newest).zip(run.entries.into_iter().rev()) {
+                let seq = before + 1;
                 turn.put(Family::Log, layout::entry(shard, run.origin, seq), record);
             }
         }
