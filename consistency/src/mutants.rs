@@ -999,6 +999,10 @@ rules! {
     BackfillLeavesIndexFloor: Simulator, Script("a_value_from_before_the_index_does_not_return_to_a_query");
     /// A copied row that replaces the local row also lowers its chosen ballot, so an accepted value stays unsettled without recovery.
     CopyLowersChosenBallot: Script("a_copied_row_keeps_the_local_chosen_ballot");
+    /// A new replica copies the change history of one shard while it still lacks the rows of another shard.
+    HistoryCopiedBeforeRows: Script("a_new_replica_copies_all_rows_before_any_history");
+    /// A page of rows that arrives twice ends the pull of the next page, which is then also sent twice.
+    RepeatedPageEndsPull: Script("a_repeated_page_of_rows_does_not_repeat_the_next_pull");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -131,7 +131,7 @@ groups:
           summary: "The store of {{ $labels.node }} is damaged and has not healed itself"
           runbook: docs/operate/runbooks.md#hansastoredamaged
       - alert: HansaMoveWaits
-        expr: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0"
+        expr: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0 unless sum(changes(hansa_move_copied_bytes[10m])) > 0"
         for: 1m
         labels:
           severity: warning

@@ -178,6 +178,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_transaction_intents", "gauge", "intents", "", "Locks of unfinished transactions that this node stores"),
     row("hansa_index_incomplete_shards", "gauge", "shards", "keyspace, index", "Shards on this node whose existing rows are not all indexed yet. The index is ready on this node at 0"),
     row("hansa_index_backfilled_rows_total", "counter", "rows", "keyspace, index", "Existing rows that this node has read to build an index"),
+    row("hansa_move_copied_bytes", "gauge", "bytes", "", "Rows and change history that this node has copied for the current rebalancing since it started"),
 ];
 
 /// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
@@ -345,6 +346,7 @@ pub struct Metrics {
     topology_drift: Gauge,
     move_stage: Gauge,
     move_shards_left: Gauge,
+    move_copied_bytes: Gauge,
     pub(crate) lost_keyspaces: Gauge,
     store_bytes: Gauge,
     operations: Family<Words<4>, Counter>,
@@ -427,6 +429,7 @@ impl Metrics {
             topology_drift: Gauge::default(),
             move_stage: Gauge::default(),
             move_shards_left: Gauge::default(),
+            move_copied_bytes: Gauge::default(),
             lost_keyspaces: Gauge::default(),
             store_bytes: Gauge::default(),
             names: live,
@@ -556,6 +559,7 @@ impl Metrics {
         put(registry, "hansa_topology_drift", &self.topology_drift);
         put(registry, "hansa_move_stage", &self.move_stage);
         put(registry, "hansa_move_shards_left", &self.move_shards_left);
+        put(registry, "hansa_move_copied_bytes", &self.move_copied_bytes);
         put(registry, "hansa_lost_keyspaces", &self.lost_keyspaces);
         put(registry, "hansa_open_requests", &self.open_requests);
         put(registry, "hansa_sessions_waiting", &self.sessions_waiting);
@@ -728,6 +732,7 @@ impl Metrics {
         self.sessions_waiting.set(status.sessions_waiting as i64);
         self.unsettled.set(status.unsettled as i64);
         self.move_shards_left.set(status.moves.shards_left as i64);
+        self.move_copied_bytes.set(status.moves.bytes_copied as i64);
         self.ended_logs.set(status.ended_logs as i64);
         self.entries_applied.set(status.entries_applied as i64);
         self.set_conflicts(&status.conflicts);

@@ -662,6 +662,13 @@ impl Peer {
         Some(ended.purpose)
     }
 
+    /// Starts the timeouts of all pulls again, because their replies were queued behind a reply that has just arrived.
+    pub(crate) fn extend_pulls(&mut self, now: Duration) {
+        for pull in self.pulls.values_mut() {
+            pull.since = now;
+        }
+    }
+
     /// Discards all queued pulls and all pulls in flight, because no replies will arrive.
     pub(crate) fn stop_pulling(&mut self) {
         self.pulls.clear();

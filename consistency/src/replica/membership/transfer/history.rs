@@ -4,6 +4,9 @@
 //! copy. After the rows, the new replica therefore requests the older entries from the old replicas, nearest first. Replicas can have
 //! histories of different lengths, so it continues with the next replica until its own history is as long as its settings allow.
 //!
+//! The node copies the rows of all shards before any history, so that the rows get the whole rate limit, and the store receives rows and
+//! old entries in separate batches. No copy of rows waits for a history, so this order cannot deadlock.
+//!
 //! A rebalancing has three *stages*, and a node does not complete a stage while history is missing. The history is therefore in place
 //! before the node serves readers, and before the old replicas delete the shard. `logs/history/backfill.rs` reads and stores the entries.
 
@@ -86,8 +89,11 @@ impl Replica {
         shards.filter(move |it| self.lacks_history(*it) && !fetches.lacks(*it))
     }
 
-    /// Repeats overdue requests and starts on further shards.
+    /// Repeats overdue requests and starts on further shards, once this node has the rows of all shards.
     pub(crate) fn advance_history_copies(&mut self, turn: &mut Turn<'_>) {
+        if self.awaits_rows() && !self.rules.broken(Mutant::HistoryCopiedBeforeRows) {
+            return;
+        }
         let (now, requests) = (turn.now.monotonic, &self.membership.moving.history.requests);
         let overdue = requests.iter().filter(|it| now >= it.1.retry_at);
         let waiting = self

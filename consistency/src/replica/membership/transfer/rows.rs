@@ -186,15 +186,22 @@ impl Replica {
     /// Handles a page of rows from a peer.
     pub(crate) fn on_page_of_rows(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
         let shard = page.shard;
+        let rows = page.rows.iter();
+        let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
+        self.note_copied(turn.now.monotonic, shard, bytes.sum());
+        // A pull that timed out and was repeated gets two replies. If the second reply ended the pull of the next page, that page would
+        // also be requested twice, and so would every page after it.
+        if self.is_repeated_page(from, &page)
+            && let Some(peer) = self.peers.get_mut(&from)
+        {
+            return peer.extend_pulls(turn.now.monotonic);
+        }
         let requested = self
             .peers
             .get_mut(&from)
             .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
         // A response to a pull that has timed out is still valid.
         let purpose = requested.unwrap_or(PullPurpose::Repair);
-        let rows = page.rows.iter();
-        let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
-        self.note_copied(turn.now.monotonic, shard, bytes.sum());
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
@@ -252,6 +259,14 @@ impl Replica {
             true => self.pull(turn, from, shard, purpose),
             false => self.pull_from_other_peers(turn, shard),
         }
+    }
+
+    /// Whether the pages of this peer have already taken the copy past the start of this page.
+    fn is_repeated_page(&self, from: NodeId, page: &Snapshot) -> bool {
+        let copy = self.shards.get(&page.shard).and_then(|it| it.copy.as_ref());
+        copy.is_some_and(|it| {
+            page.after < it.after && it.from.is_some_and(|(last, _)| last == from)
+        }) && !self.rules.broken(Mutant::RepeatedPageEndsPull)
     }
 
     /// Merges the rows of a page into the local rows. Returns whether all of them could be decoded.

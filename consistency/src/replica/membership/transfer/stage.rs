@@ -167,6 +167,13 @@ impl Replica {
         self.is_copying(shard) && !self.membership.transfers.copied.contains(&shard)
     }
 
+    /// Whether any shard that is new to this node has not been copied completely from one holder yet.
+    pub(super) fn awaits_rows(&self) -> bool {
+        let fetches = &self.membership.transfers.fetches;
+        let mut shards = fetches.in_flight.keys().chain(fetches.waiting.keys());
+        shards.any(|it| self.is_rate_limited(*it))
+    }
+
     /// The rate limit for copying a shard, in bytes per second, while one applies.
     pub(crate) fn copy_rate(&self, shard: ShardId) -> Option<NonZeroU64> {
         let under_way = self.moves().under_way.as_ref()?;

@@ -145,7 +145,7 @@ const ALERTS: [Alert; 37] = [
     },
     Alert {
         name: "HansaMoveWaits",
-        expression: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0",
+        expression: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0 unless sum(changes(hansa_move_copied_bytes[10m])) > 0",
         minutes: 1,
         severity: Severity::Warning,
         summary: "Rebalancing has made no progress for 10 minutes and is in stage {{ $value }} of 3",

@@ -99,6 +99,7 @@ const TITLES: &[(&str, &str)] = &[
     ("hansa_topology_drift", "Differences from the topology file"),
     ("hansa_move_stage", "Rebalancing stage"),
     ("hansa_move_shards_left", "Shards left in this rebalancing stage"),
+    ("hansa_move_copied_bytes", "Data copied for this rebalancing"),
     ("hansa_open_requests", "Requests in flight"),
     ("hansa_sessions_waiting", "Session requests waiting for replication"),
     ("hansa_unsettled_rows", "Rows with an undecided strong write"),
