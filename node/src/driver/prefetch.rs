@@ -22,11 +22,13 @@
 //! 2. `prefetch/cache.rs`: the records in memory, and why they are never stale.
 //! 3. `prefetch/meter.rs`: when the store is fast enough to be read without the pool.
 //! 4. `prefetch/pool.rs`: the threads.
+//! 5. `prefetch/uncommitted.rs`: the log entries that wait for their commit.
 
 mod cache;
 mod meter;
 mod order;
 mod pool;
+mod uncommitted;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -36,7 +38,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::OpId;
-use hansa_consistency::port::Family;
+use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::{BackgroundTask, Replica};
 use hansa_consistency::unstable::{Envelope, Message, Request};
 
@@ -502,6 +504,11 @@ impl Prefetch {
     /// Updates the cache with a write that the store has applied, and that the driver has dropped from its buffer of pending writes.
     pub(super) fn written(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
         self.cache.written(family, key, value);
+    }
+
+    /// Keeps the log entries among a step's writes in memory, because a later step will apply them.
+    pub(super) fn keep_entries(&mut self, writes: &[Write]) {
+        self.cache.keep_entries(writes);
     }
 
     /// Returns the view through which the next step reads: the cache first, and then `store`.

@@ -24,7 +24,7 @@ use hansa_consistency::replica::{BackgroundTask, Config, Opened, Replica, Status
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::unstable::index::IndexList;
 use hansa_consistency::unstable::{
-    DiskProgress, EarlyRelease, Effect, Envelope, Event, Reason, Refusal, Reply, Request,
+    DiskProgress, EarlyRelease, Effect, Envelope, Event, Message, Reason, Refusal, Reply, Request,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -395,6 +395,7 @@ impl Turns {
             return;
         };
         let at = now();
+        let keeps_entries = brings_uncommitted_entries(&event);
         let (touched, unread) = {
             let view = self.prefetch.view(&*self.shared.store);
             let overlay = Overlay::new(&view, &self.pending);
@@ -406,6 +407,9 @@ impl Turns {
             // The core mistook the failed read for damaged data, so discard all effects of the step.
             self.effects.clear();
             return self.on_failed(self.unreadable(&error));
+        }
+        if keeps_entries && let Some(Effect::Persist(writes)) = self.effects.first() {
+            self.prefetch.keep_entries(writes);
         }
         self.carry_out(touched);
     }
@@ -637,6 +641,14 @@ impl Turns {
         // The driver counts as ended when its status channels close. The pool must have released the store by then.
         drop(self.prefetch);
     }
+}
+
+/// Whether an event delivers log entries that their writer has not committed yet.
+fn brings_uncommitted_entries(event: &Event) -> bool {
+    let Event::Received(envelope) = event else {
+        return false;
+    };
+    matches!(&envelope.message, Message::Append(it) if it.committed < it.run.first)
 }
 
 impl DiskProgress for Turns {

@@ -1,5 +1,4 @@
-//! A cache of the recently read or written rows and of their Paxos acceptor records, in their stored form. It also remembers that a record
-//! is absent.
+//! A cache of the recently used rows and of their Paxos acceptor records, in their stored form. It also remembers that a record is absent.
 //!
 //! The thread that runs the replication state machine (`driver.rs`) reads these records without calling the engine, so a request for them
 //! never waits for the disk. The cache also saves CPU time. Every write first reads its row, on every node. Without the cache, that read
@@ -75,6 +74,16 @@ impl Warm {
 
     /// Records the value that the store now holds under a key.
     pub(crate) fn put(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
+        self.set(family, key, value, true);
+    }
+
+    /// Like [`Warm::put`], but ignores a row that is not cached. A client's write reads its row first, which caches it. The copy or
+    /// deletion of a shard does not, and would otherwise evict all rows that clients use.
+    pub(crate) fn written(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
+        self.set(family, key, value, family != Family::Data);
+    }
+
+    fn set(&mut self, family: Family, key: &[u8], value: Option<Bytes>, may_add: bool) {
         let Some(family) = position(family, key) else {
             return;
         };
@@ -88,7 +97,8 @@ impl Warm {
         }
         let key: Box<[u8]> = match self.old[family].find_entry(hash, matches) {
             Ok(old) => old.remove().0.key,
-            Err(_) => key.into(),
+            Err(_) if may_add => key.into(),
+            Err(_) => return,
         };
         self.insert(family, Cached { hash, key, value });
     }
@@ -145,6 +155,19 @@ mod tests {
             assert!((warm.young[0].len() + warm.old[0].len()) * 1000 <= WARM_ROWS_BYTES_MAX);
         }
         assert_eq!(warm.get(Family::Data, &1_usize.to_be_bytes()), None);
+    }
+
+    #[test]
+    fn a_write_updates_a_cached_row_in_either_generation_but_does_not_add_a_row() {
+        let mut warm = Warm::default();
+        warm.put(Family::Data, b"old", value(WARM_ROWS_BYTES_MAX));
+        warm.put(Family::Data, b"young", None);
+        for key in ["old", "young", "copied"] {
+            warm.written(Family::Data, key.as_bytes(), value(2));
+        }
+        assert_eq!(warm.get(Family::Data, b"old"), Some(value(2)));
+        assert_eq!(warm.get(Family::Data, b"young"), Some(value(2)));
+        assert_eq!(warm.get(Family::Data, b"copied"), None);
     }
 
     #[test]

@@ -22,11 +22,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hansa_consistency::key::Order;
-use hansa_consistency::port::{Family, Prefetched, Prefetcher, ScanRange};
+use hansa_consistency::port::{Family, Prefetched, Prefetcher, ScanRange, Write};
 
 use super::Ticket;
 use super::meter::Meter;
 use super::pool::{LoadId, Outcome, RangeEnd, Read};
+use super::uncommitted::Uncommitted;
 use crate::lock::lock;
 use crate::store::overlay::Pending;
 use crate::store::warm::Warm;
@@ -131,6 +132,7 @@ fn find(pins: &Pins, pages: &[Page], family: Family, key: &[u8]) -> Option<Optio
 #[derive(Default)]
 pub(super) struct Cache {
     warm: Warm,
+    uncommitted: Uncommitted,
     pins: Pins,
     /// The keys that each event has pinned.
     pinned: BTreeMap<Ticket, Vec<(Family, Bytes)>>,
@@ -149,7 +151,19 @@ impl Cache {
                 page.records.insert(key, value.clone());
             }
         }
-        self.warm.put(family, key, value);
+        match family {
+            Family::Log => self.uncommitted.written(key, value.as_ref()),
+            _ => self.warm.written(family, key, value),
+        }
+    }
+
+    /// Keeps the log entries among these writes, which must become pending before the next step.
+    pub(super) fn keep_entries(&mut self, writes: &[Write]) {
+        for write in writes.iter().filter(|it| it.family == Family::Log) {
+            if let Some(entry) = &write.value {
+                self.uncommitted.insert(write.key.clone(), entry.clone());
+            }
+        }
     }
 
     /// Creates a pin or page that keeps the result of `read` in memory for an event. Returns the ID of the *load* (the background read)
@@ -252,6 +266,7 @@ impl Cache {
     ) -> Plan<'a> {
         Plan {
             pending,
+            uncommitted: &self.uncommitted,
             warm: &mut self.warm,
             pins: &self.pins,
             pages: pages_of(&self.pages, ticket),
@@ -274,6 +289,7 @@ impl Cache {
             pages: pages_of(&self.pages, ticket),
             state: Mutex::new(ViewState {
                 warm: &mut self.warm,
+                uncommitted: &mut self.uncommitted,
                 meter,
             }),
         }
@@ -288,6 +304,7 @@ fn pages_of(pages: &BTreeMap<Ticket, Vec<Page>>, ticket: Option<Ticket>) -> &[Pa
 /// Collects the predicted reads of one step that the cache cannot serve.
 pub(super) struct Plan<'a> {
     pending: &'a Pending,
+    uncommitted: &'a Uncommitted,
     warm: &'a mut Warm,
     pins: &'a Pins,
     pages: &'a [Page],
@@ -299,7 +316,10 @@ pub(super) struct Plan<'a> {
 impl Prefetcher for Plan<'_> {
     fn get(&mut self, family: Family, key: &Bytes) -> Option<Bytes> {
         let known = self.pending.value(family, key);
-        let known = known.or_else(|| self.warm.get(family, key));
+        let known = known.or_else(|| match family {
+            Family::Log => self.uncommitted.get(key).cloned().map(Some),
+            _ => self.warm.get(family, key),
+        });
         if let Some(value) = known.or_else(|| find(self.pins, self.pages, family, key)) {
             return value;
         }
@@ -347,13 +367,17 @@ pub(in crate::driver) struct CachedView<'a> {
 
 struct ViewState<'a> {
     warm: &'a mut Warm,
+    uncommitted: &'a mut Uncommitted,
     meter: &'a mut Meter,
 }
 
 impl View for CachedView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let mut state = lock(&self.state);
-        let known = state.warm.get(family, key);
+        let known = match family {
+            Family::Log => state.uncommitted.take(key).map(Some),
+            _ => state.warm.get(family, key),
+        };
         if let Some(value) = known.or_else(|| find(self.pins, self.pages, family, key)) {
             return Ok(value);
         }
@@ -426,7 +450,7 @@ mod tests {
     use std::collections::VecDeque;
     use std::ops::ControlFlow;
 
-    use hansa_consistency::port::{Reader, Write};
+    use hansa_consistency::port::Reader;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
@@ -487,6 +511,9 @@ mod tests {
                         let key = key(rng);
                         let write = Write { family, key, value };
                         model.insert(write.key.clone(), write.value.clone());
+                        if rng.random_bool(0.5) {
+                            cache.keep_entries(std::slice::from_ref(&write));
+                        }
                         pending.push(round, std::slice::from_ref(&write));
                         unapplied.push_back((round, write));
                     }

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
-use std::ops::Bound;
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -19,6 +19,10 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use crate::lock::lock;
+
+/// The minimum length of a *run*: consecutive writes with ascending keys, such as a page of copied rows. A run is searched in place
+/// instead of being indexed. Each lookup searches all runs, so short runs would make scans slow.
+const RUN_WRITES_MIN: usize = 256;
 
 /// A pending write and the number of its group.
 pub(super) type PendingWrite<'a> = (u64, &'a Write);
@@ -52,7 +56,9 @@ struct Layer {
 /// The positions of the writes to one family, by key.
 #[derive(Debug, Default)]
 struct OrderedIndex {
+    /// The writes that are not part of a run.
     positions: BTreeMap<Bytes, usize>,
+    runs: Vec<Range<usize>>,
     /// The number of the layer's writes that the index covers.
     covered: usize,
 }
@@ -72,16 +78,41 @@ impl Layer {
     fn first_in(&self, family: Family, range: KeyBounds<'_>, order: Order) -> Option<&Write> {
         let mut ordered = lock(&self.ordered);
         let index = &mut ordered[family as usize];
-        for (position, write) in self.writes.iter().enumerate().skip(index.covered) {
-            if write.family == family {
-                index.positions.insert(write.key.clone(), position);
+        let ascends = |a: &Write, b: &Write| a.family == b.family && a.key < b.key;
+        for chunk in self.writes[index.covered..].chunk_by(ascends) {
+            let positions = index.covered..index.covered + chunk.len();
+            index.covered = positions.end;
+            if chunk[0].family != family {
+                continue;
+            }
+            if chunk.len() >= RUN_WRITES_MIN {
+                index.runs.push(positions);
+            } else {
+                let keys = chunk.iter().map(|it| it.key.clone());
+                index.positions.extend(keys.zip(positions));
             }
         }
-        index.covered = self.writes.len();
-        let positions = index.positions.range::<[u8], _>(range);
-        let (_, position) = order.arrange(positions).next()?;
-        Some(&self.writes[*position])
+        let indexed = order
+            .arrange(index.positions.range::<[u8], _>(range))
+            .next();
+        let runs = index.runs.iter().map(|run| &self.writes[run.clone()]);
+        runs.filter_map(|run| order.arrange(within(run, range).iter()).next())
+            .chain(indexed.map(|(_, position)| &self.writes[*position]))
+            .reduce(
+                |first, other| match order.precedes(&other.key, &first.key) {
+                    true => other,
+                    false => first,
+                },
+            )
     }
+}
+
+/// The writes of a run whose keys are in a range.
+fn within<'a>(run: &'a [Write], range: KeyBounds<'_>) -> &'a [Write] {
+    let contains =
+        |range: KeyBounds<'_>, write: &Write| RangeBounds::<[u8]>::contains(&range, &write.key[..]);
+    let rest = &run[run.partition_point(|it| !contains((range.0, Bound::Unbounded), it))..];
+    &rest[..rest.partition_point(|it| contains(range, it))]
 }
 
 impl Pending {
@@ -215,6 +246,34 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn range_merges_sorted_runs_with_the_other_writes_of_a_group() {
+        let key = |number: usize| Bytes::copy_from_slice(&number.to_be_bytes());
+        let write = |number: usize| Write {
+            family: Family::Data,
+            key: key(number),
+            value: None,
+        };
+        let every_third = |first: usize| (first..6 * RUN_WRITES_MIN).step_by(3).map(write);
+        let mut pending = Pending::default();
+        pending.add(1, every_third(0).collect());
+        pending.add(1, every_third(1).rev().collect());
+        pending.add(1, every_third(2).collect());
+        for order in [Order::Ascending, Order::Descending] {
+            for numbers in [0..6 * RUN_WRITES_MIN, 3..9, 4..5, 5..701] {
+                let (from, to) = (key(numbers.start), key(numbers.end));
+                let found = pending.find_range(Family::Data, &from, Some(&to[..]), order);
+                assert!(
+                    found
+                        .map(|(_, it)| it.key.clone())
+                        .eq(order.arrange(numbers).map(key))
+                );
+            }
+        }
+        let ordered = lock(&pending.layers[0].ordered);
+        assert_eq!(ordered[Family::Data as usize].runs.len(), 2);
+    }
 
     #[test]
     fn range_yields_the_newest_write_to_each_key_in_both_orders() {
