@@ -65,7 +65,10 @@ pub(super) struct Restarted {
 
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Copied {
+    /// The time until the new replica has stored the rows and the change history.
     pub(super) seconds: f64,
+    /// The time until the new replica has received the last page of rows. `None` if some shards arrived as log entries instead.
+    pub(super) rows_seconds: Option<f64>,
     /// The reads of both nodes.
     pub(super) reads: Reads,
     /// The disk space of the new replica.
@@ -150,6 +153,10 @@ impl Results {
         Some(self.stored_bytes as f64 / 1e6 / self.copy?.seconds)
     }
 
+    fn row_copy_mb_per_second(&self) -> Option<f64> {
+        Some(self.stored_bytes as f64 / 1e6 / self.copy?.rows_seconds?)
+    }
+
     pub(super) fn peak_memory_mib(&self) -> Option<f64> {
         self.load.map(|_| self.peak_memory_bytes as f64 / MIB)
     }
@@ -175,6 +182,10 @@ impl Results {
             ("Strong put p50 under load, ms", self.loaded_ms(STRONG_PUT)),
             ("Blocking reads under load", blocking),
             ("Copy to a new replica, MB/s", self.copy_mb_per_second()),
+            (
+                "Copy of the rows alone, MB/s",
+                self.row_copy_mb_per_second(),
+            ),
             ("Peak memory, MiB", self.peak_memory_mib()),
         ];
         let mut figures = Vec::from(fixed.map(|(name, value)| (name.to_owned(), value)));
@@ -210,8 +221,11 @@ impl Restarted {
 
 impl Copied {
     pub(super) fn text(&self, stored_bytes: u64) -> String {
+        let rows = self.rows_seconds.map_or_else(String::new, |it| {
+            format!(", of which {it:.2} s for the rows")
+        });
         format!(
-            "{:.2} s ({:.1} MB/s), {}; the new replica has {:.0} MB on disk and a peak memory of {:.0} MiB",
+            "{:.2} s ({:.1} MB/s){rows}, {}; the new replica has {:.0} MB on disk and a peak memory of {:.0} MiB",
             self.seconds,
             stored_bytes as f64 / 1e6 / self.seconds,
             reads_text(self.reads),

@@ -38,6 +38,13 @@ const QUIET_BYTES_PER_SECOND: f64 = 1e6;
 const LOG_LINES: usize = 5;
 /// The metric that counts the disk reads on Hansa's driver thread.
 const BLOCKING_READS: &str = "hansa_driver_blocking_reads_total";
+/// The metric that counts internal events, and the label of a shard whose last page of rows has arrived.
+const NOTES: &str = "hansa_notes_total";
+const ROWS_COPIED: &str = "note=\"snapshot_taken\"";
+/// The pause between reads of the new replica's metrics, which is the resolution of the time for the rows.
+const POLL_ROWS: Duration = Duration::from_millis(200);
+/// The shards of the keyspace, which is Hansa's default.
+const SHARDS: u16 = 64;
 
 /// Returns whether a `hansa` binary has the `cache` setting. Earlier versions have a fixed cache.
 pub(super) fn has_cache_setting(program: &Path) -> Result<bool> {
@@ -209,10 +216,21 @@ impl<'a> Server<'a> {
         let reads_before = self.reads()?.total()?;
         let began = Instant::now();
         let version = admin.apply_topology(request).await?.configuration_version;
+        let (mut shards, mut rows_took, mut polled) = (0.0, Duration::ZERO, began);
         loop {
             let topology = admin.topology().await?;
             let is_copying = topology.moving.is_some_and(|it| it.stage == "learning");
-            if topology.configuration_version >= version && !is_copying {
+            let is_done = topology.configuration_version >= version && !is_copying;
+            if is_done || polled.elapsed() >= POLL_ROWS {
+                polled = Instant::now();
+                match self.shards_with_rows().await {
+                    Ok(now) if now > shards => (shards, rows_took) = (now, began.elapsed()),
+                    Err(error) if is_done => return Err(error),
+                    // A joining node restarts its listeners when it learns the cluster's configuration.
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            if is_done {
                 break;
             }
             self.check_alive()?;
@@ -220,6 +238,7 @@ impl<'a> Server<'a> {
         }
         Ok(Copied {
             seconds: began.elapsed().as_secs_f64(),
+            rows_seconds: (shards >= f64::from(SHARDS)).then_some(rows_took.as_secs_f64()),
             reads: self.reads()?.since(reads_before)?,
             disk_bytes: data::bytes(&self.data(REPLICA)),
             peak_memory_bytes: peak_memory_of(self.id(REPLICA)?)?,
@@ -263,14 +282,26 @@ impl<'a> Server<'a> {
         if self.database != Database::Hansa {
             return Ok(None);
         }
-        let mut stream = TcpStream::connect(self.ports.of(FIRST).metrics).await?;
+        Ok(sum_of_samples(&self.metrics(FIRST).await?, BLOCKING_READS))
+    }
+
+    /// Returns the number of shards whose last page of rows the new replica has received.
+    async fn shards_with_rows(&self) -> Result<f64> {
+        let metrics = self.metrics(REPLICA).await?;
+        let line = metrics.lines().find(|it| it.contains(ROWS_COPIED));
+        line.and_then(|it| sum_of_samples(it, NOTES))
+            .with_context(|| format!("the new replica has no metric {NOTES} with {ROWS_COPIED}"))
+    }
+
+    async fn metrics(&self, node: usize) -> Result<String> {
+        let mut stream = TcpStream::connect(self.ports.of(node).metrics).await?;
         let request = b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n";
         stream.write_all(request).await?;
         let mut reply = String::new();
         stream.read_to_string(&mut reply).await?;
         let status = reply.lines().next().unwrap_or_default();
         ensure!(status.contains(" 200"), "cannot read the metrics: {status}");
-        Ok(sum_of_samples(&reply, BLOCKING_READS))
+        Ok(reply)
     }
 
     fn spawn(&mut self, node: usize) -> Result<()> {
@@ -325,7 +356,7 @@ impl<'a> Server<'a> {
     fn topology(&self, nodes: usize) -> String {
         let mut text = format!(
             "cluster_id = \"bench\"\nepoch = 1\n\n[[keyspaces]]\nname = \"{KEYSPACE}\"\ntype = \"register\"\n\
-             replicas = {nodes}\n\n[[regions]]\nname = \"local\"\n"
+             replicas = {nodes}\nshards = {SHARDS}\n\n[[regions]]\nname = \"local\"\n"
         );
         for node in 0..nodes {
             let Addresses { client, peer, .. } = self.ports.of(node);
