@@ -29,7 +29,8 @@
 //! core decides what may leave immediately (`consistency/src/unstable/durability.rs`), and the simulator runs the same
 //! rules. Everything else leaves in order, after the sync of its group, including messages from the node to itself. A
 //! vote also waits for the *sequence file*, a copy of the store sequence outside the store, which lets the next startup
-//! detect a store that lost its newest writes ([`crate::store::sequence`]).
+//! detect a store that lost its newest writes ([`crate::store::sequence`]). That file is normally synced concurrently
+//! with the store.
 //!
 //! For example, on a single-node cluster, three eventual requests arrive while group 7 is being synced:
 //!
@@ -709,8 +710,7 @@ impl DriverHandle {
         let shown = sequence.map_or(Ok(0), |record| u64::from_record(&record));
         let shown = shown.map_err(|error| failed(&error))?;
         let begun = Instant::now();
-        // The snapshot is durable once the sequence file has reached the snapshot's store sequence, because that file is never ahead
-        // of the durable data. Writing the file sends no notification, so poll.
+        // The snapshot is durable once the pipeline has published its store sequence. That sends no notification, so poll.
         while self.progress.sequence.load(Ordering::Acquire) < shown {
             if begun.elapsed() > DISK_SILENT_MAX {
                 return Err(failed(&"the disk is not responding"));

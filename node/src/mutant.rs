@@ -21,6 +21,10 @@ pub(crate) enum DiskMutant {
     SentBeforeSync,
     /// A vote is sent before its write is recorded in the sequence file, which lets startup detect a truncated store.
     SequenceNotSynced,
+    /// A write counts as durable once its copy is in the sequence file, although the store has not synced it.
+    CopyCountsAsSync,
+    /// Startup ignores the copy of the last batch in the sequence file, and so mistakes a power cut for a truncated store.
+    CopyNotRedone,
     /// A message from a step without writes is sent early, although it depends on data that is still being synced.
     ClaimsIgnored,
     /// A failed sync is retried once and then treated as successful, whatever the result.
@@ -247,12 +251,14 @@ mod chosen {
 
     impl DiskMutant {
         /// All mutants, in declaration order.
-        const ALL: [DiskMutant; 32] = [
+        const ALL: [DiskMutant; 34] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
             DiskMutant::SentBeforeSync,
             DiskMutant::SequenceNotSynced,
+            DiskMutant::CopyCountsAsSync,
+            DiskMutant::CopyNotRedone,
             DiskMutant::ClaimsIgnored,
             DiskMutant::SyncFailureIgnored,
             DiskMutant::BatchTorn,

@@ -42,6 +42,7 @@
 //! | Empty | A first startup. The peers report whether the node has run before. |
 //! | A `renewal` file | The region was evicted. The node starts as after a loss, but keeps the state in that file. No data was lost. |
 //! | An identity without a store | Data was lost. The node takes a new incarnation and refills an empty store from its peers. It does not vote meanwhile. |
+//! | A store that lacks only the batch that was being synced, whose copy is in the sequence file | The node applies the copy, and starts normally. |
 //! | Damaged tables | The node heals itself if its peers have the data, or with `rebuild`. Only a server does this, not [`open`]. |
 //! | A damaged record among those that startup verifies, a store that does not open, or a store behind its sequence file | An error that names the fix. With `rebuild`, the store is quarantined and the node starts as after a loss. |
 //! | A store without an identity | An error. With `rebuild`, the node starts as after a loss. |
@@ -217,7 +218,7 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 /// cannot interrupt the engine's own recovery.
 ///
 /// # Errors
-/// See [`OpenError`]. After an error, the only changes to the directory are the new startup number and the engine's own recovery.
+/// See [`OpenError`]. After an error, the only changes to the directory are the new startup number and the store's crash recovery.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
     open_with(plan, None, Verification::Full, &Healing::Never, stop)
 }
@@ -559,6 +560,17 @@ fn look(
         false => heal::prepare(plan, healing, identity.start, is_thorough, stop)?,
     };
     let store = open_store(plan, keys).map_err(|error| unusable(plan, error))?;
+    let mut sequence = SequenceFile::open(&plan.sequence_path()).map_err(|error| match error {
+        SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
+        error => error.into(),
+    })?;
+    // This must be the first write, because the store accepts the copy only as its next batch.
+    if !rules.broken(DiskMutant::CopyNotRedone)
+        && let Some(record) = sequence.record_to_redo()?
+        && store.redo(&record).map_err(|error| unusable(plan, error))?
+    {
+        tracing::info!("restored the store's last batch from the sequence file");
+    }
     // Sync the store, because data that the engine recovered after the process was killed may be only in the page cache.
     store.sync()?;
     if let Prepared::Replaced(intent) = &prepared {
@@ -570,10 +582,6 @@ fn look(
             matches!(healing, Healing::Approved(_)),
         )?;
     }
-    let sequence = SequenceFile::open(&plan.sequence_path()).map_err(|error| match error {
-        SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
-        error => error.into(),
-    })?;
     let check = Check {
         dir: plan.dir,
         store: &*store,
@@ -596,6 +604,7 @@ fn look(
             sequence.current()
         )));
     }
+    sequence.reset_copies()?;
     Ok(OpenedStore {
         store,
         sequence,

@@ -11,12 +11,22 @@
 //! still releasing an earlier group. A reply therefore does not wait for a further thread to wake, and the second
 //! thread runs only while both stages have work.
 //!
-//! The *sequence file* holds a copy of the store sequence, a counter in the store that increases as the node writes. A startup that finds
-//! the store's counter below the copy concludes that the store was truncated. The file must be written before a Paxos vote leaves the node.
+//! A Paxos vote also waits for the *sequence file*, which reveals a truncated store (`store/sequence.rs`). The release stage owns that file
+//! (`pipeline/release.rs`). Between applying and syncing a group with votes, the commit stage queues a copy of the batch for the release
+//! stage, so the two syncs overlap:
 //!
-//! The file is written after the batch with that value is on stable storage, while the next batch is being synced. If the file were written
-//! concurrently with that batch, a power cut could keep the file and lose the batch. Every later startup would then treat the store as
-//! truncated, although it had lost nothing on which a vote depended.
+//! ```text
+//! commit:   apply | sync the store
+//! release:        | write and sync the copy | sends and replies, after both syncs
+//! ```
+//!
+//! The next batch *confirms* the copy: the file records that the copied batch is durable, again during the store's sync. Startup therefore
+//! never repairs a store that has also lost a later, acknowledged batch.
+//!
+//! If the store provides no copy, the file is written after the store's sync. Otherwise a power cut could keep the file and lose the
+//! batch, and every later startup would treat the store as truncated.
+
+mod release;
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,15 +37,16 @@ use std::time::Instant;
 
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::port::{Family, Write};
+use hansa_consistency::port::Write;
 use hansa_consistency::unstable::index::IndexProgress;
-use hansa_consistency::unstable::{Envelope, Event, Reason, Refusal};
+use hansa_consistency::unstable::{Reason, Refusal};
 
+use self::release::{BatchCopy, Releaser};
 use super::failure::{DiskTrouble, Failure};
 use super::group::{Group, Output, bytes_of};
 use super::mailbox::{Mail, Mailbox};
 use super::{GroupStats, Observer, PeerSender};
-use crate::limits::{GROUPS_IN_FLIGHT_MAX, SEQUENCE_SYNC_INTERVAL};
+use crate::limits::GROUPS_IN_FLIGHT_MAX;
 use crate::lock::lock;
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::store::sequence::SequenceFile;
@@ -50,7 +61,7 @@ pub(super) struct GroupProgress {
     pub(super) durable: AtomicU64,
     /// The newest group whose outputs have all been sent or failed.
     pub(super) released: AtomicU64,
-    /// The value that was last written to the sequence file.
+    /// The store sequence up to which both the store and the sequence file are durable.
     pub(super) sequence: AtomicU64,
     /// The newest group whose writes may have been sent to a peer before they were durable.
     pub(super) leaked: AtomicU64,
@@ -129,8 +140,23 @@ pub(super) struct Pipeline {
 /// taken right after its commit.
 type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
 
+/// Work for the release stage. A write of the sequence file directly precedes the group that waits for it.
+#[allow(clippy::large_enum_variant, reason = "most tasks are groups")]
+enum ReleaseTask {
+    Copy(BatchCopy),
+    /// Confirms the previous copy, for a group of this life that does not otherwise write the file.
+    Confirm {
+        life: u64,
+    },
+    Group(Committed),
+}
+
 struct Stages {
     shared: PipelineShared,
+    /// The size limit of the copy of a batch, or `None` if the sequence file cannot hold copies.
+    record_bytes_max: Option<usize>,
+    /// Whether the batch that was applied last has a copy. Only the commit stage uses this.
+    has_copied: AtomicBool,
     queues: Mutex<Queues>,
     has_work: Condvar,
 }
@@ -138,7 +164,7 @@ struct Stages {
 struct Queues {
     to_commit: VecDeque<Group>,
     is_committing: bool,
-    to_release: VecDeque<Committed>,
+    to_release: VecDeque<ReleaseTask>,
     /// `None` while a thread runs the release stage.
     releaser: Option<Releaser>,
     /// Whether the driver has handed over its last group.
@@ -149,9 +175,11 @@ impl Queues {
     /// Whether a thread can start on the next commit. Commits pause while too many groups wait for the release stage, which bounds the
     /// memory if that stage hangs.
     fn can_commit(&self) -> bool {
-        !self.is_committing
-            && !self.to_commit.is_empty()
-            && self.to_release.len() <= GROUPS_IN_FLIGHT_MAX
+        let groups = self
+            .to_release
+            .iter()
+            .filter(|it| matches!(it, ReleaseTask::Group(_)));
+        !self.is_committing && !self.to_commit.is_empty() && groups.count() <= GROUPS_IN_FLIGHT_MAX
     }
 }
 
@@ -162,17 +190,8 @@ impl Pipeline {
         sequence: SequenceFile,
         newest: u64,
     ) -> io::Result<Pipeline> {
-        shared
-            .progress
-            .sequence
-            .store(sequence.current(), Ordering::Release);
-        let mut releaser = Releaser {
-            shared: shared.clone(),
-            file: sequence,
-            newest,
-            write_at: None,
-        };
-        releaser.catch_up_when_due();
+        let record_bytes_max = sequence.record_bytes_max();
+        let releaser = Releaser::new(shared.clone(), sequence, newest);
         let queues = Queues {
             to_commit: VecDeque::new(),
             is_committing: false,
@@ -183,6 +202,8 @@ impl Pipeline {
         let mut pipeline = Pipeline {
             stages: Arc::new(Stages {
                 shared: shared.clone(),
+                record_bytes_max,
+                has_copied: AtomicBool::new(false),
                 queues: Mutex::new(queues),
                 has_work: Condvar::new(),
             }),
@@ -217,7 +238,7 @@ impl Pipeline {
         let releaser = lock(&self.stages.queues).releaser.take();
         if let Some(mut releaser) = releaser
             && !self.stages.shared.progress.is_abandoned()
-            && releaser.write_sequence().is_err()
+            && releaser.settle().is_err()
         {
             tracing::warn!("cannot update the store sequence file during shutdown");
         }
@@ -260,14 +281,17 @@ impl Stages {
         let _exit = BreakOnEarlyExit(self);
         let mut queues = lock(&self.queues);
         while !self.shared.progress.is_broken() && !self.shared.progress.is_abandoned() {
-            let write_at = queues.releaser.as_ref().and_then(|it| it.write_at);
+            let write_at = queues.releaser.as_ref().and_then(Releaser::write_at);
             let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
             let can_release = !queues.to_release.is_empty() || left.is_some_and(|it| it.is_zero());
             if can_release && let Some(mut releaser) = queues.releaser.take() {
-                let committed = queues.to_release.pop_front();
+                let task = queues.to_release.pop_front();
                 self.offer_commit(queues);
-                if let Some(committed) = committed {
-                    releaser.release(committed);
+                match task {
+                    Some(ReleaseTask::Copy(copy)) => releaser.write_copy(&copy),
+                    Some(ReleaseTask::Group(committed)) => releaser.release(committed),
+                    Some(ReleaseTask::Confirm { life }) => releaser.confirm_copy(life),
+                    None => {}
                 }
                 releaser.catch_up_when_due();
                 queues = lock(&self.queues);
@@ -277,10 +301,10 @@ impl Stages {
             {
                 queues.is_committing = true;
                 drop(queues);
-                let committed = commit(&self.shared, group);
+                let committed = commit(self, group);
                 queues = lock(&self.queues);
                 queues.is_committing = false;
-                queues.to_release.push_back(committed);
+                queues.to_release.push_back(ReleaseTask::Group(committed));
             } else if queues.is_closed {
                 return;
             } else if let Some(left) = left {
@@ -295,6 +319,28 @@ impl Stages {
         }
     }
 
+    /// Lets the other thread write the sequence file for a group whose batch has just been applied.
+    fn offer_file_write(&self, group: &Group) {
+        let has_votes = needs_file(&self.shared, group);
+        let copy = has_votes.then(|| self.copy_of(group)).flatten();
+        let follows_copy = self.has_copied.swap(copy.is_some(), Ordering::Relaxed);
+        let task = match copy {
+            Some(copy) => ReleaseTask::Copy(copy),
+            None if follows_copy && !has_votes => ReleaseTask::Confirm { life: group.life },
+            None => return,
+        };
+        lock(&self.queues).to_release.push_back(task);
+        self.has_work.notify_one();
+    }
+
+    fn copy_of(&self, group: &Group) -> Option<BatchCopy> {
+        Some(BatchCopy {
+            life: group.life,
+            sequence: group.sequence.sequence()?,
+            record: self.shared.store.redo_record(self.record_bytes_max?)?,
+        })
+    }
+
     /// Unlocks the queues, and wakes an idle thread if the next commit can start.
     fn offer_commit(&self, queues: MutexGuard<'_, Queues>) {
         let can_commit = queues.can_commit();
@@ -305,14 +351,20 @@ impl Stages {
     }
 }
 
+/// Whether the outputs of a group wait for the sequence file.
+fn needs_file(shared: &PipelineShared, group: &Group) -> bool {
+    group.sequence.needs_file() && !shared.rules.broken(DiskMutant::SequenceNotSynced)
+}
+
 /// The commit stage: applies the group's batch to the store, and syncs the store.
-fn commit(shared: &PipelineShared, mut group: Group) -> Committed {
+fn commit(stages: &Stages, mut group: Group) -> Committed {
+    let shared = &stages.shared;
     let progress = &shared.progress;
     group.failed = progress.failure_of(group.life);
     if let Some(batch) = group.batch.take()
         && group.failed.is_none()
     {
-        group.failed = match make_durable(shared, &mut group, &batch) {
+        group.failed = match make_durable(stages, &mut group, &batch) {
             Ok(()) => None,
             Err(error) => Some(progress.fail(failure(&group, &error), &shared.mailbox)),
         };
@@ -332,13 +384,11 @@ fn snapshot(shared: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
     shared.store.snapshot().map(Arc::from).map_err(failed)
 }
 
-fn make_durable(
-    shared: &PipelineShared,
-    group: &mut Group,
-    batch: &[Write],
-) -> Result<(), StoreError> {
+fn make_durable(stages: &Stages, group: &mut Group, batch: &[Write]) -> Result<(), StoreError> {
+    let shared = &stages.shared;
     let begun = Instant::now();
     shared.store.apply_in_reserve(batch)?;
+    stages.offer_file_write(group);
     if shared.rules.broken(DiskMutant::TipBeforeSync) {
         for output in group
             .outputs
@@ -374,110 +424,5 @@ fn failure(group: &Group, error: &StoreError) -> Failure {
             false => DiskTrouble::Failed,
         },
         cause: error.to_string().into(),
-    }
-}
-
-/// The release stage: sends the replies and messages that waited for a group.
-struct Releaser {
-    shared: PipelineShared,
-    file: SequenceFile,
-    /// The newest store sequence that is durable in the store.
-    newest: u64,
-    /// The time at which the sequence file will be written, even if no vote needs it. `None` while the file is up to date.
-    write_at: Option<Instant>,
-}
-
-impl Releaser {
-    /// Writes the sequence file once it has been behind the store for [`SEQUENCE_SYNC_INTERVAL`].
-    fn catch_up_when_due(&mut self) {
-        if self.newest <= self.file.current() {
-            self.write_at = None;
-            return;
-        }
-        let now = Instant::now();
-        if *self.write_at.get_or_insert(now + SEQUENCE_SYNC_INTERVAL) <= now {
-            // If this fails, the file only stays behind. The next vote retries the write and reports the failure.
-            let _ = self.write_sequence();
-            self.write_at = None;
-        }
-    }
-
-    fn release(&mut self, (mut group, view): Committed) {
-        let number = group.number;
-        // If the replica's current life has already failed, for example in the release of an earlier group, fail this group too, even
-        // if it is durable.
-        let failed_before = || self.shared.progress.failure_of(group.life);
-        group.failed = group.failed.take().or_else(failed_before);
-        if group.failed.is_none() {
-            self.newest = self.newest.max(group.sequence.sequence().unwrap_or(0));
-            if group.sequence.needs_file()
-                && !self.shared.rules.broken(DiskMutant::SequenceNotSynced)
-            {
-                let written = self.write_sequence();
-                let shared = &self.shared;
-                group.failed = written.err().map(|cause| {
-                    let failure = Failure {
-                        life: group.life,
-                        unapplied_from: None,
-                        trouble: DiskTrouble::Failed,
-                        cause,
-                    };
-                    shared.progress.fail(failure, &shared.mailbox)
-                });
-            }
-        }
-        let mut to_self = Vec::new();
-        match group.failed.take() {
-            None => self.send_outputs((group, view), &mut to_self),
-            Some(failure) => {
-                let leaked = self.shared.progress.leaked.load(Ordering::Acquire);
-                group.fail(&failure, leaked);
-            }
-        }
-        self.shared
-            .progress
-            .released
-            .store(number, Ordering::Release);
-        // Deliver the node's messages to itself only now that the driver counts the group as durable. If the driver handled them earlier,
-        // their replies would have to wait for another group.
-        for envelope in to_self {
-            self.shared
-                .mailbox
-                .put(Mail::Event(Event::Received(envelope)));
-        }
-    }
-
-    /// Writes the newest durable store sequence to the sequence file.
-    fn write_sequence(&mut self) -> Result<(), Arc<str>> {
-        if self.newest <= self.file.current() {
-            return Ok(());
-        }
-        let begun = Instant::now();
-        let written = self.file.write(self.newest);
-        written.map_err(|error| Arc::from(error.to_string()))?;
-        let progress = &self.shared.progress;
-        progress.sequence.store(self.newest, Ordering::Release);
-        self.shared.observer.sequence_synced(begun.elapsed());
-        Ok(())
-    }
-
-    fn send_outputs(&self, (group, view): Committed, to_self: &mut Vec<Envelope>) {
-        for output in group.outputs {
-            match output {
-                Output::Send { to, envelope } if to == self.shared.node => to_self.push(envelope),
-                Output::Send { to, envelope } => self.shared.outbound.send(to, envelope),
-                Output::Reply { open, result } => open.answer(result),
-                Output::Tip(due) => {
-                    if let Some(view) = &view {
-                        due.publish(view);
-                    }
-                }
-                Output::Flushed(done) => {
-                    // The task may have stopped waiting.
-                    let _ = done.send(());
-                }
-                Output::Forget { from, to } => self.shared.store.forget(Family::Log, from, to),
-            }
-        }
     }
 }

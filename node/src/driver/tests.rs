@@ -53,6 +53,8 @@ struct TestStore {
     /// The records that descending scans have read.
     descended: AtomicUsize,
     gate: Gate,
+    /// The copy that the store provides for every batch.
+    record: Mutex<Option<Bytes>>,
 }
 
 impl TestStore {
@@ -66,6 +68,7 @@ impl TestStore {
             syncs: AtomicUsize::new(0),
             descended: AtomicUsize::new(0),
             gate: Gate::default(),
+            record: Mutex::default(),
         })
     }
 
@@ -166,6 +169,14 @@ impl Store for TestStore {
         let bytes = |write: &Write| write.key.len() + write.value.as_ref().map_or(0, Bytes::len);
         self.room_for(batch.iter().map(bytes).sum::<usize>() as u64)?;
         self.inner.apply(batch)
+    }
+
+    fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
+        self.record
+            .lock()
+            .unwrap()
+            .clone()
+            .filter(|it| it.len() <= bytes_max)
     }
 
     fn forget(&self, family: Family, from: Bytes, to: Bytes) {
@@ -393,6 +404,7 @@ async fn until(driver: &DriverHandle, what: impl Fn(&DriverHandle) -> bool) {
 
 const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 
+mod copies;
 mod groups;
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -522,7 +534,7 @@ async fn votes_wait_for_the_sequence_file(fixture: Fixture) {
 }
 
 #[tokio::test]
-async fn the_sequence_file_is_never_ahead_of_the_synced_store() {
+async fn without_copies_the_sequence_file_is_never_ahead_of_the_synced_store() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();

@@ -177,7 +177,7 @@ impl Turns {
             let progress = &self.shared.progress;
             let durable = progress.durable.load(Ordering::Acquire);
             // Keep writes in `pending` until their group is released, and not only until it is durable. A Paxos vote that depends on them
-            // must also wait for the sequence file, which is written when the group is released.
+            // must also wait for the sequence file, which may be written as late as the release.
             let released = progress.released.load(Ordering::Acquire);
             let prefetch = &mut self.prefetch;
             let stored = |family, key: &[u8], value| prefetch.written(family, key, value);
@@ -661,8 +661,6 @@ impl DiskProgress for Turns {
     }
 
     fn synced_sequence(&self) -> u64 {
-        // Use the value in the sequence file. The file is written only after the store has synced that value, so all writes up to it are
-        // durable.
         self.shared.progress.sequence.load(Ordering::Acquire)
     }
 }

@@ -19,6 +19,7 @@ use hansa_consistency::unstable::{Command, Effect, Event, Request};
 use tempfile::TempDir;
 
 mod large;
+mod redo;
 
 use super::*;
 use crate::configuration;

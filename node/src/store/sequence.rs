@@ -1,14 +1,25 @@
 //! The sequence file, which detects a store that has lost its newest writes.
 //!
-//! The *store sequence* is a counter in the store that increases as the node writes. This file holds a copy, which is made durable before
-//! the node sends a consensus vote that depends on those writes. A store whose counter is lower than the copy has been truncated.
+//! The *store sequence* is a counter in the store that increases as the node writes. This file records the counter durably before the
+//! node sends a consensus vote that depends on those writes. A store whose counter is lower than the file's has been truncated.
 //!
-//! The file has two slots of one disk block each, which are written alternately. If a crash tears a write, the other
-//! slot still holds the previous number.
+//! The file has two pairs of slots, and its sequence is the highest in any valid slot. The slots of a pair are written alternately, so
+//! if a crash tears a write, the other slot still holds the previous number.
+//!
+//! - A *plain slot* holds a sequence that was durable in the store before the slot was written.
+//! - A *copy slot* holds a sequence and a *copy* of the batch that reaches it (`sequence/copy.rs`). It is synced concurrently with that
+//!   batch. If a power cut keeps the slot and loses the batch, startup applies the copy.
+//!
+//! Copies contain user data, so they are *wiped*: overwritten with zeros. A slot is overwritten or wiped only if an earlier sync has
+//! made an equal or higher sequence durable in another slot.
 //!
 //! ```text
-//! slot, at 0 and at 4096:  "hansaseq" | format u8 | sequence u64 LE | xxh3-64 of the 17 bytes before, LE
+//! plain slot, at 0 and at 4096:  "hansaseq" | format u8 | sequence u64 LE | xxh3-64 of the 17 bytes before, LE
 //! ```
+//!
+//! Versions before 0.3.0 read only the plain slots. They miss nothing, because they cannot open a store that provides copies.
+
+mod copy;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,12 +28,23 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::copy::CopySlot;
+
 const MAGIC: &[u8; 8] = b"hansaseq";
 const FORMAT: u8 = 1;
 const RECORD_BYTES: usize = 25;
 
-/// The distance between the slots, in bytes. It is one block, so that no single disk write touches both.
+/// The distance between the plain slots, in bytes. It is one block, so that no single disk write touches both.
 const SLOT_BYTES: usize = 4096;
+
+/// The position of the first copy slot.
+const COPIES_AT: usize = 2 * SLOT_BYTES;
+
+/// The size of both copy slots together.
+const COPIES_BYTES: usize = 2 * copy::SLOT_BYTES;
+
+const READING: &str = "reading the store sequence file";
+const WRITING: &str = "writing the store sequence file";
 
 /// An error from reading or writing the sequence file.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +52,7 @@ pub enum SequenceError {
     /// The file does not exist. If the store is not empty, data was lost.
     #[error("the store sequence file is missing")]
     Missing,
-    /// The file exists, but neither slot is valid.
+    /// The file exists, but neither plain slot is valid.
     #[error("the store sequence file is damaged")]
     Damaged,
     /// A later version wrote it.
@@ -75,9 +97,13 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> SequenceError {
 #[derive(Debug)]
 pub struct SequenceFile {
     file: File,
-    current: u64,
-    /// The slot that does not hold `current`.
+    /// The highest durable sequence in a plain slot.
+    plain: u64,
+    /// The plain slot that does not hold `plain`.
     next_slot: usize,
+    copies: [CopySlot; 2],
+    /// Whether the disk space of the copy slots is allocated.
+    has_copy_slots: bool,
     poisoned: bool,
 }
 
@@ -95,6 +121,7 @@ impl SequenceFile {
             slot[..RECORD_BYTES].copy_from_slice(&encode(sequence));
             let mut file = File::create(&creating)?;
             file.write_all(&[slot, slot].concat())?;
+            file.write_all(&vec![0; COPIES_BYTES])?;
             file.sync_all()?;
             fs::rename(&creating, path)?;
             let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -116,17 +143,28 @@ impl SequenceFile {
             _ => io_error("opening the store sequence file")(source),
         })?;
         let (first, second) = (read_slot(&file, 0)?, read_slot(&file, 1)?);
-        let Some(current) = first.max(second) else {
+        let Some(plain) = first.max(second) else {
             return Err(SequenceError::Damaged);
         };
-        // Write and sync the number again. The page cache may show a number that never reached the disk, because its sync failed in an
+        let read_copy = |at: usize| CopySlot::read(&file, at as u64).map_err(io_error(READING));
+        let copies = [
+            read_copy(COPIES_AT)?,
+            read_copy(COPIES_AT + copy::SLOT_BYTES)?,
+        ];
+        let length = file.metadata().map_err(io_error(READING))?.len();
+        // Write and sync the numbers again. The page cache may show a number that never reached the disk, because its sync failed in an
         // earlier process.
-        write_slot(&file, usize::from(first != Some(current)), current)?;
+        write_slot(&file, usize::from(first != Some(plain)), plain)
+            .and_then(|()| copies.iter().try_for_each(|it| it.rewrite(&file)))
+            .and_then(|()| file.sync_data())
+            .map_err(io_error(WRITING))?;
         Ok(SequenceFile {
             file,
-            current,
+            plain,
             // Write the older slot next, or the torn slot if there is one.
-            next_slot: usize::from(first == Some(current)),
+            next_slot: usize::from(first == Some(plain)),
+            copies,
+            has_copy_slots: length >= (COPIES_AT + COPIES_BYTES) as u64,
             poisoned: false,
         })
     }
@@ -134,29 +172,135 @@ impl SequenceFile {
     /// The highest sequence known to be durable. If the newest slot is damaged, this is one write behind, because such damage looks
     /// the same as a write that a crash interrupted.
     pub fn current(&self) -> u64 {
-        self.current
+        self.plain.max(self.copies[self.newest_copy()].sequence())
     }
 
-    /// Writes `sequence` and returns when it is durable. One small write and one `fdatasync`.
+    /// Writes `sequence`, which must be durable in the store, and returns after one `fdatasync`.
     ///
     /// # Errors
     /// [`SequenceError::NotAbove`], in which case nothing was written; or [`SequenceError::Io`], after which every write fails with
     /// [`SequenceError::Poisoned`].
     pub fn write(&mut self, sequence: u64) -> Result<(), SequenceError> {
+        self.check_above(sequence)?;
+        self.update(sequence, None)
+    }
+
+    /// The size limit of a record for [`Self::write_copy`], or `None` if the file has no copy slots.
+    pub(crate) fn record_bytes_max(&self) -> Option<usize> {
+        self.has_copy_slots.then_some(copy::RECORD_BYTES_MAX)
+    }
+
+    /// Like [`Self::write`], for a `sequence` whose batch may not be durable yet. `record` is the store's copy of that batch.
+    ///
+    /// `durable` is the store sequence before the batch. It goes to a plain slot in the same sync, so the file is only one batch behind
+    /// even if both copy slots are destroyed.
+    pub(crate) fn write_copy(
+        &mut self,
+        durable: u64,
+        sequence: u64,
+        record: &[u8],
+    ) -> Result<(), SequenceError> {
+        self.check_above(sequence)?;
+        self.update(durable, Some((sequence, record)))
+    }
+
+    /// Whether a copy is ahead of the plain slots, so that the file does not show whether its batch became durable.
+    pub(crate) fn has_unconfirmed_copy(&self) -> bool {
+        self.current() > self.plain
+    }
+
+    /// The record of the only batch that a power cut can have taken from the store, if any. All earlier batches were synced, so a store
+    /// that lacks one of them is truncated and must not be repaired.
+    pub(crate) fn record_to_redo(&self) -> Result<Option<Vec<u8>>, SequenceError> {
+        if !self.has_unconfirmed_copy() {
+            return Ok(None);
+        }
+        let newest = &self.copies[self.newest_copy()];
+        newest.record(&self.file).map_err(io_error(READING))
+    }
+
+    /// Whether a plain slot has reached `durable`, and all copies up to that sequence are wiped.
+    pub(crate) fn is_settled(&self, durable: u64) -> bool {
+        durable <= self.plain && !self.copies.iter().any(|it| it.is_obsolete(self.plain))
+    }
+
+    /// With one sync, raises a plain slot to `durable` and wipes the copies that the plain slots had already reached. `durable` must be
+    /// durable in the store. The file is settled after at most two calls.
+    pub(crate) fn catch_up(&mut self, durable: u64) -> Result<(), SequenceError> {
+        self.update(durable, None)
+    }
+
+    /// Wipes all copies, and adds the copy slots to the file of an earlier version. [`Self::current`] must be durable in the store.
+    pub(crate) fn reset_copies(&mut self) -> Result<(), SequenceError> {
+        while !self.is_settled(self.current()) {
+            self.catch_up(self.current())?;
+        }
+        // Written zeros allocate the blocks, so a later sync changes no metadata. They also repeat a wipe whose sync failed in an earlier
+        // process.
+        let written = self
+            .file
+            .write_all_at(&vec![0; COPIES_BYTES], COPIES_AT as u64);
+        let synced = written.and_then(|()| self.file.sync_data());
+        self.has_copy_slots = synced.is_ok();
+        match synced {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+                ) =>
+            {
+                tracing::warn!(
+                    %error,
+                    "cannot extend the store sequence file, so each vote waits for two syncs instead of one; free disk space and \
+                     restart the node"
+                );
+                Ok(())
+            }
+            synced => synced.map_err(io_error(WRITING)),
+        }
+    }
+
+    fn newest_copy(&self) -> usize {
+        usize::from(self.copies[1].sequence() > self.copies[0].sequence())
+    }
+
+    fn check_above(&self, asked: u64) -> Result<(), SequenceError> {
+        let current = self.current();
+        // A poisoned file has no known sequence, and `update` rejects the write.
+        if asked <= current && !self.poisoned {
+            return Err(SequenceError::NotAbove { asked, current });
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, durable: u64, copy: Option<(u64, &[u8])>) -> Result<(), SequenceError> {
         if self.poisoned {
             return Err(SequenceError::Poisoned);
         }
-        if sequence <= self.current {
-            return Err(SequenceError::NotAbove {
-                asked: sequence,
-                current: self.current,
-            });
-        }
-        let written = write_slot(&self.file, self.next_slot, sequence);
+        let written = self.write_and_sync(durable, copy);
         self.poisoned = written.is_err();
-        written?;
-        self.current = sequence;
-        self.next_slot = 1 - self.next_slot;
+        written.map_err(io_error(WRITING))
+    }
+
+    /// Changes `self` only after the sync, so [`Self::current`] stays durable after an error.
+    fn write_and_sync(&mut self, durable: u64, copy: Option<(u64, &[u8])>) -> io::Result<()> {
+        let mut copies = self.copies;
+        if let Some((sequence, record)) = copy {
+            copies[1 - self.newest_copy()].write(&self.file, sequence, record)?;
+        }
+        for slot in copies.iter_mut().filter(|it| it.is_obsolete(self.plain)) {
+            slot.wipe(&self.file)?;
+        }
+        let raises_plain = durable > self.plain;
+        if raises_plain {
+            write_slot(&self.file, self.next_slot, durable)?;
+        }
+        self.file.sync_data()?;
+        self.copies = copies;
+        if raises_plain {
+            self.plain = durable;
+            self.next_slot = 1 - self.next_slot;
+        }
         Ok(())
     }
 }
@@ -171,19 +315,17 @@ fn encode(sequence: u64) -> [u8; RECORD_BYTES] {
     record
 }
 
-/// Writes a sequence to a slot, and syncs it.
-fn write_slot(file: &File, slot: usize, sequence: u64) -> Result<(), SequenceError> {
-    let written = file.write_all_at(&encode(sequence), (slot * SLOT_BYTES) as u64);
-    let synced = written.and_then(|()| file.sync_data());
-    synced.map_err(io_error("writing the store sequence file"))
+/// Writes a sequence to a plain slot, without a sync.
+fn write_slot(file: &File, slot: usize, sequence: u64) -> io::Result<()> {
+    file.write_all_at(&encode(sequence), (slot * SLOT_BYTES) as u64)
 }
 
-/// The sequence in a slot, or `None` if the slot is invalid.
+/// The sequence in a plain slot, or `None` if the slot is invalid.
 fn read_slot(file: &File, slot: usize) -> Result<Option<u64>, SequenceError> {
     let mut record = [0; RECORD_BYTES];
     match file.read_exact_at(&mut record, (slot * SLOT_BYTES) as u64) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        read => read.map_err(io_error("reading the store sequence file"))?,
+        read => read.map_err(io_error(READING))?,
     }
     let (body, sum) = record.split_at(17);
     if body[..8] != *MAGIC || sum != xxh3_64(body).to_le_bytes() {

@@ -39,7 +39,7 @@ impl Observer for Probe {
     fn condition(&self, _condition: &Condition) {}
 }
 
-fn shared(
+pub(super) fn shared(
     fixture: &Fixture,
     outbound: Arc<dyn PeerSender>,
     observer: Arc<dyn Observer>,
@@ -56,7 +56,7 @@ fn shared(
 }
 
 /// A group with one write, and one message that carries the group's number.
-fn numbered_group(number: u64) -> Group {
+pub(super) fn numbered_group(number: u64) -> Group {
     let mut group = Group::new(number, 0);
     group.batch = Some(Arc::new(vec![Write {
         family: Family::Data,

@@ -93,3 +93,113 @@ fn a_failed_write_rejects_all_later_writes() {
     assert!(matches!(file.write(2), Err(SequenceError::Poisoned)));
     assert_eq!(SequenceFile::open(&path).unwrap().current(), 1);
 }
+
+fn created(sequence: u64) -> (tempfile::TempDir, PathBuf, SequenceFile) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("sequence");
+    let file = SequenceFile::create(&path, sequence).unwrap();
+    (dir, path, file)
+}
+
+fn contains(path: &Path, text: &[u8]) -> bool {
+    let bytes = fs::read(path).unwrap();
+    bytes.windows(text.len()).any(|it| it == text)
+}
+
+#[test]
+fn only_the_newest_copy_is_redone_and_only_until_a_plain_slot_reaches_it() {
+    let (_dir, path, mut file) = created(1);
+    // The trailing zeros must not be mistaken for the unused part of the slot.
+    let longest = vec![0; file.record_bytes_max().unwrap()];
+    for (sequence, record) in [(2, &b"first"[..]), (3, &longest[..]), (4, &b"third"[..])] {
+        file.write_copy(sequence - 1, sequence, record).unwrap();
+        let read = SequenceFile::open(&path).unwrap();
+        assert_eq!((read.plain, read.current()), (sequence - 1, sequence));
+        assert_eq!(read.record_to_redo().unwrap().unwrap(), record);
+    }
+    file.catch_up(4).unwrap();
+    let read = SequenceFile::open(&path).unwrap();
+    assert_eq!(read.record_to_redo().unwrap(), None);
+}
+
+#[test]
+fn destroying_every_byte_that_a_sync_changes_leaves_the_previous_sequence() {
+    let (dir, path, mut file) = created(1);
+    let torn_path = dir.path().join("torn");
+    // Each step gives the durable store sequence, and the sequence of a copy.
+    let steps = [
+        (1, Some(2)),
+        (2, Some(3)),
+        (4, Some(5)),
+        (4, None),
+        (5, None),
+        (5, None),
+        (5, Some(6)),
+        (7, None),
+        (7, Some(8)),
+    ];
+    for (durable, copied) in steps {
+        let (before, previous) = (fs::read(&path).unwrap(), file.current());
+        match copied {
+            Some(sequence) => file.write_copy(durable, sequence, b"batch").unwrap(),
+            None => file.catch_up(durable).unwrap(),
+        }
+        let pairs = before.into_iter().zip(fs::read(&path).unwrap());
+        let torn: Vec<u8> = pairs
+            .map(|(old, new)| if old == new { old } else { 0xaa })
+            .collect();
+        fs::write(&torn_path, torn).unwrap();
+        let read = SequenceFile::open(&torn_path).unwrap();
+        assert_eq!(read.current(), previous, "{durable} {copied:?}");
+    }
+}
+
+#[test]
+fn a_torn_copy_is_ignored_and_wiped_at_startup() {
+    // These bytes are in the checksum, the sequence, the length and the record.
+    for byte in [0, 8, 16, 19, 20] {
+        let (_dir, path, mut file) = created(1);
+        file.write_copy(1, 2, b"a secret").unwrap();
+        let slot = COPIES_AT + file.newest_copy() * copy::SLOT_BYTES;
+        flip(&path, slot as u64 + byte);
+        let mut read = SequenceFile::open(&path).unwrap();
+        assert_eq!((read.current(), read.record_to_redo().unwrap()), (1, None));
+        read.reset_copies().unwrap();
+        assert!(!contains(&path, b"secret"));
+    }
+}
+
+#[test]
+fn later_writes_of_either_kind_remove_a_copy() {
+    let (_dir, path, mut file) = created(1);
+    file.write_copy(1, 2, b"a long record with a secret")
+        .unwrap();
+    assert!(contains(&path, b"secret"));
+    file.write_copy(2, 3, b"short").unwrap();
+    file.write_copy(3, 4, b"short").unwrap();
+    assert!(!contains(&path, b"secret"));
+    file.write(5).unwrap();
+    assert!(!file.is_settled(5));
+    file.write(6).unwrap();
+    assert!(file.is_settled(6) && !contains(&path, b"short"));
+}
+
+#[test]
+fn a_file_of_an_earlier_version_grows_if_the_disk_has_space() {
+    let (_dir, path, file) = created(7);
+    file.file.set_len(COPIES_AT as u64).unwrap();
+    let mut file = SequenceFile::open(&path).unwrap();
+    assert_eq!((file.current(), file.record_bytes_max()), (7, None));
+
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    let real = std::mem::replace(&mut file.file, full);
+    file.reset_copies().unwrap();
+    assert_eq!(file.record_bytes_max(), None);
+    file.file = real;
+    file.write(8).unwrap();
+
+    file.reset_copies().unwrap();
+    let read = SequenceFile::open(&path).unwrap();
+    assert_eq!(read.current(), 8);
+    assert!(file.record_bytes_max().is_some() && read.record_bytes_max().is_some());
+}

@@ -143,6 +143,12 @@ fn staged() -> Vec<Candidate> {
             clients: SOME,
             ..cut(strong("SequenceNotSynced", forgotten_votes(YOUNG_MS)))
         },
+        // On a slow disk, most power cuts interrupt both syncs of a vote. Some keep the copy and tear its batch.
+        Candidate {
+            slow_ms: SLOW_MS,
+            clients: SOME,
+            ..cut(strong("CopyNotRedone", torn_often()))
+        },
         cut(strong("ShortStoreAccepted", forgotten_votes(400))),
         strong("StartCounted", started_twice()),
         Candidate {
