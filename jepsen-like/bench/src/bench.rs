@@ -19,6 +19,7 @@
 //! - `peer.rs` and `redis.rs`: start and call the databases.
 //! - `load.rs`: runs one load.
 //! - `figures.rs`, `machine.rs` and `driver_cpu.rs`: record latencies, CPU time and disk speed.
+//! - `slow_syncs.rs` and `compiler.rs`: the injected sync latency.
 //! - `turns.rs`: compares clusters in alternating rounds.
 //! - `table.rs` and `document.rs`: text and JSON output.
 //!
@@ -51,6 +52,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 pub mod age;
 pub mod bars;
+mod compiler;
 pub mod cut;
 pub mod document;
 pub(crate) mod driver_cpu;
@@ -70,6 +72,7 @@ pub mod repair;
 mod schedule;
 pub mod security;
 pub(crate) mod sites;
+pub(crate) mod slow_syncs;
 pub mod space;
 pub mod streams;
 pub mod sweep;

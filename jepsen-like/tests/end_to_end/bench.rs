@@ -103,6 +103,16 @@ fn an_open_loop_on_three_nodes_keeps_its_rate_and_reports_its_costs() {
 }
 
 #[test]
+fn an_injected_sync_latency_delays_every_durable_put() {
+    let (json, _) = measured("--json --wan 0 --clients 1 --keys 9 --mix put --sync-latency 4");
+    let run = &json["runs"][0];
+    assert_eq!(json["sync_latency_ms"], 4.0);
+    assert!(run["sync_p50_ms"].as_f64().unwrap() >= 4.0, "{run}");
+    let all = rows(run, "put").pop().unwrap();
+    assert!(all["p50_ms"].as_f64().unwrap() >= 4.0, "{all}");
+}
+
+#[test]
 fn every_operation_is_served() {
     for (words, operations) in [
         (

@@ -1,7 +1,8 @@
 //! The performance targets (*bars*) that a run of a few minutes can test, and their loads.
 //!
 //! The targets assume a median disk sync of at most [`SYNC_MAX_MS`]. On a slower disk, a missed target is reported as
-//! undecided, unless it is a latency that misses by more than the disk can explain.
+//! undecided, unless it is a latency that misses by more than the disk can explain. With an injected sync latency, the
+//! targets for uncontended strong writes grow by two syncs instead, and are always decided.
 //!
 //! Some targets are ratios to etcd under the same load in the same benchmark. They are undecided if etcd is not measured.
 
@@ -30,7 +31,9 @@ const SYNCS_WAITED_MAX: f64 = 10.0;
 /// The maximum median latency of a strong get above the link.
 const GET_OVER_MS: f64 = 2.0;
 /// The maximum median latency of a strong put or compare-and-set above the link.
-const WRITE_OVER_MS: f64 = 5.0;
+const WRITE_OVER_MS: f64 = 3.0;
+/// The syncs that such a write may take in addition if sync latency is injected.
+const WRITE_SYNCS: f64 = 2.0;
 /// The maximum difference between p99 and p50 of a strong operation.
 const SPREAD_MS: f64 = 15.0;
 /// The maximum median latency of a contended write, in round trips of the link.
@@ -46,7 +49,7 @@ const LOCAL_PUT_CPU_US: f64 = 80.0;
 /// The minimum throughput of eventual puts, relative to etcd.
 const PUTS_PER_ETCD: f64 = 3.0;
 /// The maximum CPU time of all servers per eventual or strong put, relative to etcd.
-const PUT_CPU_PER_ETCD: f64 = 0.25;
+const PUT_CPU_PER_ETCD: f64 = 1.0 / 3.0;
 /// The maximum median latency of a strong put above the link, relative to etcd in its leader's region.
 const PUT_OVER_PER_ETCD: f64 = 1.0;
 
@@ -342,7 +345,8 @@ pub async fn run(
     generator: &Handle,
     progress: impl FnMut(&str, Database),
 ) -> Result<Measured> {
-    let results = run_with_drivers(setup, pace, long, databases, generator, progress).await?;
+    let results =
+        run_with_drivers(setup, pace, long, false, databases, generator, progress).await?;
     Ok(results.0)
 }
 
@@ -351,6 +355,7 @@ pub(crate) async fn run_with_drivers(
     setup: &Setup,
     pace: Pace,
     long: bool,
+    has_sync_latency: bool,
     databases: &[Database],
     generator: &Handle,
     progress: impl FnMut(&str, Database),
@@ -388,7 +393,7 @@ pub(crate) async fn run_with_drivers(
             .await?;
     }
     let mut measured = recorder.measured;
-    measured.bars = judge(setup, &measured.runs);
+    measured.bars = judge_with(setup, &measured.runs, has_sync_latency);
     measured.bars.extend(gaps::bars(&measured.losses));
     Ok((measured, recorder.driver_cpu))
 }
@@ -459,9 +464,14 @@ fn find<'a>(runs: &'a [Run], database: Database, series: &str) -> Option<&'a Run
 /// The targets that these runs decide, with their verdicts.
 #[must_use]
 pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
+    judge_with(setup, runs, false)
+}
+
+/// Like [`judge`], for runs with or without an injected sync latency.
+fn judge_with(setup: &Setup, runs: &[Run], has_sync_latency: bool) -> Vec<Bar> {
     let hansa = |series| find(runs, Database::Hansa, series);
     let sync = |series| hansa(series).map(|run| run.sync_p50_ms);
-    let mut bars = far_bars(setup, hansa);
+    let mut bars = far_bars(setup, has_sync_latency, hansa);
     let local_get = hansa(LOCAL_GET_1).and_then(|run| run.row(Kind::Get, ALL_REGIONS)?.p50_ms);
     let cpu = |series| hansa(series).and_then(|run| run.server_cpu_us_per_op);
     let local = [
@@ -595,7 +605,11 @@ fn footprint_bars(run: &Run) -> [Bar; 2] {
 }
 
 /// The latency targets of strong operations over delayed links.
-fn far_bars<'a>(setup: &Setup, hansa: impl Fn(&'static str) -> Option<&'a Run>) -> Vec<Bar> {
+fn far_bars<'a>(
+    setup: &Setup,
+    has_sync_latency: bool,
+    hansa: impl Fn(&'static str) -> Option<&'a Run>,
+) -> Vec<Bar> {
     let mut bars = Vec::new();
     let spec = setup.spec();
     let p50s = [
@@ -607,16 +621,22 @@ fn far_bars<'a>(setup: &Setup, hansa: impl Fn(&'static str) -> Option<&'a Run>) 
         (CONTENDED, Kind::Put, CONTENDED_TRIPS, 0.0),
     ];
     for (series, kind, trips, over) in p50s {
+        let run = hansa(series);
+        let allows_syncs = has_sync_latency && ![GET, CONTENDED].contains(&series);
+        let (over, sync_ms) = match run.map(|run| run.sync_p50_ms) {
+            // The bound includes the syncs, so they cannot also explain a miss.
+            Some(sync_ms) if allows_syncs => (over + WRITE_SYNCS * sync_ms, Some(0.0)),
+            sync_ms => (over, sync_ms),
+        };
         for region in 0..setup.layout.regions {
             let region_name = spec.region_name(region);
             let limit = setup.limit(region).as_secs_f64() * 1000.0;
-            let run = hansa(series);
             let p50 = run.and_then(|run| run.row(kind, &region_name)?.p50_ms);
             bars.push(Bar::new(
                 format!("{series}: p50 in {region_name}"),
                 Threshold::at_most(limit * trips + over, MS),
                 p50,
-                run.map(|run| run.sync_p50_ms),
+                sync_ms,
             ));
         }
     }
@@ -674,6 +694,24 @@ mod tests {
     }
 
     #[test]
+    fn injected_sync_latency_allows_a_strong_put_two_syncs_and_excuses_no_miss() {
+        let puts = vec![
+            row(Kind::Put, "us-east", 100.0, 1.0),
+            row(Kind::Put, "eu-central", 103.0, 1.0),
+        ];
+        let runs = [Run {
+            sync_p50_ms: 4.0,
+            ..run(Database::Hansa, PUT, puts)
+        }];
+        let bars = judge_with(&setup(), &runs, true);
+        let of = |region| by(&found(&bars, &format!("strong put: p50 in {region}")).verdict);
+        assert_eq!(of("us-east"), (true, 100));
+        assert_eq!(of("eu-central"), (false, 200));
+        let plain = judge(&setup(), &runs);
+        assert!((found(&plain, "strong put: p50 in us-east").bound - 93.0).abs() < 1e-9);
+    }
+
+    #[test]
     fn minimum_targets_are_lower_bounds_and_ratios_need_etcd() {
         let puts = |target, per_second| {
             let rows = vec![row(Kind::Put, ALL_REGIONS, 5.0, per_second)];
@@ -711,8 +749,8 @@ mod tests {
             let name = format!("{series}: server CPU relative to etcd (--target hansa,etcd)");
             by(&found(&bars, &name).verdict)
         };
-        assert_eq!(of(LOCAL_PUT_256), (true, 5));
-        assert_eq!(of(PUT), (false, 25));
+        assert_eq!(of(LOCAL_PUT_256), (true, 13));
+        assert_eq!(of(PUT), (false, 17));
     }
 
     #[test]

@@ -22,13 +22,16 @@ pub(crate) struct Results {
     pub(crate) document: Document,
     /// One entry for each run of Hansa, in the order of the runs.
     pub(crate) driver_cpu: Vec<DriverCpu>,
+    /// The latency that was added to each sync. The sync time of each run includes it.
+    pub(crate) sync_latency_ms: f64,
 }
 
 impl Results {
-    pub(crate) fn new(facts: Facts) -> Results {
+    pub(crate) fn new(facts: Facts, sync_latency_ms: f64) -> Results {
         Results {
             document: Document::new(facts),
             driver_cpu: Vec::new(),
+            sync_latency_ms,
         }
     }
 }

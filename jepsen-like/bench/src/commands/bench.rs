@@ -20,13 +20,15 @@ use crate::bench::mix::{self, Mix, Weighted};
 use crate::bench::sweep::{
     Dimension, NODES_PER_REGION_MAX, NotMeasured, Point, REGIONS_MAX, Series, Sweep,
 };
-use crate::bench::{self, Bench, Database, Load, Run, Setup, VALUE_BYTES_MAX, table};
+use crate::bench::{self, Bench, Database, Load, Run, Setup, VALUE_BYTES_MAX, slow_syncs, table};
 use crate::report::{self, chart};
 
 /// Longest load, seconds.
 const SECONDS_MAX: u64 = 24 * 3600;
 /// Longest round trip, milliseconds.
 const ROUND_TRIP_MAX_MS: f64 = 10_000.0;
+/// Longest injected sync latency, milliseconds. Each load measures 400 syncs in a row, which then take 20 seconds.
+const SYNC_LATENCY_MAX_MS: f64 = 50.0;
 /// The default skew of the YCSB workloads.
 const YCSB_SKEW: f64 = 0.99;
 
@@ -94,6 +96,9 @@ pub struct BenchArgs {
     /// us-ap, eu-ap. Use 0 for no delay (default: 90,150,220).
     #[arg(long, value_delimiter = ',')]
     wan: Vec<f64>,
+    /// Latency to add to each disk sync of every database, in milliseconds. Requires a C compiler and Linux 5.19 or later.
+    #[arg(long, value_name = "MS", default_value_t = 0.0, value_parser = sync_latency)]
+    sync_latency: f64,
     /// Storage engine of the Hansa nodes: fjall or sled.
     #[arg(long, default_value = "fjall")]
     engine: String,
@@ -111,16 +116,20 @@ pub struct BenchArgs {
     chart: Option<PathBuf>,
 }
 
-/// Runs the benchmark and prints the results. Returns false if a target of `--bars` was missed.
+/// Runs the benchmark and prints the results. Returns false if a target of `--bars` was missed. With `--sync-latency`, this
+/// first restarts the calling program with the same arguments.
 ///
 /// # Errors
 /// When an option is invalid, a cluster cannot be started or fails under load, or a file cannot be written.
 pub fn bench(args: &BenchArgs) -> Result<bool> {
     let setup = args.setup()?;
     args.check_chart()?;
+    if args.sync_latency > 0.0 {
+        slow_syncs::inject(Duration::from_secs_f64(args.sync_latency / 1000.0))?;
+    }
     let facts = Facts::gather(command(), &args.target, &setup);
     let results = run_measurement(|generator| async move {
-        let mut results = Results::new(facts);
+        let mut results = Results::new(facts, args.sync_latency);
         match (&args.series, args.bars) {
             (Some(sweep), _) => args.on_series(sweep, &generator, &mut results).await?,
             (None, true) => args.on_bars(&setup, &generator, &mut results).await?,
@@ -210,6 +219,13 @@ pub(super) fn three_regions(program: Option<PathBuf>) -> Setup {
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
     let bytes = text.parse().ok().filter(|it| *it <= VALUE_BYTES_MAX);
     bytes.ok_or_else(|| format!("0 to {VALUE_BYTES_MAX}"))
+}
+
+/// Parses `--sync-latency`.
+fn sync_latency(text: &str) -> Result<f64, String> {
+    let range = 0.0..=SYNC_LATENCY_MAX_MS;
+    let ms = text.parse::<f64>().ok().filter(|it| range.contains(it));
+    ms.ok_or_else(|| format!("expected a number of milliseconds from 0 to {SYNC_LATENCY_MAX_MS}"))
 }
 
 /// The command that this program was started with.
@@ -437,6 +453,7 @@ impl BenchArgs {
             setup,
             pace,
             self.bars_long,
+            self.sync_latency > 0.0,
             &self.target,
             generator,
             progress,
@@ -537,6 +554,8 @@ mod tests {
             ("--bars --keys 5", "cannot be used with"),
             ("--bars --series keys=5", "cannot be used with"),
             ("--bars-long", "--bars"),
+            ("--sync-latency 4ms", "milliseconds from 0 to 50"),
+            ("--sync-latency NaN", "milliseconds from 0 to 50"),
             ("--within 5", "--series"),
             ("--series size=5", "one of keys, clients"),
             ("--target foundationdb", "hansa, etcd, redis"),

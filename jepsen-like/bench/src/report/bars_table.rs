@@ -23,7 +23,8 @@ pub(super) fn section(document: &Document) -> String {
     let mut out = format!(
         "<section aria-labelledby=\"bars\"><h2 id=\"bars\">Bars</h2><p>Bars are performance targets. They apply \
          when the median disk sync takes at most {SYNC_MAX_MS} ms. On a slower disk, a missed target counts as \
-         undecided, unless the miss is too large for the disk to explain.</p>{}",
+         undecided, unless the miss is too large for the disk to explain. With an injected sync latency, the \
+         targets for uncontended strong writes include two syncs, and are always decided.</p>{}",
         table("words bars", caption, &head, &rows)
     );
     if !document.bars_not_decided.is_empty() {

@@ -264,7 +264,7 @@ mod tests {
     use crate::bench::{ALL_REGIONS, Row, Run};
 
     fn chart(runs: Vec<Run>) -> Result<String> {
-        let mut results = Results::new(Facts::default());
+        let mut results = Results::new(Facts::default(), 0.0);
         results.document.runs = runs;
         let chart = render(&serde_json::to_string(&results)?)?;
         assert_eq!(well_formed(&chart), Ok(()));

@@ -12,9 +12,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use serde::Serialize;
 use tokio::process::Command;
+
+use crate::bench::compiler::compile;
 
 const SOURCE: &str = include_str!("slow_reads.c");
 const LIBRARY: &str = "slow_reads.so";
@@ -42,22 +44,10 @@ pub(super) struct SlowReads {
 impl SlowReads {
     /// Compiles the library in `folder`. It affects the regular files on the same file system, at first with no latency.
     pub(super) fn build(folder: &Path) -> Result<SlowReads> {
-        let source = folder.join("slow_reads.c");
-        fs::write(&source, SOURCE).with_context(|| format!("cannot write {}", source.display()))?;
-        let output = std::process::Command::new("cc")
-            // With _FORTIFY_SOURCE, the system headers define the wrapped functions themselves.
-            .args(["-O2", "-shared", "-fPIC", "-U_FORTIFY_SOURCE", "-o"])
-            .arg(folder.join(LIBRARY))
-            .arg(&source)
-            .output()
-            .context(
-                "cannot run `cc` to build the library that delays reads: install a C compiler",
-            )?;
-        ensure!(
-            output.status.success(),
-            "cannot build the library that delays reads: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        // With _FORTIFY_SOURCE, the system headers define the wrapped functions themselves.
+        let flags = ["-shared", "-fPIC", "-U_FORTIFY_SOURCE"];
+        let library = folder.join(LIBRARY);
+        compile("the library that delays reads", SOURCE, &flags, &library)?;
         let control = File::create_new(folder.join(CONTROL))?;
         control.set_len(CONTROL_BYTES)?;
         Ok(SlowReads {

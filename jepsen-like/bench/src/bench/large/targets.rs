@@ -75,7 +75,7 @@ pub(super) fn judge(plan: &Plan, all: &[Results]) -> Vec<Bar> {
             ),
             (
                 "written per byte stored",
-                Threshold::at_most(5.0, "bytes"),
+                Threshold::at_most(3.5, "bytes"),
                 hansa.write_amplification(),
             ),
             (
@@ -146,7 +146,7 @@ mod tests {
     fn results(database: Database, rows: u64, seconds: f64) -> Results {
         let load = Loaded {
             seconds,
-            written_bytes: 4000 * rows,
+            written_bytes: 3000 * rows,
             ..Loaded::default()
         };
         let reads = Reads::default();
@@ -171,7 +171,7 @@ mod tests {
         ];
         let lines = decided(&plan(), &all);
         let expected = [
-            "met       2000000 rows: written per byte stored <= 5.00 bytes: 4.00",
+            "met       2000000 rows: written per byte stored <= 3.50 bytes: 3.00",
             "met       2000000 rows: load time, relative to MongoDB <= 1.00 times: 0.75",
             "MISSED    2000000 rows: restart time, relative to a tenth of the rows <= 2.00 times: 3.00",
             "met       2000000 rows: peak memory <= 512.00 MiB",
