@@ -19,7 +19,7 @@ use crate::error::{Applied, Error, ErrorKind};
 use crate::etag::Etag;
 use crate::execute::{CallPlan, CallProgress, execute};
 use crate::key::Field;
-use crate::reply::Written;
+use crate::reply::{BatchWritten, Written};
 use crate::request_ids::{Lane, Unfinished};
 use crate::retry::RetrySafety;
 use crate::session::{Session, SessionState};
@@ -316,6 +316,11 @@ impl<R> Call<R> {
     fn plan(&self, started: Instant, time: Duration) -> CallPlan {
         let level = self.level.unwrap_or(match (&self.body, &self.caller) {
             (RequestBody::CompareAndSet(_) | RequestBody::Transact(_), _) => Consistency::Strong,
+            (RequestBody::BatchWrite(batch), _)
+                if batch.items.iter().any(|it| it.expect.is_some()) =>
+            {
+                Consistency::Strong
+            }
             (_, Caller::Session(_)) => Consistency::Session,
             (_, Caller::Client(_)) => Consistency::KeyspaceDefault,
         });
@@ -413,14 +418,14 @@ impl<R> Call<R> {
             Ok(result) => result,
             Err(_) => Err(progress.deadline_error()),
         };
-        let named = progress.named();
         let about = CallSummary {
-            attempts: progress.attempts.into_inner(),
+            attempts: progress.attempts.load(Ordering::Relaxed),
             elapsed: started.elapsed(),
-            request_id: named.as_ref().map(|named| named.id),
+            named: progress.named(),
+            is_retry: progress.is_retry.load(Ordering::Relaxed),
         };
         let reply = outcome.and_then(|body| self.reply(body, about));
-        reply.map_err(|error| error.of_write(named))
+        reply.map_err(|error| error.of_write(progress.named()))
     }
 
     fn reply(&self, body: ReplyBody, about: CallSummary) -> Result<R, Error> {
@@ -433,7 +438,9 @@ impl<R> Call<R> {
         }
         let written = self.effect != Effect::Read;
         let has_withheld_row = wire::fields::has_withheld_row(&body);
-        (self.decode)(body, about).ok_or_else(|| {
+        let is_incomplete = wire::batch_write::is_incomplete(&self.body, &body);
+        let decoded = (self.decode)(body, about).filter(|_| !is_incomplete);
+        decoded.ok_or_else(|| {
             if has_withheld_row {
                 return wire::fields::withheld_row();
             }
@@ -467,9 +474,11 @@ impl<R> Call<R> {
                 let lane = loan.as_mut().map(|it| &mut it.lane);
                 let outcome = execute_in_lane(client, &mut plan, progress, lane, &mut 0).await;
                 if let Some(loan) = &mut loan {
-                    loan.is_outcome_known = !outcome
-                        .as_ref()
-                        .is_err_and(|it| it.applied() == Applied::Maybe);
+                    let is_retry = progress.is_retry.load(Ordering::Relaxed);
+                    loan.is_outcome_known = match &outcome {
+                        Ok(reply) => !wire::batch_write::has_unknown_item(reply, is_retry),
+                        Err(error) => error.applied() != Applied::Maybe,
+                    };
                 }
                 outcome
             }
@@ -535,6 +544,16 @@ impl Call<Written> {
     /// strong is the definite outcome of both calls. A retry with invalid options is never sent, so
     /// its error says nothing about the earlier call.
     pub fn repeat(mut self, before: &Unfinished) -> Call<Written> {
+        self.level = Some(before.level);
+        self.naming = RequestIdPolicy::Again(before.clone());
+        self
+    }
+}
+
+impl Call<BatchWritten> {
+    /// Like [`repeat`](Call::repeat), for a whole batch whose outcome is unknown. Get `before` from
+    /// the error of the call, and pass the same items in the same order.
+    pub fn repeat_batch(mut self, before: &Unfinished) -> Call<BatchWritten> {
         self.level = Some(before.level);
         self.naming = RequestIdPolicy::Again(before.clone());
         self

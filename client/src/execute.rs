@@ -69,6 +69,8 @@ pub(crate) struct CallProgress {
     pub(crate) unknown: AtomicBool,
     /// Whether a node has rejected the request ID because its clock value was in the future. The client's value is then set back.
     pub(crate) was_clock_ahead: AtomicBool,
+    /// Whether the successful attempt followed an attempt that may have been applied.
+    pub(crate) is_retry: AtomicBool,
     /// Whether any request was sent.
     sent: AtomicBool,
     /// Whether the call is waiting for an earlier call of its session.
@@ -287,6 +289,9 @@ fn unsupported(body: &RequestBody) -> (AttemptFailure, Error) {
         }
         RequestBody::QueryIndex(_) | RequestBody::Indexes(_) => {
             "this node does not support indexes: upgrade the cluster to version 0.3.0 or later"
+        }
+        RequestBody::BatchWrite(_) => {
+            "this node does not support batch writes: upgrade it to version 0.3.0 or later, or send single writes"
         }
         _ => "this node's version does not support the request: upgrade the node",
     };
@@ -640,10 +645,10 @@ impl<'a> CallExecution<'a> {
         let unknown_before = self.progress.unknown.load(Ordering::Relaxed);
         let began = Instant::now();
         let call = stream.call(slot, body, &self.progress.unknown);
-        // A healthy node can take seconds for a clear or a change of indexes, so their duration says nothing about other writes.
+        // A healthy node can take seconds for a batch, a clear or a change of indexes, so their duration says nothing about other writes.
         let is_timed = !matches!(
             self.plan.body,
-            RequestBody::Clear(_) | RequestBody::Indexes(_)
+            RequestBody::BatchWrite(_) | RequestBody::Clear(_) | RequestBody::Indexes(_)
         );
         let outcome = match is_timed {
             true => endpoint.watch_write(class, call).await,
@@ -696,6 +701,9 @@ impl<'a> CallExecution<'a> {
                 Err((rejected(endpoint, &stream, error.reason()), error))
             }
             Ok(reply) => {
+                self.progress
+                    .is_retry
+                    .store(unknown_before, Ordering::Relaxed);
                 record_time();
                 Ok(reply)
             }

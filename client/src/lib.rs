@@ -32,6 +32,7 @@
 //!   [export](Session::export) a session and [resume](Client::resume) it in another process.
 //! * [`Transact`] reads, checks and writes several keys, all or nothing. [`Client::transaction`]
 //!   runs a function in the same way.
+//! * [`BatchItem`] is one of up to 1,000 independent writes in a [`Client::batch_write`].
 //! * [`IndexQuery`] finds rows by fields of their values, in an index that [`IndexSpec`] defines.
 //! * [`Changes`] streams the changes to a keyspace and fails over between regions.
 //! * [`Consumer`] pulls changes and acknowledges them. The cluster stores its position.
@@ -118,7 +119,7 @@
 //! This section is for contributors. A request passes through these files in order:
 //!
 //! 1. `client.rs` and `session.rs`: the handles that applications hold.
-//! 2. `operations.rs`, `atomic.rs` and `transact.rs`: build a request.
+//! 2. `operations.rs`, `atomic.rs`, `batch.rs` and `transact.rs`: build a request.
 //! 3. `call.rs`: holds the request's options, and starts it when it is awaited.
 //! 4. `execute.rs`: the loop of attempts. `route.rs` orders the endpoints, `retry.rs` decides
 //!    whether another attempt is safe, and `request_ids.rs` identifies writes for deduplication.
@@ -147,6 +148,7 @@ struct LockGuide;
 
 pub mod admin;
 mod atomic;
+mod batch;
 mod cache;
 mod call;
 mod changes;
@@ -190,6 +192,7 @@ mod write_time;
 
 pub use admin::Admin;
 pub use atomic::Atomic;
+pub use batch::{BATCH_ITEMS_MAX, BatchItem};
 pub use bytes::Bytes;
 pub use cache::{Cache, Cached};
 pub use call::Call;
@@ -212,9 +215,9 @@ pub use pages::{Paged, Pages};
 pub use projection::{Projected, ProjectedPage, ProjectedRow};
 pub use range::{Count, Keys, RowKey};
 pub use reply::{
-    Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Committed, Contained, Cursor,
-    Delivery, FailedItem, Found, Got, Handle, ItemRow, Lost, Members, Overlap, Page, Path, Receipt,
-    Row, Value, Written,
+    Batch, BatchWritten, Change, ChangeKind, ChangePage, Checked, Cleared, Committed, Contained,
+    Cursor, Delivery, FailedItem, Found, Got, Handle, ItemRow, ItemWritten, Lost, Members, Overlap,
+    Page, Path, Receipt, Row, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
 pub use session::Session;

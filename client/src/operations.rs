@@ -5,13 +5,14 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 
 use crate::atomic::Atomic;
+use crate::batch::BatchItem;
 use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::error::Error;
 use crate::etag::Etag;
 use crate::index::query::IndexQuery;
 use crate::key::Key;
-use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Written};
+use crate::reply::{Batch, BatchWritten, Checked, Contained, Got, Members, Overlap, Page, Written};
 use crate::session::Session;
 use crate::wire;
 
@@ -221,6 +222,23 @@ macro_rules! operations {
                 keys: impl IntoIterator<Item = K>,
             ) -> Call<Batch> {
                 Call::new(self, "batch_get", Effect::Read, batch(keyspace, keys), wire::batch)
+            }
+
+            /// Makes 1 to 1000 independent writes to one keyspace in one request. The items must
+            /// total less than 4 MiB, and must change different rows unless they are increments.
+            ///
+            /// The batch is not atomic, and a successful call can contain failed items, so check
+            /// its [`results`](BatchWritten::results). The client retries the call as it retries a
+            /// single write, but does not retry failed items. If any item has a condition, the
+            /// default level of the batch is strong.
+            ///
+            /// The call fails with `NOT_SERVED` if the nodes are older than version 0.3.0.
+            pub fn batch_write(
+                &self,
+                keyspace: impl Into<String>,
+                items: impl IntoIterator<Item = BatchItem>,
+            ) -> Call<BatchWritten> {
+                crate::batch::call(self.into(), keyspace.into(), items.into_iter().collect())
             }
 
             /// Lists the elements of a set.

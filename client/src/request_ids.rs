@@ -58,6 +58,17 @@ pub struct Unfinished {
     pub node: String,
 }
 
+impl Unfinished {
+    /// If this is the ID of a whole batch, returns the ID with which the item at `position` can be
+    /// repeated as a single write.
+    #[doc(hidden)]
+    pub fn of_batch_item(&self, position: usize) -> Unfinished {
+        let mut item = self.clone();
+        item.id.session = hansa_proto::batch::item_session(self.id.session, position);
+        item
+    }
+}
+
 impl fmt::Display for Unfinished {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.id, self.level, self.node)

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::range::{Lower, Upper};
-use hansa_proto::v1::{Hello, QueryIndexRequest, ScanRequest, TransactItem};
+use hansa_proto::v1::{Hello, QueryIndexRequest, ScanRequest};
 
 use crate::error::{Applied, Error, ErrorKind};
 use crate::wire;
@@ -24,7 +24,8 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
         Body::CompareAndSet(it) => check_key(&it.key),
         Body::Update(it) => check_key(&it.key),
         Body::Atomic(it) => check_key(&it.key),
-        Body::Transact(it) => of_items(hello, &it.items),
+        Body::Transact(it) => of_keys(hello, it.items.iter().map(|it| (&it.keyspace[..], &it.key))),
+        Body::BatchWrite(it) => of_keys(hello, it.items.iter().map(|it| (keyspace, &it.key))),
         Body::Members(it) => check_key(&it.key),
         Body::BatchGet(batch) => batch.keys.iter().try_for_each(|it| check_key(&it.key)),
         Body::Changes(it) if it.key.is_empty() => check_key(&it.key_prefix),
@@ -110,11 +111,12 @@ fn home_regions<'a>(hello: &'a Hello, keyspace: &str, key: &[u8]) -> &'a [String
         .map_or(&[][..], |it| &it.regions)
 }
 
-/// A transaction may go only to a region that may serve all of its items.
-fn of_items(hello: &Hello, items: &[TransactItem]) -> Result<(), Error> {
-    let homes = items
-        .iter()
-        .map(|it| home_regions(hello, &it.keyspace, &it.key));
+/// A transaction or a batch write may go only to a region that may serve all of its keys. Each key comes with its keyspace.
+fn of_keys<'a>(
+    hello: &Hello,
+    keys: impl Iterator<Item = (&'a str, &'a Bytes)>,
+) -> Result<(), Error> {
+    let homes = keys.map(|(keyspace, key)| home_regions(hello, keyspace, key));
     let mut homes = homes.filter(|regions| !regions.is_empty());
     let Some(mut common) = homes.next().map(<[String]>::to_vec) else {
         return Ok(());

@@ -1,6 +1,7 @@
 //! Tests of the SDK against the in-process cluster in `fake.rs`. This file has the shared setup, and each file in
 //! `tests/` covers one topic, such as routing, retries or cancellation.
 
+mod batch_write;
 mod cancellation;
 mod clear;
 mod credentials;

@@ -3,6 +3,7 @@
 //! This file sets request options, rejects oversized requests before they are sent, and decodes the replies to reads
 //! and writes. The remaining conversions are in `wire/`:
 //!
+//! * `batch_write.rs`: the results of a batch write.
 //! * `changes.rs`: pages of a change stream.
 //! * `consumers.rs`: replies about named consumers.
 //! * `fields.rs`: requests that are limited to some fields.
@@ -11,6 +12,7 @@
 //! * `transact.rs`: the outcomes of transactions.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
+pub(crate) mod batch_write;
 pub(crate) mod changes;
 pub(crate) mod consumers;
 pub(crate) mod fields;
@@ -35,7 +37,7 @@ use crate::reply::{
     Batch, Checked, Cleared, Contained, Found, Got, Members, Overlap, Page, Path, Receipt, Row,
     Value, Written,
 };
-use crate::request_ids::RequestId;
+use crate::request_ids::Unfinished;
 
 /// The maximum length of a value that nodes accept, in bytes.
 const VALUE_BYTES_MAX: usize = 1 << 20;
@@ -44,11 +46,14 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 const OPTIONS_BYTES_MAX: usize = 1024;
 
 /// The client-side facts about a finished call.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CallSummary {
     pub(crate) attempts: u32,
     pub(crate) elapsed: Duration,
-    pub(crate) request_id: Option<RequestId>,
+    /// The request ID of a write, with the level and the node of its first attempt.
+    pub(crate) named: Option<Unfinished>,
+    /// Whether an attempt before the last one may have been applied.
+    pub(crate) is_retry: bool,
 }
 
 /// Decodes a reply. Returns `None` if the reply does not match the request.
@@ -123,6 +128,7 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         RequestBody::Scan(request) => &mut request.options,
         RequestBody::QueryIndex(request) => &mut request.options,
         RequestBody::BatchGet(request) => &mut request.options,
+        RequestBody::BatchWrite(request) => &mut request.options,
         RequestBody::Members(request) => &mut request.options,
         RequestBody::Pull(request) => &mut request.options,
         RequestBody::Ack(request) => &mut request.options,
@@ -156,6 +162,7 @@ pub(crate) fn keyspace(body: &RequestBody) -> &str {
         RequestBody::QueryIndex(request) => &request.keyspace,
         RequestBody::Indexes(request) => &request.keyspace,
         RequestBody::BatchGet(request) => &request.keyspace,
+        RequestBody::BatchWrite(request) => &request.keyspace,
         RequestBody::Members(request) => &request.keyspace,
         RequestBody::Changes(request) => &request.keyspace,
         RequestBody::Pull(request) => &request.keyspace,
@@ -208,6 +215,13 @@ pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
             )));
         }
         RequestBody::BatchGet(_) => "keys",
+        RequestBody::BatchWrite(_) => {
+            let message = format!(
+                "the batch is too large ({bytes} bytes) and was not sent: split it into batches of \
+                 less than 4 MiB"
+            );
+            return Err(Error::invalid(message).with_field("items"));
+        }
         RequestBody::Pull(_) | RequestBody::Consumers(_) => "name",
         RequestBody::Ack(_) => "failed",
         RequestBody::Overlap(_) | RequestBody::Clear(_) => "key",
@@ -289,6 +303,11 @@ pub(crate) fn set_field(body: &mut RequestBody, field: Field) -> bool {
         RequestBody::Members(request) => &mut request.field,
         _ => return false,
     };
+    *place = Some(field_to_wire(field));
+    true
+}
+
+pub(crate) fn field_to_wire(field: Field) -> v1::Field {
     use v1::field::Of;
     let of = match field {
         Field::Register(name) => Of::Register(name),
@@ -296,8 +315,7 @@ pub(crate) fn set_field(body: &mut RequestBody, field: Field) -> bool {
         Field::Set(name) => Of::Set(name),
         Field::Flag(name) => Of::Flag(name),
     };
-    *place = Some(v1::Field { of: Some(of) });
-    true
+    v1::Field { of: Some(of) }
 }
 
 fn field(field: v1::Field) -> Option<Field> {
@@ -330,6 +348,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::Scan(reply) => reply.header.as_ref(),
         ReplyBody::QueryIndex(reply) => reply.header.as_ref(),
         ReplyBody::BatchGet(reply) => reply.header.as_ref(),
+        ReplyBody::BatchWrite(reply) => reply.header.as_ref(),
         ReplyBody::Members(reply) => reply.header.as_ref(),
         ReplyBody::Changes(reply) => reply.header.as_ref(),
         ReplyBody::Pull(reply) => reply.header.as_ref(),
@@ -408,7 +427,7 @@ fn receipt(header: Option<v1::ReplyHeader>, about: CallSummary) -> Option<Receip
         epoch: header.epoch,
         attempts: about.attempts,
         elapsed: about.elapsed,
-        request_id: about.request_id,
+        request_id: about.named.map(|it| it.id),
     })
 }
 

@@ -438,8 +438,8 @@ impl DriverHandle {
         })
     }
 
-    /// Sends the steps of an admitted transaction concurrently, and returns their results in order. The steps count against the caller's
-    /// share, but are never rejected for exceeding it. A step fails shortly after its deadline even if the driver does not reply.
+    /// Sends the requests of an admitted transaction or batch together, and returns their results in order. They count against the caller's
+    /// share, but are never rejected for exceeding it. A request fails shortly after its deadline even if the driver does not reply.
     pub(crate) async fn submit_admitted(
         &self,
         caller: Caller,
@@ -466,7 +466,17 @@ impl DriverHandle {
         }
         self.mailbox.admitted_requests(caller, mail);
         let mut results = Vec::with_capacity(count);
-        for (mut guard, outcome, applied, deadline) in open {
+        // The last request usually ends last, so the others need no timer and do not wake this task.
+        for (mut guard, mut outcome, applied, deadline) in open.into_iter().rev() {
+            if !outcome.is_empty() {
+                guard.id.take();
+                results.push(
+                    outcome
+                        .try_recv()
+                        .unwrap_or_else(|_| Err(stopping(applied))),
+                );
+                continue;
+            }
             let left = deadline.saturating_sub(self.monotonic());
             results.push(match tokio::time::timeout(left, outcome).await {
                 Ok(outcome) => {
@@ -479,6 +489,7 @@ impl DriverHandle {
                 }
             });
         }
+        results.reverse();
         results
     }
 

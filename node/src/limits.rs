@@ -58,6 +58,24 @@ pub const BATCH_REPLY_BYTES_MAX: usize = 3 << 20;
 /// used before a batch is known to be too large: 512 values of 1 MiB.
 pub const BATCH_READS_MAX: usize = 512;
 
+/// The total size of the keys, values and conditions in one `BatchWrite`, in bytes. It is about one group commit.
+pub(crate) const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
+
+/// The size of a batch write is measured in *units*: one for each item, or one for this many bytes if that gives more units.
+pub(crate) const BATCH_WRITE_UNIT_BYTES: usize = 4096;
+
+/// The most units of all batch writes, including those that wait. This bounds their memory. One caller can use half of them.
+pub(crate) const BATCH_WRITE_UNITS_ADMITTED_MAX: usize = 65_536;
+
+/// The most units of the eventual batch writes that are running. Further batches wait. The items fit into one caller's share of the
+/// mailbox, and into the outbox of one peer if all of them are forwarded.
+pub(crate) const BATCH_WRITE_UNITS_EVENTUAL_MAX: usize = 3072;
+
+/// The same limit for batch writes at level session, and again for those that wait for other regions. It fits the largest batch. Strong
+/// items stay within the core's limit for one row, even if they all change that row.
+pub(crate) const BATCH_WRITE_UNITS_OTHERS_MAX: usize =
+    BATCH_WRITE_BYTES_MAX / BATCH_WRITE_UNIT_BYTES;
+
 /// Ranked consistency preferences in one read.
 pub const WISHES_MAX: usize = 8;
 

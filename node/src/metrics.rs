@@ -172,6 +172,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_hub_unsent_bytes", "gauge", "bytes", "", "At an edge site, the size of the writes that the hub has not acknowledged yet"),
     row("hansa_hub_backlog_limit_bytes", "gauge", "bytes", "", "At an edge site, the size of unsent writes at which the site rejects writes with BACKLOG_FULL"),
     row("hansa_hub_link_errors", "gauge", "keyspaces", "", "At an edge site, the linked keyspaces whose downloads or uploads fail although the hub answers"),
+    row("hansa_batch_write_items_total", "counter", "items", "outcome", "Items of the batch writes that this node has run. The outcome label is ok or the error reason"),
     row("hansa_transactions_total", "counter", "transactions", "outcome", "Valid transactions that this node coordinated. The outcome label is committed, replayed (a retry of a committed transaction) or the error reason"),
     row("hansa_transaction_attempts_total", "counter", "attempts", "", "Attempts of transactions to lock their rows. Without contention, a transaction makes one attempt if it writes, and otherwise none"),
     row("hansa_transaction_recoveries_total", "counter", "recoveries", "outcome", "Recoveries of transactions whose coordinator did not unlock their rows in time. The outcome label is committed, released (aborted or already complete) or failed"),
@@ -336,6 +337,7 @@ pub struct Metrics {
     pub(crate) security: SecurityMetrics,
     pub(crate) sites: SiteMetrics,
     pub(crate) streams: StreamMetrics,
+    batch_write_items: Family<Labels<1>, Counter>,
     pub(crate) transactions: TransactionMetrics,
     pub(crate) indexes: IndexMetrics,
     names: LiveNames,
@@ -440,6 +442,7 @@ impl Metrics {
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latency),
             streams: StreamMetrics::default(),
+            batch_write_items: Family::default(),
             transactions: TransactionMetrics::default(),
             indexes: IndexMetrics::default(),
             unknown_keyspace: UsedSeries::default(),
@@ -502,6 +505,11 @@ impl Metrics {
         put(registry, "hansa_operations_total", &self.operations);
         put(registry, "hansa_operation_seconds", &self.operation_seconds);
         self.streams.register(registry);
+        put(
+            registry,
+            "hansa_batch_write_items_total",
+            &self.batch_write_items,
+        );
         self.transactions.register(registry);
         self.indexes.register(registry);
         self.verification.register(registry);

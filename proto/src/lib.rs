@@ -1,4 +1,4 @@
-//! Hansa's wire format: the messages and generated services of package `hansa.v1`, and nothing else.
+//! Hansa's wire format: the messages and generated services of package `hansa.v1`.
 //!
 //! * [`v1`] contains the messages. Its modules, such as `v1::kv_client` and `v1::kv_server`, contain the services.
 //! * [`FILE_DESCRIPTOR_SET`] describes them for server reflection.
@@ -27,6 +27,9 @@
 //! implementation of the trait.
 
 #![forbid(unsafe_code)]
+
+#[doc(hidden)]
+pub mod batch;
 
 /// Package `hansa.v1`. Generated from the `.proto` files.
 #[allow(warnings)]

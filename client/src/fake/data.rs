@@ -1,5 +1,6 @@
 //! The fake cluster's in-memory data, and the request IDs that deduplicate strong writes.
 
+mod batch_write;
 mod clear;
 mod range;
 mod transact;
@@ -52,6 +53,21 @@ pub(super) struct Rejection {
     /// For a failed compare-and-set: the row.
     pub(super) current: Option<Box<v1::BatchRow>>,
     pub(super) failed_items: Vec<v1::FailedItem>,
+}
+
+impl Rejection {
+    pub(super) fn into_error(self) -> v1::Error {
+        v1::Error {
+            code: self.code,
+            reason: self.reason.to_owned(),
+            applied: self.applied.into(),
+            message: self.message.to_owned(),
+            etag: self.etag,
+            current: self.current.map(|row| *row),
+            failed_items: self.failed_items,
+            ..v1::Error::default()
+        }
+    }
 }
 
 fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection {
@@ -153,8 +169,11 @@ impl FakeStore {
         &mut self,
         request: &Request,
         options: &v1::RequestOptions,
-        header: impl FnOnce(u64) -> v1::ReplyHeader,
+        header: &dyn Fn(u64) -> v1::ReplyHeader,
     ) -> Result<Reply, Rejection> {
+        if let Request::BatchWrite(batch) = request {
+            return self.batch_write(batch, options, header);
+        }
         let strong = options.level() == v1::Level::Strong;
         let id = options.request_id.as_ref().map(|id| (id.session, id.seq));
         if let Some(known) = id.and_then(|id| self.answered.get(&id)) {
@@ -241,6 +260,11 @@ impl FakeStore {
                 "the fake cluster does not support indexes: test with a real node",
             )),
             Request::BatchGet(r) => self.batch_get(r),
+            Request::BatchWrite(_) => Err(refused(
+                13,
+                "INTERNAL",
+                "a batch must be executed item by item",
+            )),
             Request::Members(r) => self.members(r),
             Request::Changes(_) | Request::Pull(_) | Request::Ack(_) | Request::Consumers(_) => {
                 Err(refused(
@@ -591,6 +615,7 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::Scan(reply) => &mut reply.header,
         Reply::QueryIndex(reply) => &mut reply.header,
         Reply::BatchGet(reply) => &mut reply.header,
+        Reply::BatchWrite(reply) => &mut reply.header,
         Reply::Members(reply) => &mut reply.header,
         Reply::Changes(reply) => &mut reply.header,
         Reply::Pull(reply) => &mut reply.header,

@@ -20,7 +20,7 @@ use tonic::{Response, Status, Streaming};
 use crate::consistency::Consistency;
 use crate::error::Applied;
 
-use super::data::{Rejection, check_request_id, or_default};
+use super::data::{check_request_id, or_default};
 use super::{ClusterState, Fault, Seen, lock};
 
 const CLUSTER: &str = "fake";
@@ -178,7 +178,9 @@ impl Service {
 
     fn answer(&self, body: &Request) -> Reply {
         let options = options(body);
-        if matches!(body, Request::Transact(_)) && lock(&self.shared.options).is_old_version {
+        if matches!(body, Request::Transact(_) | Request::BatchWrite(_))
+            && lock(&self.shared.options).is_old_version
+        {
             return Reply::Error(v1::Error {
                 field: "body".to_owned(),
                 ..v1::Error::default()
@@ -249,28 +251,8 @@ impl Service {
             Some(id) => check_request_id(id, nodes, &self.node, level),
             None => Ok(()),
         };
-        let answer = checked.and_then(|()| lock(&self.shared.data).answer(body, &options, header));
-        answer.unwrap_or_else(|refused| {
-            let Rejection {
-                code,
-                reason,
-                applied,
-                message,
-                etag,
-                current,
-                failed_items,
-            } = refused;
-            Reply::Error(v1::Error {
-                code,
-                reason: reason.to_owned(),
-                applied: applied.into(),
-                message: message.to_owned(),
-                etag,
-                current: current.map(|row| *row),
-                failed_items,
-                ..v1::Error::default()
-            })
-        })
+        let answer = checked.and_then(|()| lock(&self.shared.data).answer(body, &options, &header));
+        answer.unwrap_or_else(|refused| Reply::Error(refused.into_error()))
     }
 }
 
@@ -319,6 +301,7 @@ fn options(body: &Request) -> v1::RequestOptions {
         Request::QueryIndex(request) => &request.options,
         Request::Indexes(request) => &request.options,
         Request::BatchGet(request) => &request.options,
+        Request::BatchWrite(request) => &request.options,
         Request::Members(request) => &request.options,
         Request::Changes(request) => &request.options,
         Request::Pull(request) => &request.options,
@@ -343,6 +326,7 @@ fn command(body: &Request) -> &'static str {
         Request::QueryIndex(_) => "query_index",
         Request::Indexes(_) => "indexes",
         Request::BatchGet(_) => "batch_get",
+        Request::BatchWrite(_) => "batch_write",
         Request::Members(_) => "members",
         Request::Changes(_) => "changes",
         Request::Pull(_) => "pull",
@@ -392,6 +376,7 @@ kv! {
     query_index: QueryIndexRequest -> QueryIndexReply,
     indexes: IndexesRequest -> IndexesReply,
     batch_get: BatchGetRequest -> BatchGetReply,
+    batch_write: BatchWriteRequest -> BatchWriteReply,
     members: MembersRequest -> MembersReply,
     changes: ChangesRequest -> ChangesReply,
     pull: PullRequest -> PullReply,

@@ -115,9 +115,10 @@ mod tests {
         let about = CallSummary {
             attempts: 1,
             elapsed: Duration::ZERO,
-            request_id: None,
+            named: None,
+            is_retry: false,
         };
-        assert!(wire::page(reply(None, false), about).is_some());
+        assert!(wire::page(reply(None, false), about.clone()).is_some());
         assert!(wire::page(reply(None, true), about).is_none());
     }
 }

@@ -30,6 +30,12 @@ use crate::limits::MAILBOX_EVENT_BYTES;
 /// Sends the outcome of a request to its caller.
 pub(super) type ReplySender = oneshot::Sender<Result<Reply, Refusal>>;
 
+/// The waiting requests of one caller, ordered by ID. The requests are large, so they are boxed to keep moves cheap.
+type RequestQueue = VecDeque<(OpId, Box<Request>, ReplySender)>;
+
+/// The most empty queues that are kept. Each keeps its capacity, which is a few hundred kilobytes at most.
+const SPARE_QUEUES_MAX: usize = 16;
+
 /// One item of work for the driver.
 #[derive(Debug)]
 pub(super) enum Mail {
@@ -125,9 +131,9 @@ pub(super) struct Mailbox {
 struct Inner {
     /// All mail other than client requests. It is taken first.
     mail: VecDeque<Mail>,
-    /// The waiting requests of each caller, by ID and therefore in order. The requests are large, so they are boxed to keep the map's moves
-    /// of its entries cheap.
-    requests: BTreeMap<Caller, BTreeMap<OpId, (Box<Request>, ReplySender)>>,
+    requests: BTreeMap<Caller, RequestQueue>,
+    /// Empty queues for reuse. The driver empties a queue in most turns, and the caller's next request would allocate another.
+    spare: Vec<RequestQueue>,
     /// The callers that have waiting requests, in round-robin order.
     turns: VecDeque<Caller>,
     /// The bytes of each caller's waiting requests.
@@ -149,20 +155,29 @@ impl Inner {
     }
 
     fn enqueue(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
-        let requests = self.requests.entry(caller).or_default();
+        let requests = self.requests.entry(caller);
+        let requests = requests.or_insert_with(|| self.spare.pop().unwrap_or_default());
         if requests.is_empty() {
             self.turns.push_back(caller);
         }
-        requests.insert(id, (request, reply_to));
+        // Another thread may have queued a later ID first.
+        let position = match requests.back() {
+            Some(last) if last.0 > id => requests.partition_point(|it| it.0 < id),
+            _ => requests.len(),
+        };
+        requests.insert(position, (id, request, reply_to));
     }
 
     /// Takes the oldest request of the next caller in round-robin order.
     fn next_request(&mut self) -> Option<Mail> {
         let caller = self.turns.pop_front()?;
         let requests = self.requests.get_mut(&caller)?;
-        let (id, (request, reply_to)) = requests.pop_first()?;
+        let (id, request, reply_to) = requests.pop_front()?;
         match requests.is_empty() {
-            true => drop(self.requests.remove(&caller)),
+            true => {
+                self.spare.extend(self.requests.remove(&caller));
+                self.spare.truncate(SPARE_QUEUES_MAX);
+            }
             false => self.turns.push_back(caller),
         }
         self.shares.give_back(caller, weight(&request));
@@ -179,7 +194,8 @@ impl Inner {
         let Some(requests) = self.requests.get_mut(&caller) else {
             return false;
         };
-        let Some((request, _)) = requests.remove(&id) else {
+        let position = requests.binary_search_by_key(&id, |it| it.0).ok();
+        let Some((_, request, _)) = position.and_then(|it| requests.remove(it)) else {
             return false;
         };
         if requests.is_empty() {
@@ -199,6 +215,7 @@ impl Mailbox {
             inner: Mutex::new(Inner {
                 mail: VecDeque::new(),
                 requests: BTreeMap::new(),
+                spare: Vec::new(),
                 turns: VecDeque::new(),
                 shares: Shares::of(request_bytes_max),
                 poked: false,
@@ -383,7 +400,7 @@ impl Mailbox {
         inner.mail.clear();
         inner.turns.clear();
         let requests = std::mem::take(&mut inner.requests).into_values().flatten();
-        requests.map(|(_, (_, reply_to))| reply_to).collect()
+        requests.map(|(_, _, reply_to)| reply_to).collect()
     }
 }
 
@@ -527,6 +544,16 @@ mod tests {
         // The driver has already taken this request, so cancelling it queues an event for the replica: the `None` below.
         mailbox.cancel(greedy, OpId(3));
         assert_eq!(next(&mailbox, 2), [None, Some(4)]);
+    }
+
+    #[test]
+    fn requests_that_arrive_out_of_order_can_be_cancelled() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        for id in [4, 1, 3, 2] {
+            ask(&mailbox, Caller::NODE, id, 0).unwrap();
+        }
+        mailbox.cancel(Caller::NODE, OpId(3));
+        assert_eq!(next(&mailbox, 4), [Some(1), Some(2), Some(4)]);
     }
 
     fn put(bytes: usize) -> Request {

@@ -129,6 +129,13 @@ impl Kv for KvService {
         unary!(self, request, BatchGet)
     }
 
+    async fn batch_write(
+        &self,
+        request: Request<v1::BatchWriteRequest>,
+    ) -> Result<Response<v1::BatchWriteReply>, Status> {
+        unary!(self, request, BatchWrite)
+    }
+
     async fn members(
         &self,
         request: Request<v1::MembersRequest>,

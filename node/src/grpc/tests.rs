@@ -3,6 +3,7 @@
 
 mod atomic;
 mod backups;
+mod batch_write;
 mod changes;
 mod clear;
 mod conflicts;

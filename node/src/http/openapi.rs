@@ -228,6 +228,7 @@ mod tests {
             "ack",
             "atomic",
             "batch_get",
+            "batch_write",
             "changes",
             "clear",
             "compare_and_set",

@@ -110,6 +110,7 @@ async fn unary(kv: &mut KvClient<Channel>, body: RequestBody) -> Result<Reply, t
         RequestBody::Update(it) => Reply::Update(kv.update(it).await?.into_inner()),
         RequestBody::Scan(it) => Reply::Scan(kv.scan(it).await?.into_inner()),
         RequestBody::BatchGet(it) => Reply::BatchGet(kv.batch_get(it).await?.into_inner()),
+        RequestBody::BatchWrite(it) => Reply::BatchWrite(kv.batch_write(it).await?.into_inner()),
         RequestBody::Members(it) => Reply::Members(kv.members(it).await?.into_inner()),
         RequestBody::QueryIndex(it) => Reply::QueryIndex(kv.query_index(it).await?.into_inner()),
         RequestBody::Indexes(it) => Reply::Indexes(kv.indexes(it).await?.into_inner()),

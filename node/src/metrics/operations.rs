@@ -75,6 +75,13 @@ impl Metrics {
         }
     }
 
+    pub(crate) fn count_batch_write_items(&self, outcome: &'static str, count: usize) {
+        let items = &self.batch_write_items;
+        items
+            .get_or_create(&[("outcome", outcome)])
+            .inc_by(count as u64);
+    }
+
     /// Removes the series that the requests to a keyspace have used.
     pub(super) fn remove_operations(&self, keyspace: &Word, used: UsedSeries) {
         for series in used.0.into_inner().unwrap_or_else(PoisonError::into_inner) {

@@ -42,6 +42,7 @@ fn fill(metrics: &Metrics) {
         took: Duration::from_millis(1),
     });
     metrics.status(&status());
+    metrics.count_batch_write_items("ok", 2);
     metrics.transactions.count_call("committed", 1);
     metrics.transactions.count_recovery("released");
     let progress = IndexProgress {

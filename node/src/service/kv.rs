@@ -1,4 +1,4 @@
-//! Handlers for reads and writes: get, put, delete, compare-and-set, update, atomic writes and batch gets.
+//! Handlers for reads and writes: get, put, delete, compare-and-set, update, atomic writes and batches.
 //!
 //! A handler receives a request that `service/request/serve.rs` has already authorized. It resolves the keyspace's name
 //! to a `Target`, validates the fields, builds a `Command` for the core, and submits the command through `Edge::execute`.
@@ -15,9 +15,13 @@
 //! 6. `kv/overlap.rs`: the size of the intersection of two sets.
 //! 7. `kv/hot.rs`: sampling of the most requested keys.
 //! 8. `kv/clear.rs`: deleting a whole partition key, set or map.
+//! 9. `kv/commands.rs`: converting a write of one row to a command.
+//! 10. `kv/batch_write.rs`: many independent writes in one request.
 
+pub(super) mod batch_write;
 pub(super) mod bundle;
 mod clear;
+mod commands;
 mod defaults;
 mod hot;
 mod overlap;
@@ -30,13 +34,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
-use hansa_consistency::register::Expect;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::unstable::{self, Answer, Command};
 use hansa_proto::v1;
-use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
-use hansa_proto::v1::update_request::Change;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::hot::HotKeys;
@@ -56,6 +57,7 @@ pub(super) struct KvState {
     /// Limits the number of keys that are read concurrently, across all unary `BatchGet` calls. Each `Pipe` (a client's request stream)
     /// has its own limit.
     batch_capacity: BatchCapacity,
+    batch_writes: batch_write::Admission,
     hot: HotKeys,
 }
 
@@ -64,6 +66,7 @@ impl KvState {
         KvState {
             defaults,
             batch_capacity: BatchCapacity::default(),
+            batch_writes: batch_write::Admission::default(),
             hot: HotKeys::new(Instant::now()),
         }
     }
@@ -106,6 +109,23 @@ impl Edge {
         )
     }
 
+    /// Parses and validates the options of a write.
+    fn write_options(
+        &self,
+        options: Option<v1::RequestOptions>,
+        default_level: Level,
+        within: TransportTimeout,
+    ) -> Result<Options, Failure> {
+        let now = self.driver.now();
+        let options = wire::options(&self.names(), now, options, default_level, within)?;
+        if options.is_lowered() {
+            let message = "the levels bounded and sla apply only to reads; write at level \
+                           eventual, session or strong";
+            return Err(Failure::level_not_supported(message));
+        }
+        Ok(options)
+    }
+
     async fn write(
         &self,
         target: Target,
@@ -121,13 +141,7 @@ impl Edge {
         );
         self.kv.hot.note(&command);
         self.check_default_unchanged(target, &command, options.as_ref())?;
-        let now = self.driver.now();
-        let mut options = wire::options(&self.names(), now, options, default_level, within)?;
-        if options.is_lowered() {
-            let message = "the levels bounded and sla apply only to reads; write at level \
-                           eventual, session or strong";
-            return Err(Failure::level_not_supported(message));
-        }
+        let mut options = self.write_options(options, default_level, within)?;
         options.ttl = ttl;
         let reply = self.execute(options.request(command)).await?;
         let header = self.header_at(wire::reached(reply.level, None), &reply);
@@ -177,16 +191,11 @@ impl Edge {
 
     pub(crate) async fn put(
         &self,
-        request: v1::PutRequest,
+        mut request: v1::PutRequest,
         within: TransportTimeout,
     ) -> Result<v1::PutReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
-        let value = wire::value("value", request.value)?;
-        let command = match request.context {
-            Some(context) => Command::Replace(row, target.seen(&context)?, Some(value)),
-            None => target.within(&request.sort, Command::Put(row, value)),
-        };
+        let command = target.put_command(&mut request)?;
         let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
         let done = self.write(target, command, ttl, request.options, default, within);
         done.await.map(|done| v1::PutReply {
@@ -201,11 +210,7 @@ impl Edge {
         within: TransportTimeout,
     ) -> Result<v1::DeleteReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
-        let command = match request.context {
-            Some(context) => Command::Replace(row, target.seen(&context)?, None),
-            None => target.within(&request.sort, Command::Delete(row)),
-        };
+        let command = target.delete_command(&request)?;
         let default = target.write_level();
         let done = self.write(target, command, None, request.options, default, within);
         done.await.map(|done| v1::DeleteReply {
@@ -216,26 +221,11 @@ impl Edge {
 
     pub(crate) async fn compare_and_set(
         &self,
-        request: v1::CompareAndSetRequest,
+        mut request: v1::CompareAndSetRequest,
         within: TransportTimeout,
     ) -> Result<v1::CompareAndSetReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let row = target.row(&request.key, &request.sort, None, request.field.as_ref())?;
-        let expect = match request.expect {
-            Some(WireExpect::ExpectAbsent(true)) => Expect::Absent,
-            Some(WireExpect::ExpectEtag(etag)) => Expect::Etag(wire::etag(etag)?),
-            Some(WireExpect::ExpectValue(bytes)) => {
-                Expect::Value(wire::value("expect_value", bytes)?)
-            }
-            Some(WireExpect::ExpectAbsent(false)) | None => {
-                let message = "a compare-and-set requires a condition; set `expect_etag` or \
-                               `expect_value`, or set `expect_absent` to true";
-                return Err(Failure::invalid("expect", message));
-            }
-        };
-        let value = request.value.map(|v| wire::value("value", v)).transpose()?;
-        let command = Command::CompareAndSet(row, expect, value);
-        let command = target.within(&request.sort, command);
+        let command = target.compare_and_set_command(&mut request)?;
         let (options, ttl) = (request.options, wire::ttl(request.ttl_ms)?);
         // A compare-and-set works only at level strong, so the request may omit the level.
         let done = self.write(target, command, ttl, options, Level::Strong, within);
@@ -251,25 +241,9 @@ impl Edge {
         within: TransportTimeout,
     ) -> Result<v1::UpdateReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let row =
-            |element| target.row(&request.key, &request.sort, element, request.field.as_ref());
-        let command = match &request.change {
-            Some(Change::Increment(amount)) => Command::Increment(row(None)?, *amount),
-            Some(Change::Add(added)) => {
-                target.add(&request.key, &request.sort, added, request.field.as_ref())?
-            }
-            Some(Change::Remove(element)) => Command::RemoveElement(row(Some(element))?),
-            // A flag is stored as a set whose only possible element is the flag itself.
-            Some(Change::Turn(true)) => Command::AddElement(row(None)?),
-            Some(Change::Turn(false)) => Command::RemoveElement(row(None)?),
-            None => {
-                let message =
-                    "an update requires an operation; set `increment`, `add`, `remove` or `turn`";
-                return Err(Failure::invalid("change", message));
-            }
-        };
+        let command = target.update_command(&request)?;
         let default = target.default_level;
-        let counts = matches!(command, Command::Increment(..) | Command::AddItem(..));
+        let counts = commands::has_total(&command);
         let done = self.write(target, command, None, request.options, default, within);
         done.await.map(|done| v1::UpdateReply {
             header: Some(done.header),

@@ -20,12 +20,16 @@
 //! 8. `request/current.rs`: the current value in the error of a failed compare-and-set.
 //! 9. `request/projection.rs`: limiting requests and replies to some fields.
 //! 10. `request/long.rs`: calls that are authorized again before their reply.
+//! 11. `request/batch.rs`: the items of a batch write, which are also authorized one by one.
+//! 12. `request/outdated.rs`: unknown keyspaces on a node whose topology may be outdated.
 
+mod batch;
 pub(crate) mod closing;
 mod current;
 pub(crate) mod gate;
 mod long;
 mod needs;
+mod outdated;
 pub(crate) mod parts;
 pub(super) mod projection;
 mod repeated;

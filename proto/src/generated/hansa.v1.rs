@@ -1051,6 +1051,134 @@ pub mod batch_row {
         Siblings(super::Siblings),
     }
 }
+/// Independent writes to one keyspace. Each item behaves like a single Put, Delete, CompareAndSet or Update with
+/// the batch's options, and succeeds or fails separately. The items take effect in no particular order.
+///
+/// The call itself fails if the problem is not specific to an item: for example invalid options, too many items,
+/// two items for one row, or a node that cannot serve any of the items. A node older than 0.3.0 returns
+/// UNIMPLEMENTED, or on a Pipe an error for the field `body`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchWriteRequest {
+    /// The name of the keyspace, 1 to 64 bytes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// 1 to 1000 items. Their keys, values and conditions can total at most 4 MiB. Each item must address a
+    /// different row, field or element, unless all items for that row are increments.
+    #[prost(message, repeated, tag = "2")]
+    pub items: ::prost::alloc::vec::Vec<BatchWriteItem>,
+    /// The options of every item. The level is eventual, session or strong. If it is unspecified, an item with a
+    /// condition is strong, and the other items use the keyspace's default level.
+    ///
+    /// One `request_id` covers the batch and uses one sequence number. If the reply is lost, resend the same items
+    /// in the same order with that ID, as for a single write. Each item then takes effect at most once. In the reply
+    /// to such a retry, an item's APPLIED_NO describes only that attempt, as it does for a single write.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<RequestOptions>,
+}
+/// One write in a batch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BatchWriteItem {
+    /// The partition key, 1 to 4096 bytes. The partition key and sort key can total at most 4096 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key. May be empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sort: ::prost::bytes::Bytes,
+    /// The field to change. Its type must match the change. Required for map keyspaces and not allowed otherwise.
+    #[prost(message, optional, tag = "3")]
+    pub field: ::core::option::Option<Field>,
+    /// The time to live of the value that `put` writes, as in PutRequest. Not allowed for other changes.
+    #[prost(uint64, tag = "13")]
+    pub ttl_ms: u64,
+    /// For `put` or `delete` without a condition in a multi keyspace: the etag from an earlier read, as in PutRequest.
+    #[prost(bytes = "bytes", optional, tag = "14")]
+    pub context: ::core::option::Option<::prost::bytes::Bytes>,
+    /// 0, except in a batch that retries only some items of an earlier batch. Such a batch has the earlier batch's
+    /// `request_id`, and each of its items has the `request_session` from its earlier result.
+    #[prost(fixed64, tag = "15")]
+    pub request_session: u64,
+    /// The change to make. Required.
+    #[prost(oneof = "batch_write_item::Change", tags = "4, 5, 6, 7, 8, 9")]
+    pub change: ::core::option::Option<batch_write_item::Change>,
+    /// An optional condition for `put` or `delete`, as in CompareAndSetRequest. The item fails unless the level is
+    /// strong or unspecified.
+    #[prost(oneof = "batch_write_item::Expect", tags = "10, 11, 12")]
+    pub expect: ::core::option::Option<batch_write_item::Expect>,
+}
+/// Nested message and enum types in `BatchWriteItem`.
+pub mod batch_write_item {
+    /// The change to make. Required.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// Writes this value, as in PutRequest. At most 1 MiB (64 KiB in a multi keyspace).
+        #[prost(bytes, tag = "4")]
+        Put(::prost::bytes::Bytes),
+        /// Deletes the row, as in DeleteRequest. If set, this field must be true.
+        #[prost(bool, tag = "5")]
+        Delete(bool),
+        /// Adds this amount to a counter or quota, as in UpdateRequest. It may be negative.
+        #[prost(sint64, tag = "6")]
+        Increment(i64),
+        /// Adds this element (0 to 4096 bytes) to a set, or counts it in a distinct keyspace.
+        #[prost(bytes, tag = "7")]
+        Add(::prost::bytes::Bytes),
+        /// Removes this element (0 to 4096 bytes) from a set.
+        #[prost(bytes, tag = "8")]
+        Remove(::prost::bytes::Bytes),
+        /// Turns a flag on or off.
+        #[prost(bool, tag = "9")]
+        Turn(bool),
+    }
+    /// An optional condition for `put` or `delete`, as in CompareAndSetRequest. The item fails unless the level is
+    /// strong or unspecified.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expect {
+        /// The row must be absent. If set, this field must be true.
+        #[prost(bool, tag = "10")]
+        ExpectAbsent(bool),
+        /// The row must have this etag, at most 4096 bytes.
+        #[prost(bytes, tag = "11")]
+        ExpectEtag(::prost::bytes::Bytes),
+        /// The row must hold this value, at most 1 MiB.
+        #[prost(bytes, tag = "12")]
+        ExpectValue(::prost::bytes::Bytes),
+    }
+}
+/// The results of a batch. Check every result, because a successful call can contain failed items.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchWriteReply {
+    /// The combined header for all applied items: the merged session token, the weakest level and the worst values
+    /// of the receipts. `durable_regions` lists the regions that have stored all of those items. The header and its
+    /// receipt are also present if every item failed.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// One result for each item, in order.
+    #[prost(message, repeated, tag = "2")]
+    pub results: ::prost::alloc::vec::Vec<BatchWriteResult>,
+}
+/// The outcome of one item of a batch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchWriteResult {
+    /// Absent if the item was applied. After APPLIED_NO, the item can be sent again as a new write. After
+    /// APPLIED_MAYBE, retry it only with its request ID (see `request_session`). The error has no `current`, and its
+    /// session token is merged into the reply's header.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// The row's version immediately after the write, at most 64 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub etag: ::prost::bytes::Bytes,
+    /// The value of a counter, quota or distinct count after the write, as in UpdateReply.
+    #[prost(sint64, optional, tag = "3")]
+    pub total: ::core::option::Option<i64>,
+    /// The fencing number of a strong write, as in ReplyHeader. 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub fence: u64,
+    /// Set for a failed item if the batch has a request ID. The item's own request ID is the batch's ID with this
+    /// number as its `session`. Use that ID to retry the item as a single write, or see
+    /// `BatchWriteItem.request_session`.
+    #[prost(fixed64, tag = "5")]
+    pub request_session: u64,
+}
 /// A transaction. It is strictly serializable with other transactions and with strong operations.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
@@ -1679,7 +1807,7 @@ pub struct PipeRequest {
     /// The operation. Required, unless `cancel` or `ping` is set.
     #[prost(
         oneof = "pipe_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25"
     )]
     pub body: ::core::option::Option<pipe_request::Body>,
 }
@@ -1724,6 +1852,8 @@ pub mod pipe_request {
         QueryIndex(super::QueryIndexRequest),
         #[prost(message, tag = "24")]
         Indexes(super::IndexesRequest),
+        #[prost(message, tag = "25")]
+        BatchWrite(super::BatchWriteRequest),
     }
 }
 /// One reply on a Pipe.
@@ -1734,7 +1864,7 @@ pub struct PipeReply {
     pub id: u64,
     #[prost(
         oneof = "pipe_reply::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22, 23, 24, 25"
     )]
     pub body: ::core::option::Option<pipe_reply::Body>,
 }
@@ -1784,6 +1914,8 @@ pub mod pipe_reply {
         QueryIndex(super::QueryIndexReply),
         #[prost(message, tag = "24")]
         Indexes(super::IndexesReply),
+        #[prost(message, tag = "25")]
+        BatchWrite(super::BatchWriteReply),
     }
 }
 /// The handshake of a Pipe, which identifies the node.
@@ -2393,6 +2525,26 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "BatchGet"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes up to 1000 independent writes to one keyspace, and returns a result for each. The batch is not atomic.
+        /// See `docs/build/batch-writes.md`.
+        pub async fn batch_write(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BatchWriteRequest>,
+        ) -> std::result::Result<tonic::Response<super::BatchWriteReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/BatchWrite");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "BatchWrite"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the elements of one set, page by page.
         pub async fn members(
             &mut self,
@@ -2686,6 +2838,14 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::BatchGetRequest>,
         ) -> std::result::Result<tonic::Response<super::BatchGetReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Makes up to 1000 independent writes to one keyspace, and returns a result for each. The batch is not atomic.
+        /// See `docs/build/batch-writes.md`.
+        async fn batch_write(
+            &self,
+            request: tonic::Request<super::BatchWriteRequest>,
+        ) -> std::result::Result<tonic::Response<super::BatchWriteReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the elements of one set, page by page.
@@ -3273,6 +3433,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BatchGetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/BatchWrite" => {
+                    #[allow(non_camel_case_types)]
+                    struct BatchWriteSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::BatchWriteRequest>
+                    for BatchWriteSvc<T> {
+                        type Response = super::BatchWriteReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BatchWriteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::batch_write(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BatchWriteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -363,6 +363,49 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                 DENIED,
             ),
         ],
+        ("Kv", "BatchWrite") => {
+            let batch =
+                |keyspace: &str, item: Value| json!({"keyspace": keyspace, "items": [item]});
+            vec![
+                (
+                    batch("profiles", json!({"key": "new", "put": PROJECTED})),
+                    r#""durable_regions":["here"]"#,
+                ),
+                (
+                    batch("profiles", json!({"key": "new", "put": WHOLE})),
+                    DENIED,
+                ),
+                (
+                    batch("profiles", json!({"key": "ada", "delete": true})),
+                    DENIED,
+                ),
+                (
+                    batch(
+                        "profiles",
+                        json!({"key": "ada", "put": "{}", "expect_value": WHOLE}),
+                    ),
+                    DENIED,
+                ),
+                (
+                    batch(
+                        "profiles",
+                        json!({"key": "ada", "put": "{}", "expect_absent": true}),
+                    ),
+                    "CONDITION_FAILED",
+                ),
+                (
+                    batch("people", json!({"key": "ada", "field": email, "put": "x"})),
+                    DENIED,
+                ),
+                (
+                    batch(
+                        "people",
+                        json!({"key": "ada", "field": {"counter": "debt"}, "increment": 1}),
+                    ),
+                    r#""etag":"""#,
+                ),
+            ]
+        }
         ("Kv", "Put") => vec![
             (
                 register(json!({"key": "new", "value": PROJECTED})),

@@ -1,8 +1,10 @@
 //! Breaks a request for data down into *needs*: the permissions that it requires on specific rows. A request that
-//! exceeds the caller's grants is rejected as a whole, and never answered in part.
+//! exceeds the caller's grants is rejected as a whole, and never answered in part. The exception is a batch write,
+//! which needs only one permitted item here, because `batch.rs` checks each item.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
+use hansa_proto::batch::ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::consumers_request::Action;
@@ -37,6 +39,15 @@ pub(super) fn each_need(
         // Managing indexes returns no rows, so it has no level, and works in every region.
         if matches!(body, RequestBody::Indexes(_)) {
             return each(Need::to(verb));
+        }
+        // Each item of a batch write has its own part and its own level.
+        if matches!(body, RequestBody::BatchWrite(_)) {
+            let rows = id.map(|id| (names.part_for(id, key), key));
+            return each(Need {
+                verb,
+                rows,
+                level: None,
+            });
         }
         // A batch get or an overlap can have keys in different parts (keyspaces for a key prefix), so route each key here. All other
         // requests have already been routed to their part.
@@ -169,6 +180,16 @@ fn each_verb<E>(
         }
         // Only a transaction without items gets here.
         RequestBody::Transact(_) => needs(Verb::Get, b""),
+        RequestBody::BatchWrite(it) if it.items.is_empty() => needs(Verb::Put, b""),
+        RequestBody::BatchWrite(it) => {
+            let mut check = |item: &v1::BatchWriteItem| needs(verb_of_item(item), &item.key);
+            let first = check(&it.items[0]);
+            let mut others = it.items.iter().take(ITEMS_MAX).skip(1);
+            match first.is_err() && others.any(|item| check(item).is_ok()) {
+                true => Ok(()),
+                false => first,
+            }
+        }
         RequestBody::BatchGet(it) if it.keys.is_empty() => needs(Verb::Get, b""),
         RequestBody::BatchGet(it)
             if DiskRules::of_process().broken(DiskMutant::FirstKeyChecked) =>
@@ -192,6 +213,15 @@ fn level_of(wish: &v1::Wish) -> GrantLevel {
         | v1::Level::Sla
         | v1::Level::Stable
         | v1::Level::Unspecified => GrantLevel::Eventual,
+    }
+}
+
+fn verb_of_item(item: &v1::BatchWriteItem) -> Verb {
+    use v1::batch_write_item::Change::{Add, Delete, Increment, Put, Remove, Turn};
+    match item.change {
+        Some(Put(_)) | None => Verb::Put,
+        Some(Delete(_)) => Verb::Delete,
+        Some(Increment(_) | Add(_) | Remove(_) | Turn(_)) => Verb::Update,
     }
 }
 

@@ -78,7 +78,7 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
     homes
 }
 
-/// Replaces the keyspace in a request with the part that stores its key. Batch reads and overlaps route each key themselves, and
+/// Replaces the keyspace in a request with the part that stores its key. Batches and overlaps route each key themselves, and
 /// index queries use `Edge::route_index_query`.
 pub(super) fn route(names: &Names, body: &mut RequestBody) -> Result<Option<PartCursor>, Failure> {
     let (keyspace, key) = match body {
@@ -86,7 +86,10 @@ pub(super) fn route(names: &Names, body: &mut RequestBody) -> Result<Option<Part
         RequestBody::Changes(it) if it.key.is_empty() => {
             return route_changes(names, it).map(|()| None);
         }
-        RequestBody::BatchGet(_) | RequestBody::Overlap(_) | RequestBody::QueryIndex(_) => {
+        RequestBody::BatchGet(_)
+        | RequestBody::BatchWrite(_)
+        | RequestBody::Overlap(_)
+        | RequestBody::QueryIndex(_) => {
             return Ok(None);
         }
         // An index belongs to a whole keyspace.
@@ -115,9 +118,10 @@ pub(super) fn route(names: &Names, body: &mut RequestBody) -> Result<Option<Part
 
 fn route_key(names: &Names, keyspace: &mut String, key: &[u8]) -> Result<(), Failure> {
     if let Some((named, ..)) = names.keyspace(keyspace) {
-        names
-            .keyspace_name(part_for(names, named, key)?)
-            .clone_into(keyspace);
+        let part = part_for(names, named, key)?;
+        if part != named {
+            names.keyspace_name(part).clone_into(keyspace);
+        }
     }
     Ok(())
 }

@@ -321,6 +321,16 @@ impl<'a> Projection<'a> {
         })
     }
 
+    /// Whether the reply to a write must omit its etag and total. The etag of a counter or a set element is a digest of its state, from
+    /// which the caller could guess the total.
+    pub(super) fn hides_result(&self, write: &RequestBody) -> bool {
+        match write {
+            RequestBody::Update(it) => !self.may_get(&it.key, it.field.as_ref()),
+            RequestBody::Delete(it) => !self.may_get(&it.key, it.field.as_ref()),
+            _ => false,
+        }
+    }
+
     /// Projects the rows of a page, all of whose keys start with `prefix`.
     fn project_rows(
         &self,
@@ -456,6 +466,8 @@ impl Edge {
                 }
                 Ok(())
             }
+            // Each item comes here as a single write (`batch.rs`).
+            RequestBody::BatchWrite(_) => Ok(()),
             RequestBody::QueryIndex(_) => projection.check_index(),
             RequestBody::Transact(it) => projection.check_items(&it.items),
             RequestBody::Changes(it) => match &mut it.from {
@@ -529,17 +541,18 @@ impl Edge {
                 self.project_cursor(projection, &stream.keyspace, &mut page.cursor)?;
                 reported.write_to(&mut page.header);
             }
-            // The etag of a counter or a set element is a digest of its state, from which the caller could guess the total.
-            (RequestBody::Update(update), Reply::Update(written)) => {
-                if !projection.may_get(&update.key, update.field.as_ref()) {
+            (RequestBody::Update(_), Reply::Update(written)) => {
+                if projection.hides_result(body) {
                     (written.total, written.etag) = (None, Bytes::new());
                 }
             }
-            (RequestBody::Delete(delete), Reply::Delete(written)) => {
-                if !projection.may_get(&delete.key, delete.field.as_ref()) {
+            (RequestBody::Delete(_), Reply::Delete(written)) => {
+                if projection.hides_result(body) {
                     written.etag = Bytes::new();
                 }
             }
+            // Each result is already limited (`batch.rs`).
+            (RequestBody::BatchWrite(_), Reply::BatchWrite(_)) => {}
             (RequestBody::Put(_), Reply::Put(_))
             | (RequestBody::Clear(_), Reply::Clear(_))
             | (RequestBody::CompareAndSet(_), Reply::CompareAndSet(_))

@@ -29,6 +29,7 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
         Body::Transact(request) => &mut request.options,
         Body::Scan(request) => &mut request.options,
         Body::BatchGet(request) => &mut request.options,
+        Body::BatchWrite(request) => &mut request.options,
         Body::Members(request) => &mut request.options,
         Body::QueryIndex(request) => &mut request.options,
         Body::Indexes(request) => &mut request.options,

@@ -115,7 +115,11 @@ impl Edge {
         };
         let (command, keyspace) = about(&body);
         let id = names.keyspace(keyspace).map(|(id, ..)| id);
-        let default = id.map(|id| match &body {
+        let uses_default = options
+            .as_ref()
+            .is_none_or(|it| it.level() == v1::Level::Unspecified);
+        let default = id.filter(|_| uses_default).map(|id| match &body {
+            RequestBody::BatchWrite(_) => self.weakest_write_level(&names, id),
             RequestBody::BatchGet(batch) => self.default_of_batch(id, batch),
             RequestBody::Put(_)
             | RequestBody::Delete(_)
@@ -176,6 +180,7 @@ impl Edge {
         // Pin the future here. If passed by value, it would be stored twice in each wrapping future, and be copied for every request.
         let served = pin!(served);
         let counted = self.counted(
+            &names,
             command,
             id,
             level,
@@ -198,7 +203,7 @@ impl Edge {
     }
 
     /// Whether the reply to an update must omit the total, because the caller may not read the row.
-    fn hides_total(
+    pub(super) fn hides_total(
         &self,
         principal: &Principal,
         id: Option<KeyspaceId>,
@@ -278,6 +283,10 @@ impl Edge {
                 let reply = self.transact(call.names, request, projection, within);
                 reply.map_ok(Reply::Transact).boxed()
             }
+            RequestBody::BatchWrite(request) => {
+                let reply = self.batch_write(call.principal, call.names, request, within);
+                reply.map_ok(Reply::BatchWrite).boxed()
+            }
             RequestBody::Scan(request) if let Some(projection) = projection => {
                 let page = self.scan_projected(request, projection, within);
                 page.map_ok(Reply::Scan).boxed()
@@ -356,6 +365,7 @@ impl Edge {
             | RequestBody::Indexes(_)
             | RequestBody::QueryIndex(_)
             | RequestBody::Overlap(_)
+            | RequestBody::BatchWrite(_)
             | RequestBody::Transact(_) => {
                 return Err(Failure::internal(
                     "internal error: the request was dispatched without the caller's identity",
@@ -367,6 +377,7 @@ impl Edge {
     /// Runs one client request and counts its outcome. `header` is the trace context from the transport's headers.
     async fn counted(
         &self,
+        names: &Names,
         command: &'static str,
         id: Option<KeyspaceId>,
         level: &'static str,
@@ -374,7 +385,6 @@ impl Edge {
         header: Option<&str>,
         request: impl Future<Output = Result<Reply, Failure>>,
     ) -> Result<Reply, Failure> {
-        let names = self.names();
         let keyspace = id.map(|id| names.keyspace_name(id));
         let named = options
             .map(|it| it.traceparent.as_str())
@@ -386,8 +396,10 @@ impl Edge {
         let _serving = Serving::begin(&self.requests.serving);
         let result = match self.check_accepts_clients() {
             Err(closed) if !self.is_retry_of_local_attempt(options) => Err(closed),
-            _ if let Err(witness) = self.check_not_witness(&names) => Err(witness),
-            _ => request.await,
+            _ if let Err(witness) = self.check_not_witness(names) => Err(witness),
+            _ => request
+                .await
+                .map_err(|it| self.confirm_unknown_keyspace(names, it)),
         };
         let outcome = outcome(&result);
         let header = result.as_ref().ok().and_then(header_of);
@@ -562,6 +574,7 @@ fn about(body: &RequestBody) -> (&'static str, &str) {
         RequestBody::Transact(r) => ("transact", r.items.first().map_or("", |it| &it.keyspace)),
         RequestBody::Scan(r) => ("scan", &r.keyspace),
         RequestBody::BatchGet(r) => ("batch_get", &r.keyspace),
+        RequestBody::BatchWrite(r) => ("batch_write", &r.keyspace),
         RequestBody::Members(r) => ("members", &r.keyspace),
         RequestBody::QueryIndex(r) => ("query_index", &r.keyspace),
         RequestBody::Indexes(r) => ("indexes", &r.keyspace),
@@ -576,12 +589,17 @@ fn about(body: &RequestBody) -> (&'static str, &str) {
     }
 }
 
-/// The keyspaces of a transaction other than `first`. The audit log counts the request in each of them.
+/// The keyspaces of a transaction or a batch write other than `first`. The audit log counts the request in each of them.
 fn further_keyspaces(
     names: &Names,
     first: Option<KeyspaceId>,
     body: &RequestBody,
 ) -> BTreeSet<KeyspaceId> {
+    if let (RequestBody::BatchWrite(request), Some(first)) = (body, first) {
+        let items = request.items.iter().take(hansa_proto::batch::ITEMS_MAX);
+        let parts = items.map(|it| names.part_for(first, &it.key));
+        return parts.filter(|id| *id != first).collect();
+    }
     let RequestBody::Transact(request) = body else {
         return BTreeSet::new();
     };
@@ -607,6 +625,7 @@ fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
         Reply::Transact(it) => it.header.as_ref(),
         Reply::Scan(it) => it.header.as_ref(),
         Reply::BatchGet(it) => it.header.as_ref(),
+        Reply::BatchWrite(it) => it.header.as_ref(),
         Reply::Members(it) => it.header.as_ref(),
         Reply::QueryIndex(it) => it.header.as_ref(),
         Reply::Changes(it) => it.header.as_ref(),

@@ -32,7 +32,8 @@ use crate::wire;
 /// Identifies a subject's row: the keyspace or part, the partition key and the sort key.
 pub(crate) type SubjectRow<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
 
-/// The subject of a write, and all values in it with their sort keys. A transaction uses [`RowCipher`] instead.
+/// The subject of a write, and all values in it with their sort keys. A transaction uses [`RowCipher`] instead. The items of a
+/// batch come here as single writes.
 fn values(body: &mut RequestBody) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
     use v1::atomic_change::Change;
     use v1::{atomic_condition, compare_and_set_request};
@@ -69,6 +70,7 @@ fn values(body: &mut RequestBody) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)>
         | RequestBody::QueryIndex(_)
         | RequestBody::Indexes(_)
         | RequestBody::BatchGet(_)
+        | RequestBody::BatchWrite(_)
         | RequestBody::Changes(_)
         | RequestBody::Pull(_)
         | RequestBody::Ack(_)

@@ -35,13 +35,14 @@ use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
 const READS: [&str; 5] = ["get", "batch_get", "scan", "members", "query_index"];
-const WRITES: [&str; 6] = [
+const WRITES: [&str; 7] = [
     "put",
     "delete",
     "clear",
     "update",
     "compare_and_set",
     "atomic",
+    "batch_write",
 ];
 /// The assumed latency of a region-local request, if none has been measured.
 const LOCAL: Duration = Duration::from_millis(1);

@@ -1,0 +1,138 @@
+//! Limits the batch writes that wait and that run. A batch is admitted or rejected as a whole, so its items never overload the driver's
+//! queues and reject each other.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Reason, Request};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use crate::driver::{Caller, Shares};
+use crate::failure::Failure;
+use crate::limits::{
+    BATCH_WRITE_UNITS_ADMITTED_MAX, BATCH_WRITE_UNITS_EVENTUAL_MAX, BATCH_WRITE_UNITS_OTHERS_MAX,
+};
+use crate::lock::lock;
+
+/// Each level has its own queue, so that a batch never waits for a region that only other batches need.
+pub(in crate::service::kv) struct Admission {
+    admitted: Mutex<Shares>,
+    eventual: Semaphore,
+    session: Semaphore,
+    /// For strong batches, and for batches with `ack_regions`.
+    remote: Semaphore,
+}
+
+/// Counts a batch against its caller's share until it is dropped.
+pub(super) struct Admitted<'a> {
+    shares: &'a Mutex<Shares>,
+    caller: Caller,
+    units: usize,
+}
+
+impl Default for Admission {
+    fn default() -> Admission {
+        Admission {
+            admitted: Mutex::new(Shares::of(BATCH_WRITE_UNITS_ADMITTED_MAX)),
+            eventual: Semaphore::new(BATCH_WRITE_UNITS_EVENTUAL_MAX),
+            session: Semaphore::new(BATCH_WRITE_UNITS_OTHERS_MAX),
+            remote: Semaphore::new(BATCH_WRITE_UNITS_OTHERS_MAX),
+        }
+    }
+}
+
+fn overloaded() -> Failure {
+    let message = "too many batch writes are queued on this node, so no item was applied; retry later, or send fewer batches at once";
+    Failure::rejected(Reason::Overloaded, message)
+}
+
+impl Admission {
+    pub(super) fn admit(&self, caller: Caller, units: usize) -> Result<Admitted<'_>, Failure> {
+        let shares = &self.admitted;
+        if !lock(shares).take(caller, units) {
+            return Err(overloaded());
+        }
+        Ok(Admitted {
+            shares,
+            caller,
+            units,
+        })
+    }
+
+    /// Waits until the requests of an admitted batch may run, but no longer than `patience`.
+    pub(super) async fn wait_for_turn(
+        &self,
+        requests: &[Request],
+        units: usize,
+        patience: Duration,
+    ) -> Result<SemaphorePermit<'_>, Failure> {
+        let queue = if requests
+            .iter()
+            .any(|it| it.level == Level::Strong || it.ack_regions > 0)
+        {
+            &self.remote
+        } else if requests.iter().any(|it| it.level == Level::Session) {
+            &self.session
+        } else {
+            &self.eventual
+        };
+        match timeout(patience, queue.acquire_many(units as u32)).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) | Err(_) => Err(overloaded()),
+        }
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        lock(self.shares).give_back(self.caller, self.units);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_consistency::key::{KeyspaceId, Row};
+    use hansa_consistency::unstable::Command;
+
+    use super::*;
+
+    #[test]
+    fn batch_writes_of_one_caller_leave_capacity_for_others() {
+        let (admission, greedy) = (Admission::default(), Caller::fresh());
+        let held: Vec<_> = std::iter::from_fn(|| admission.admit(greedy, 1000).ok()).collect();
+        assert_eq!(held.len(), 33);
+        assert!(admission.admit(Caller::fresh(), 1000).is_ok());
+        drop(held);
+        assert!(admission.admit(greedy, 1000).is_ok());
+    }
+
+    #[tokio::test]
+    async fn batch_writes_wait_only_for_batches_of_their_own_level() {
+        let admission = Admission::default();
+        let row = Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap();
+        let at = |level| {
+            [Request::new(
+                Command::Delete(row.clone()),
+                level,
+                Duration::ZERO,
+            )]
+        };
+        let strong = at(Level::Strong);
+        let _running = admission
+            .wait_for_turn(&strong, 1000, Duration::ZERO)
+            .await
+            .unwrap();
+        for (level, reason) in [
+            (Level::Strong, Some("OVERLOADED")),
+            (Level::Session, None),
+            (Level::Eventual, None),
+        ] {
+            let turn = admission
+                .wait_for_turn(&at(level), 1000, Duration::ZERO)
+                .await;
+            assert_eq!(turn.err().map(|it| it.reason), reason);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Combines the outcomes of a batch's items into one reply, with one session token and one receipt.
+
+use bytes::Bytes;
+use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
+use hansa_consistency::request::{Applied, Receipt};
+use hansa_consistency::session::{Context, SessionToken};
+use hansa_consistency::unstable::{Answer, Reason, Reply};
+use hansa_proto::v1;
+
+use super::Visible;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::kv::fence;
+use crate::wire::{self, Options};
+
+pub(super) type ItemOutcome = Result<(Reply, Visible), Failure>;
+
+/// Adds an applied item to the combined reply.
+fn join(all: &mut Reply, item: &Reply) {
+    all.join(item);
+    let (all, item) = (&mut all.receipt, &item.receipt);
+    // The items ran concurrently.
+    all.wan_round_trips = all.wan_round_trips.max(item.wan_round_trips);
+    all.durable_regions
+        .retain(|it| item.durable_regions.contains(it));
+}
+
+impl Edge {
+    /// Fails if all items were rejected for one reason that concerns the node or the request. Clients then retry and fail over as they do
+    /// for a single write.
+    pub(super) fn check_common_failure(
+        &self,
+        options: &Options,
+        outcomes: &[ItemOutcome],
+    ) -> Result<(), Failure> {
+        let Some(Err(first)) = outcomes.first() else {
+            return Ok(());
+        };
+        let is_alike = |it: &Failure| it.applied == Applied::No && it.reason == first.reason;
+        let concerns_node = [
+            Reason::QuorumUnreachable,
+            Reason::SessionUnavailable,
+            Reason::SessionLost,
+            Reason::NotHere,
+            Reason::AwaitingReadmission,
+            Reason::BacklogFull,
+            Reason::StoreFailed,
+            Reason::ShuttingDown,
+            Reason::Overloaded,
+            Reason::ClockOutOfBounds,
+        ];
+        let latest = self.hlc().plus_ms(CLOCK_AHEAD_MAX_MS);
+        let is_general = concerns_node.into_iter().any(|it| first.has_reason(it))
+            || first.reason == "KEY_UNREACHABLE"
+            || options.request_id.is_some_and(|it| it.issued > latest);
+        match is_general && outcomes.iter().all(|it| it.as_ref().is_err_and(is_alike)) {
+            true => Err(first.clone()),
+            false => Ok(()),
+        }
+    }
+
+    /// `sessions` has the session of each item's request ID, or 0.
+    pub(super) fn batch_reply(
+        &self,
+        options: &Options,
+        outcomes: Vec<ItemOutcome>,
+        sessions: &[u64],
+    ) -> Result<v1::BatchWriteReply, Failure> {
+        let (names, now, hlc) = (self.names(), self.driver.now(), self.hlc());
+        // Do not start with the request's context. The items' contexts include it, and a join would keep its older loss mark.
+        let mut context = Context::new();
+        let mut applied: Option<Reply> = None;
+        let mut results = Vec::with_capacity(outcomes.len());
+        for (index, outcome) in outcomes.into_iter().enumerate() {
+            let mut result = v1::BatchWriteResult::default();
+            match outcome {
+                Ok((reply, visible)) => {
+                    match &mut applied {
+                        Some(all) => join(all, &reply),
+                        None => applied = Some(reply.clone()),
+                    }
+                    let Answer::Written { etag, total } = reply.answer else {
+                        return Err(Failure::internal(
+                            "internal error: a write returned an unexpected kind of reply",
+                        ));
+                    };
+                    result.fence = fence(reply.level, &etag);
+                    result.total = visible.total.then_some(total);
+                    if visible.etag {
+                        result.etag = etag;
+                    }
+                }
+                Err(mut failure) => {
+                    let token = Bytes::from(std::mem::take(&mut failure.session_token));
+                    let seen =
+                        SessionToken::decode(names.cluster(), now, &token).map_err(|error| {
+                            let mut failure = Failure::token(&error);
+                            failure.applied = Applied::Maybe;
+                            failure
+                        })?;
+                    context.join(&seen);
+                    result.error = Some(in_item(failure, index).into_error(hlc));
+                    result.request_session = sessions[index];
+                }
+            }
+            results.push(result);
+        }
+        let (level, hlc, receipt) = match applied {
+            Some(all) => {
+                context.join(&all.context);
+                (all.level, all.hlc, all.receipt)
+            }
+            None => (options.level, hlc, Receipt::default()),
+        };
+        let context = if context.is_empty() {
+            &options.context
+        } else {
+            &context
+        };
+        let header = wire::header(
+            &names,
+            self.node,
+            wire::reached(level, None),
+            context,
+            hlc,
+            &receipt,
+        );
+        Ok(v1::BatchWriteReply {
+            header: Some(header),
+            results,
+        })
+    }
+}
+
+/// Converts the field of a single write's failure to the corresponding field of the batch.
+fn in_item(failure: Failure, index: usize) -> Failure {
+    match failure.field {
+        "value" => failure.at("put").in_item(index),
+        "" | "keyspace" => failure,
+        field if field.starts_with("options") => failure,
+        _ => failure.in_item(index),
+    }
+}

@@ -1,0 +1,38 @@
+//! Authorizes one item of a batch write, with the rules of the single request that has the same effect.
+
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::request::Level;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
+
+use super::needs::each_need;
+use super::projection::Projection;
+use crate::access::Principal;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::kv::batch_write::Visible;
+use crate::settings::Names;
+
+impl Edge {
+    /// Checks the grants, fields and residency of a write to the keyspace or part `id`.
+    pub(in crate::service) fn permit_batch_item(
+        &self,
+        principal: &Principal,
+        names: &Names,
+        id: KeyspaceId,
+        level: Level,
+        write: &mut RequestBody,
+    ) -> Result<Visible, Failure> {
+        let (id, level) = (Some(id), level.name());
+        each_need(names, id, write, level, &[], Vec::new, |need| {
+            self.permit(principal, need)
+        })?;
+        let mut etag = true;
+        if principal.has_field_grants() {
+            let projection = Projection::new(principal, names, id, None, level, None, write)?;
+            self.check_fields(&projection, write)?;
+            etag = !projection.hides_result(write);
+        }
+        let total = etag && !self.hides_total(principal, id, write);
+        Ok(Visible { etag, total })
+    }
+}
