@@ -111,7 +111,7 @@ pub(crate) struct Stopped {
     pub(crate) unit: &'static str,
     /// How many lines were applied.
     pub(crate) applied: u64,
-    /// The lines that were not applied. The list is short: it has at most twice as many lines as `--concurrency`, plus one.
+    /// The lines that were not applied. There are at most a few times as many as `--concurrency`.
     pub(crate) failed: Vec<u64>,
     /// The lines that may have been applied, each with its value for `--request-id` if it has one. `--concurrency` limits their number.
     pub(crate) maybe: BTreeMap<u64, Option<String>>,
@@ -260,7 +260,14 @@ impl fmt::Display for Stopped {
         write!(f, "{} applied", self.applied)?;
         let maybe = self.maybe.keys().copied().collect();
         for (lines, what) in [(&self.failed, "not applied"), (&maybe, "unknown")] {
-            let numbers: Vec<String> = lines.iter().map(u64::to_string).collect();
+            // A batch can fail with a thousand consecutive lines.
+            let runs = lines.chunk_by(|one, next| one + 1 == *next);
+            let numbers: Vec<String> = runs
+                .flat_map(|run| match run {
+                    [first, _, _, .., last] => vec![format!("{first}-{last}")],
+                    _ => run.iter().map(u64::to_string).collect(),
+                })
+                .collect();
             if !numbers.is_empty() {
                 let (count, unit) = (lines.len(), self.unit);
                 write!(f, ", {count} {what} ({unit} {})", numbers.join(", "))?;

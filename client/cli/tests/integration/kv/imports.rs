@@ -467,3 +467,63 @@ fn an_import_stops_reading_after_a_write_with_an_unknown_outcome() {
         err(&stopped)
     );
 }
+
+/// Imports 300 increments of one counter, and returns the command's output. The first batch gets `fault`.
+fn import_increments(world: &World, fault: Fault) -> std::process::Output {
+    // The first four lines are sent alone. The other lines form batches while those replies are delayed.
+    let delays = std::iter::repeat_n(Fault::Delay(Duration::from_millis(500)), 4);
+    for fault in delays.chain([fault]) {
+        world.cluster.nodes[1].fault(fault);
+    }
+    let lines = format!("{}\n", EXPORTED[1]).repeat(300);
+    world.fed(&["kv", "import", "-"], lines.as_bytes())
+}
+
+#[test]
+fn import_sends_batches_and_repeats_none_of_their_writes() {
+    let world = World::new();
+    let import = import_increments(&world, Fault::BreakAfter);
+    assert_eq!(out(&import), "imported 300\n", "{}", err(&import));
+    assert_eq!(world.cluster.executed(), 300);
+    assert!(world.cluster.seen().len() < 50);
+}
+
+#[test]
+fn import_sends_single_writes_to_a_node_without_batches() {
+    let world = World::new();
+    let old = Fault::Refuse {
+        reason: "NOT_SERVED",
+        code: 12,
+        applied: Applied::No,
+        retry_after_ms: 0,
+    };
+    let import = import_increments(&world, old);
+    assert_eq!(out(&import), "imported 300\n", "{}", err(&import));
+    assert!(err(&import).contains("continuing with single writes"));
+    assert_eq!(world.cluster.executed(), 300);
+}
+
+#[test]
+fn import_reports_each_line_of_a_batch_with_an_unknown_outcome() {
+    let world = World::new();
+    let lost = Fault::Refuse {
+        reason: "UNKNOWN_OUTCOME",
+        code: 2,
+        applied: Applied::Maybe,
+        retry_after_ms: 0,
+    };
+    let import = import_increments(&world, lost);
+    let report = err(&import);
+    assert_eq!(code(&import), 4, "{report}");
+    let applied = world.cluster.executed();
+    let counts = format!("{applied} applied, {} not applied", 300 - 16 - applied);
+    assert!(
+        report.contains(&counts) && report.contains("16 unknown"),
+        "{report}"
+    );
+    let ids = report
+        .lines()
+        .filter_map(|it| it.strip_prefix("  line ")?.split_once(": --request-id "));
+    let ids: std::collections::BTreeSet<_> = ids.map(|it| it.1).collect();
+    assert_eq!(ids.len(), 16, "{report}");
+}

@@ -1,7 +1,7 @@
 //! `hansa kv import`: applies the writes in a JSON or CSV file.
 //!
-//! The importer decodes the file to UTF-8, parses each JSON object or CSV row into a write, and sends many writes
-//! concurrently. See `docs/operate/import-export.md` for usage.
+//! The importer decodes the file to UTF-8, parses each JSON object or CSV row into a write, and sends the writes in
+//! concurrent batches. See `docs/operate/import-export.md` for usage.
 //!
 //! # Invariants
 //!
@@ -19,21 +19,24 @@
 //! 4. `text.rs`: decodes other character encodings to UTF-8.
 //! 5. `json/` and `csv/`: the two parsers.
 //! 6. `order.rs`: decides which writes may run concurrently.
-//! 7. `warnings.rs`: duplicate keys and other findings that do not stop the import.
+//! 7. `batches.rs` and `send.rs`: group those writes into requests, and send them.
+//! 8. `warnings.rs`: duplicate keys and other findings that do not stop the import.
 
 pub(super) mod args;
+mod batches;
 mod csv;
 pub(super) mod file;
 mod json;
 mod order;
+mod send;
 mod text;
 mod warnings;
 
 use std::collections::{BTreeMap, HashMap};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use hansa_client::{Applied, Call, Error, TTL_MIN, Written};
+use hansa_client::{Applied, TTL_MIN};
 use hansa_node::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde_json::json;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -41,12 +44,13 @@ use tokio::sync::oneshot;
 use tokio::task::{Id, JoinError, JoinSet};
 
 use self::args::ImportArgs;
+use self::batches::{Batcher, Line, Request, size};
 use self::file::{ChangeReader, Item, Origin};
 use self::order::{RowId, WriteScheduler};
+use self::send::{Outcome, prevents_batches, send};
 use self::warnings::Overwrites;
+use super::KvContext;
 use super::line::{Change, Write};
-use super::write::living;
-use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure, Stopped, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::numbers::NumberRanges;
@@ -60,16 +64,19 @@ const RESERVE_EVERY: u64 = 1 << 18;
 /// The number of writes that are parsed ahead.
 const AHEAD: usize = 64;
 
+/// No further line is read while the unfinished writes have this many bytes.
+const UNFINISHED_BYTES_MAX: usize = 64 << 20;
+
 /// The writes in flight, and the outcomes of the finished writes.
 struct Import<'a> {
     work: &'a KvContext<'a>,
     origin: Origin,
-    /// The limit on writes in flight, and also on lines that wait for an earlier write to their row.
-    concurrency: usize,
     order: WriteScheduler,
-    open: JoinSet<Result<Written, Error>>,
-    /// The line number and the row of each write in flight.
-    lines: HashMap<Id, (u64, RowId)>,
+    batcher: Batcher,
+    open: JoinSet<Vec<Outcome>>,
+    /// Each request in flight. It has its start time, unless some of its lines had expired.
+    requests: HashMap<Id, (Request, Option<Instant>)>,
+    unfinished_bytes: usize,
     applied: u64,
     /// The number of lines that were skipped because their `expires_at_ms` has passed or is about to pass.
     expired: u64,
@@ -104,12 +111,13 @@ pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code,
         tokio::select! {
             biased;
             () = interrupt.received() => import.interrupt(),
+            Some(ended) = import.open.join_next_with_id() => import.finish(ended),
             item = items.recv(), if import.takes_more() => match item {
                 Some(item) => import.take(item).await,
                 None => import.read = true,
             },
-            Some(ended) = import.open.join_next_with_id() => import.finish(ended),
         }
+        import.start_requests();
         let origin = &import.origin;
         bar.show(origin.taken(), origin.size, || {
             format!("imported {}", import.applied)
@@ -209,13 +217,14 @@ impl<'a> Import<'a> {
         Import {
             work,
             origin,
-            concurrency: match work.stored {
-                Some(_) => 1,
-                None => args.concurrency.into(),
-            },
+            batcher: Batcher::new(
+                args.concurrency.map(usize::from),
+                work.options.reach.patience.timeout,
+            ),
             order: WriteScheduler::default(),
             open: JoinSet::new(),
-            lines: HashMap::new(),
+            requests: HashMap::new(),
+            unfinished_bytes: 0,
             applied: 0,
             expired: 0,
             overwrites: args.records().map(|_| Overwrites::default()),
@@ -230,8 +239,9 @@ impl<'a> Import<'a> {
     }
 
     fn takes_more(&self) -> bool {
-        let has_room =
-            self.open.len() < self.concurrency && self.order.waiting() < self.concurrency;
+        let has_room = self.batcher.has_room()
+            && self.order.waiting() < self.batcher.concurrency
+            && self.unfinished_bytes < UNFINISHED_BYTES_MAX;
         has_room && !self.read && self.worst.is_none()
     }
 
@@ -247,8 +257,9 @@ impl<'a> Import<'a> {
                 if let (Some(overwrites), Change::Put(_)) = (&mut self.overwrites, &write.change) {
                     overwrites.record(number, &write.key);
                 }
+                self.unfinished_bytes += size(&write);
                 let row = self.order.take((number, write));
-                self.begin(&row);
+                self.release(&row);
             }
             Err(what) => self.not_done(number, self.origin.wrong(number, &what)),
         }
@@ -260,55 +271,99 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Starts the writes to this row that are allowed to run now.
-    fn begin(&mut self, row: &RowId) {
+    /// Queues the writes to this row that are allowed to run now.
+    fn release(&mut self, row: &RowId) {
+        while let Some((number, write)) = self.order.next(row) {
+            let row = row.clone();
+            self.batcher.push(Line { number, row, write });
+        }
+    }
+
+    fn start_requests(&mut self) {
+        // A session runs one call at a time, and a waiting call would use up its timeout.
         while self.worst.is_none()
-            && self.open.len() < self.concurrency
-            && let Some((number, write)) = self.order.next(row)
+            && (self.work.stored.is_none() || self.open.is_empty())
+            && let Some(request) = self.batcher.next_request()
         {
-            match left(write.expires_at) {
-                Some(left) if left < TTL_MIN => {
-                    self.expired += 1;
-                    self.order.ended(row);
+            self.start(request);
+        }
+    }
+
+    fn start(&mut self, mut request: Request) {
+        let (now, mut began) = (SystemTime::now(), Some(Instant::now()));
+        let has_expired = |line: &mut Line| left(&line.write, now).is_some_and(|it| it < TTL_MIN);
+        for line in request.lines.extract_if(.., has_expired) {
+            self.expired += 1;
+            self.end_line(&line);
+            began = None;
+        }
+        if request.lines.is_empty() {
+            return self.batcher.ended(request.slot, None);
+        }
+        let writes: Vec<_> = request
+            .lines
+            .iter()
+            .map(|it| (&it.write, left(&it.write, now)))
+            .collect();
+        let task = self.open.spawn(send(self.work, &writes));
+        self.requests.insert(task.id(), (request, began));
+    }
+
+    /// Records the outcomes of a request's lines.
+    fn finish(&mut self, ended: Result<(Id, Vec<Outcome>), JoinError>) {
+        let task = ended.as_ref().map_or_else(JoinError::id, |it| it.0);
+        let Some((request, began)) = self.requests.remove(&task) else {
+            return;
+        };
+        self.batcher
+            .ended(request.slot, began.map(|it| it.elapsed()));
+        match ended {
+            Ok((_, outcomes)) => {
+                for (line, outcome) in request.lines.into_iter().zip(outcomes) {
+                    self.record(line, outcome);
                 }
-                left => {
-                    let call = call_of(self.work, write, left);
-                    let task = self.open.spawn(call.into_future());
-                    self.lines.insert(task.id(), (number, row.clone()));
-                }
+            }
+            Err(error) => {
+                self.maybe
+                    .extend(request.lines.iter().map(|it| (it.number, None)));
+                self.fail(Failure::local(format!("a request was aborted: {error}")));
             }
         }
     }
 
-    /// Records the outcome of a write.
-    fn finish(&mut self, ended: Result<(Id, Result<Written, Error>), JoinError>) {
-        let (task, result) = match ended {
-            Ok((task, result)) => (task, Ok(result)),
-            Err(error) => (error.id(), Err(error)),
-        };
-        let Some((number, row)) = self.lines.remove(&task) else {
-            return;
-        };
-        self.order.ended(&row);
-        let place = format!("{} {number}", self.origin.unit);
-        match result {
-            Ok(Ok(_)) => self.applied += 1,
-            Ok(Err(error)) if error.applied() == Applied::No => {
-                self.not_done(number, Failure::Call(error, place));
+    fn record(&mut self, line: Line, outcome: Outcome) {
+        match outcome {
+            Outcome::Applied => {
+                self.applied += 1;
+                self.end_line(&line);
             }
-            Ok(Err(error)) => {
-                let id = error.unfinished().map(ToString::to_string);
-                self.maybe.insert(number, id);
+            Outcome::SendAlone(error) => {
+                let keyspace = &line.write.keyspace;
+                if prevents_batches(&error) && self.batcher.stop_batching(keyspace) {
+                    let (reason, message) = (error.reason(), error.message());
+                    self.work.output.remark(&format!(
+                        "continuing with single writes in `{keyspace}`, because a batch got {reason}: {message}"
+                    ));
+                }
+                self.batcher.push_single(line);
+            }
+            Outcome::Failed(error, id) => {
+                if error.applied() == Applied::No {
+                    self.failed.push(line.number);
+                } else {
+                    self.maybe.insert(line.number, id.map(|it| it.to_string()));
+                }
+                let place = format!("{} {}", self.origin.unit, line.number);
                 self.fail(Failure::Call(error, place));
             }
-            Err(error) => {
-                self.maybe.insert(number, None);
-                self.fail(Failure::local(format!(
-                    "the write for {place} was aborted: {error}"
-                )));
-            }
         }
-        self.begin(&row);
+    }
+
+    /// Lets the next writes to the row of an applied or skipped line start.
+    fn end_line(&mut self, line: &Line) {
+        self.unfinished_bytes -= size(&line.write);
+        self.order.ended(&line.row);
+        self.release(&line.row);
     }
 
     /// Handles a signal. After the first signal, no write starts and the import waits for the writes in flight, at most for one
@@ -316,8 +371,11 @@ impl<'a> Import<'a> {
     fn interrupt(&mut self) {
         self.fail(Failure::Interrupted(Applied::No, ""));
         if std::mem::replace(&mut self.interrupted, true) {
-            let open = self.lines.drain().map(|(_, (number, _))| (number, None));
-            self.maybe.extend(open);
+            let open = self
+                .requests
+                .drain()
+                .flat_map(|(_, (request, _))| request.lines);
+            self.maybe.extend(open.map(|it| (it.number, None)));
             self.open = JoinSet::new();
         }
     }
@@ -345,6 +403,7 @@ impl<'a> Import<'a> {
         }
         if let Some(worst) = self.worst {
             self.failed.extend(self.order.give_up());
+            self.failed.extend(self.batcher.unsent());
             self.failed.sort_unstable();
             return Err(Failure::Import(Box::new(Stopped {
                 worst,
@@ -377,29 +436,8 @@ impl<'a> Import<'a> {
 }
 
 /// The remaining time to live, which is zero if the value has expired.
-fn left(expires_at: Option<SystemTime>) -> Option<Duration> {
-    let now = SystemTime::now();
-    expires_at.map(|at| at.duration_since(now).unwrap_or_default())
-}
-
-fn call_of(work: &KvContext<'_>, write: Write, left: Option<Duration>) -> Call<Written> {
-    let Write {
-        keyspace,
-        key,
-        change,
-        field,
-        expires_at: _,
-    } = write;
-    let call = match change {
-        Change::Put(value) => living(call!(work, put(keyspace, key, value)), left),
-        Change::Delete => call!(work, delete(keyspace, key)),
-        Change::Add(element) => call!(work, add(keyspace, key, element)),
-        Change::Remove(element) => call!(work, remove(keyspace, key, element)),
-        Change::Increment(by) => call!(work, increment(keyspace, key, by)),
-        Change::TurnOn => call!(work, turn(keyspace, key, true)),
-    };
-    match field {
-        Some(field) => call.field(field),
-        None => call,
-    }
+fn left(write: &Write, now: SystemTime) -> Option<Duration> {
+    write
+        .expires_at
+        .map(|at| at.duration_since(now).unwrap_or_default())
 }

@@ -14,9 +14,9 @@ pub(crate) struct ImportArgs {
     /// Import only these lines, or these entries of a JSON array, such as 4,7-9,1301-
     #[arg(long, value_name = "LIST")]
     pub(crate) lines: Option<NumberRanges>,
-    /// Maximum number of concurrent writes; with --session, writes run one at a time
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub(crate) concurrency: u16,
+    /// Maximum number of writes in flight [default: 4000 in batches, or 64 without batches]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4000))]
+    pub(crate) concurrency: Option<u16>,
     /// Character encoding of a file that is not UTF-8 or UTF-16, such as windows-1252, shift_jis or gbk
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,

@@ -20,7 +20,7 @@ pub(super) struct RowId {
 }
 
 impl RowId {
-    fn of(write: &Write) -> RowId {
+    pub(super) fn of(write: &Write) -> RowId {
         RowId {
             keyspace: write.keyspace.clone(),
             key: write.key.clone(),

@@ -1,0 +1,245 @@
+//! Groups the writes that may start into requests.
+//!
+//! Each keyspace has a few requests in flight, and the lines that arrive meanwhile form its next batches. A line therefore never waits for
+//! more input. Batches start small and grow while they finish well within the timeout, because a slow link or a unique index can make
+//! writes far slower.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use hansa_client::BATCH_ITEMS_MAX;
+
+use super::order::RowId;
+use crate::commands::data::kv::line::{Change, Write};
+
+/// The batches in flight for each keyspace. The node can prepare some batches while it syncs another.
+const BATCHES_MAX: usize = 4;
+
+/// The default limit on single writes in flight.
+const SINGLES_DEFAULT: usize = 64;
+
+/// The first and the lowest limit on the lines of a batch.
+const LINES_MIN: usize = SINGLES_DEFAULT / BATCHES_MAX;
+
+/// A batch ends when it reaches this many bytes. With its last line, it stays below the node's limit of 4 MiB.
+const BYTES_MAX: usize = 2 << 20;
+
+/// A write that does not wait for an earlier write to its row.
+pub(super) struct Line {
+    pub(super) number: u64,
+    pub(super) row: RowId,
+    pub(super) write: Write,
+}
+
+/// The lines of one request, all for one keyspace.
+pub(super) struct Request {
+    pub(super) lines: Vec<Line>,
+    pub(super) slot: Slot,
+}
+
+/// The capacity that a request occupies.
+pub(super) struct Slot {
+    /// The keyspace of a batch, or `None` for a line that must be sent alone.
+    keyspace: Option<String>,
+    lines: usize,
+}
+
+struct KeyspaceQueue {
+    lines: VecDeque<Line>,
+    batches_in_flight: usize,
+    /// The current limit on the lines of a batch.
+    batch_lines: usize,
+    uses_batches: bool,
+}
+
+pub(super) struct Batcher {
+    keyspaces: BTreeMap<String, KeyspaceQueue>,
+    singles: VecDeque<Line>,
+    singles_max: usize,
+    /// The limit on lines in flight.
+    pub(super) concurrency: usize,
+    in_flight: usize,
+    queued: usize,
+    timeout: Duration,
+}
+
+/// The size of a write's keys and value, in bytes.
+pub(super) fn size(write: &Write) -> usize {
+    let payload = match &write.change {
+        Change::Put(it) | Change::Add(it) | Change::Remove(it) => it.len(),
+        Change::Delete | Change::Increment(_) | Change::TurnOn => 0,
+    };
+    let field = write.field.as_ref().map_or(0, |it| it.parts().1.len());
+    write.key.partition.len() + write.key.sort.len() + field + payload
+}
+
+impl Batcher {
+    pub(super) fn new(concurrency: Option<usize>, timeout: Duration) -> Batcher {
+        Batcher {
+            keyspaces: BTreeMap::new(),
+            singles: VecDeque::new(),
+            singles_max: concurrency.unwrap_or(SINGLES_DEFAULT),
+            concurrency: concurrency.unwrap_or(BATCHES_MAX * BATCH_ITEMS_MAX),
+            in_flight: 0,
+            queued: 0,
+            timeout,
+        }
+    }
+
+    /// Whether another line should be read. The queued lines are about enough to replace those in flight.
+    pub(super) fn has_room(&self) -> bool {
+        self.in_flight + self.queued + 1 < 2 * self.concurrency
+    }
+
+    pub(super) fn push(&mut self, line: Line) {
+        self.queued += 1;
+        match self.keyspaces.get_mut(&line.write.keyspace) {
+            Some(queue) if queue.uses_batches => queue.lines.push_back(line),
+            Some(_) => self.singles.push_back(line),
+            None => {
+                let keyspace = line.write.keyspace.clone();
+                let queue = KeyspaceQueue {
+                    lines: VecDeque::from([line]),
+                    batches_in_flight: 0,
+                    batch_lines: LINES_MIN,
+                    uses_batches: true,
+                };
+                self.keyspaces.insert(keyspace, queue);
+            }
+        }
+    }
+
+    /// Queues a line that must be sent alone.
+    pub(super) fn push_single(&mut self, line: Line) {
+        self.queued += 1;
+        self.singles.push_back(line);
+    }
+
+    /// Sends all further lines of a keyspace alone. Returns whether they were sent in batches until now.
+    pub(super) fn stop_batching(&mut self, keyspace: &str) -> bool {
+        self.keyspaces.get_mut(keyspace).is_some_and(|queue| {
+            self.singles.append(&mut queue.lines);
+            std::mem::take(&mut queue.uses_batches)
+        })
+    }
+
+    /// Returns a request that may start now, and counts it as in flight.
+    pub(super) fn next_request(&mut self) -> Option<Request> {
+        let (keyspace, lines) = if self.singles.is_empty() {
+            let (keyspace, lines) = self.next_batch()?;
+            (Some(keyspace), lines)
+        } else if self.in_flight < self.singles_max {
+            (None, vec![self.singles.pop_front()?])
+        } else {
+            return None;
+        };
+        self.queued -= lines.len();
+        self.in_flight += lines.len();
+        let slot = Slot {
+            keyspace,
+            lines: lines.len(),
+        };
+        Some(Request { lines, slot })
+    }
+
+    fn next_batch(&mut self) -> Option<(String, Vec<Line>)> {
+        let free = self.concurrency - self.in_flight;
+        let mut queues = self.keyspaces.iter_mut();
+        let (keyspace, queue) = queues.find(|(_, it)| {
+            free > 0 && it.batches_in_flight < BATCHES_MAX && !it.lines.is_empty()
+        })?;
+        let (mut lines, mut bytes) = (Vec::new(), 0);
+        while lines.len() < queue.batch_lines.min(free)
+            && bytes < BYTES_MAX
+            && let Some(line) = queue.lines.pop_front()
+        {
+            bytes += size(&line.write);
+            lines.push(line);
+        }
+        queue.batches_in_flight += 1;
+        Some((keyspace.clone(), lines))
+    }
+
+    /// Frees the capacity of a request. `took` is its duration, or `None` if some of its lines were not sent.
+    pub(super) fn ended(&mut self, slot: Slot, took: Option<Duration>) {
+        self.in_flight -= slot.lines;
+        let Some(queue) = slot.keyspace.and_then(|it| self.keyspaces.get_mut(&it)) else {
+            return;
+        };
+        queue.batches_in_flight -= 1;
+        let Some(took) = took else { return };
+        if took > self.timeout / 4 {
+            queue.batch_lines = (slot.lines.min(queue.batch_lines) / 2).max(LINES_MIN);
+        } else if took < self.timeout / 10 {
+            queue.batch_lines = (2 * slot.lines).clamp(queue.batch_lines, BATCH_ITEMS_MAX);
+        }
+    }
+
+    /// The numbers of the lines that are still queued.
+    pub(super) fn unsent(&self) -> impl Iterator<Item = u64> {
+        let batched = self.keyspaces.values().flat_map(|it| &it.lines);
+        batched.chain(&self.singles).map(|it| it.number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_client::{Bytes, Key};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    fn filled(concurrency: Option<usize>, count: u64, value_bytes: usize) -> Batcher {
+        let (mut batcher, value) = (
+            Batcher::new(concurrency, TIMEOUT),
+            Bytes::from(vec![0; value_bytes]),
+        );
+        for number in 0..count {
+            let write = Write {
+                keyspace: "ks".to_owned(),
+                key: Key::from(number.to_string()),
+                change: Change::Put(value.clone()),
+                field: None,
+                expires_at: None,
+            };
+            batcher.push(Line {
+                number,
+                row: RowId::of(&write),
+                write,
+            });
+        }
+        batcher
+    }
+
+    fn started(batcher: &mut Batcher) -> Vec<usize> {
+        std::iter::from_fn(|| batcher.next_request())
+            .map(|it| it.lines.len())
+            .collect()
+    }
+
+    #[test]
+    fn import_batches_grow_while_they_are_fast_and_shrink_when_they_are_slow() {
+        let mut batcher = filled(None, 5000, 1);
+        let mut send = |took| {
+            let request = batcher.next_request().unwrap();
+            batcher.ended(request.slot, Some(took));
+            request.lines.len()
+        };
+        assert_eq!(
+            [Duration::ZERO; 7].map(&mut send),
+            [16, 32, 64, 128, 256, 512, 1000]
+        );
+        assert_eq!([TIMEOUT / 2; 3].map(&mut send), [1000, 500, 250]);
+    }
+
+    #[test]
+    fn import_batches_respect_the_limits_on_lines_and_bytes() {
+        assert_eq!(started(&mut filled(Some(20), 100, 1)), [16, 4]);
+        assert_eq!(started(&mut filled(None, 100, 1 << 20)), [2; 4]);
+        let mut batcher = filled(None, 100, 1);
+        assert!(batcher.stop_batching("ks"));
+        assert_eq!(started(&mut batcher), [1; 64]);
+        assert!(batcher.unsent().eq(64..100));
+    }
+}
