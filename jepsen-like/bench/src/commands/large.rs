@@ -59,7 +59,7 @@ pub struct LargeArgs {
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=MIB_MAX))]
     history_mib: Option<u64>,
     /// Request that loads the rows into Hansa.
-    #[arg(long, value_name = "REQUEST", value_enum, default_value = "put")]
+    #[arg(long, value_name = "REQUEST", value_enum, default_value = "batch")]
     load_with: LoadWith,
     /// YCSB workloads to run, in this order, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "c,b,e,a")]

@@ -14,7 +14,7 @@ use hansa_jepsen_check::history::Level;
 use hansa_jepsen_check::random::Random;
 use tokio::time::sleep;
 
-use super::connection::Connection;
+use super::connection::{Connection, write_batch};
 use super::plan::{Database, Distribution, LoadWith, Workload};
 use super::results::{CACHED_GET, Measurement, Operation, STRONG_GET, STRONG_PUT};
 use super::rows::{PARTITION_ROWS, Rows};
@@ -28,6 +28,8 @@ use crate::bench::{ALL_REGIONS, machine};
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 /// The row that the probe of a cached key reads.
 const CACHED_ROW: u64 = 0;
+/// The most bytes of values in one batch write. With its keys, the batch stays below Hansa's limit of 4 MiB.
+const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// Writes all rows, and counts them in `written`.
 pub(super) async fn load(
@@ -37,6 +39,10 @@ pub(super) async fn load(
     written: &Cell<u64>,
 ) -> Result<()> {
     let (batch_rows, clients) = match (server.database, with) {
+        (Database::Hansa, LoadWith::Batch) => (
+            (BATCH_BYTES_MAX / rows.value_bytes.max(1)).clamp(1, 1000) as u64,
+            4,
+        ),
         (Database::Hansa, LoadWith::Put) => (1, 1000),
         (Database::Hansa, LoadWith::Atomic) => (PARTITION_ROWS, 40),
         (Database::Mongodb, _) => (1000, 4),
@@ -46,7 +52,12 @@ pub(super) async fn load(
         while next.get() < rows.count {
             let end = rows.count.min(next.get() + batch_rows);
             let start = next.replace(end);
-            connection.insert(start..end, rows).await?;
+            match (&connection, with) {
+                (Connection::Hansa(client), LoadWith::Batch) => {
+                    write_batch(client, start..end, rows).await?
+                }
+                _ => connection.insert(start..end, rows).await?,
+            }
             written.set(written.get() + end - start);
         }
         anyhow::Ok(())

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
-use hansa_client::{Atomic, Call, Client, Consistency, ErrorKind, Value, Written};
+use hansa_client::{
+    Atomic, BatchItem, Call, Client, Consistency, Error, ErrorKind, Value, Written,
+};
 use tokio::time::sleep;
 
 use super::mongo;
@@ -89,6 +91,33 @@ impl Connection {
 
 pub(in crate::bench) fn key(row: u64) -> (String, String) {
     (partition_key(row), sort_key(row))
+}
+
+/// Writes rows in one batch, and repeats those that an overloaded node has rejected.
+pub(super) async fn write_batch(client: &Client, batch: Range<u64>, rows: &Rows) -> Result<()> {
+    let give_up = Instant::now() + hansa_client::DEADLINE_MAX;
+    let may_repeat = |it: &Error| it.kind() == ErrorKind::Overloaded && Instant::now() < give_up;
+    let mut left: Vec<u64> = batch.collect();
+    loop {
+        let items = left
+            .iter()
+            .map(|row| BatchItem::put(key(*row), rows.value(*row)));
+        let call = client.batch_write(KEYSPACE, items);
+        match call.level(Consistency::Eventual).await {
+            Ok(written) => {
+                if let Some((_, error)) = written.failures().find(|it| !may_repeat(it.1)) {
+                    return Err(error.clone().into());
+                }
+                left = written.failures().map(|(index, _)| left[index]).collect();
+            }
+            Err(error) if may_repeat(&error) => {}
+            Err(error) => return Err(error.into()),
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        sleep(RETRY_AFTER).await;
+    }
 }
 
 /// Sends a write, and repeats it while the node is overloaded. MongoDB makes such a write wait instead.

@@ -114,6 +114,8 @@ impl Distribution {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LoadWith {
+    /// One batch write for every 1,000 rows.
+    Batch,
     /// One put for each row.
     Put,
     /// One atomic write for each partition of 100 rows.
