@@ -9,12 +9,12 @@ use hansa_proto::v1;
 use hansa_proto::v1::batch_write_item::{Change, Expect};
 use hansa_proto::v1::pipe_request::Body;
 
+use crate::batch_reply::BatchWritten;
 use crate::call::{Call, Caller, Effect};
 use crate::client::TTL_MIN;
 use crate::error::Error;
 use crate::etag::Etag;
 use crate::key::{Field, Key};
-use crate::reply::BatchWritten;
 use crate::wire;
 
 /// The maximum number of items in one [`batch_write`](crate::Client::batch_write).

@@ -13,13 +13,14 @@ use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::{Instant, timeout_at};
 
+use crate::batch_reply::BatchWritten;
 use crate::client::{Client, DEADLINE_MAX, TTL_MIN};
 use crate::consistency::{Consistency, Wish};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::etag::Etag;
 use crate::execute::{CallPlan, CallProgress, execute};
 use crate::key::Field;
-use crate::reply::{BatchWritten, Written};
+use crate::reply::Written;
 use crate::request_ids::{Lane, Unfinished};
 use crate::retry::RetrySafety;
 use crate::session::{Session, SessionState};

@@ -149,6 +149,7 @@ struct LockGuide;
 pub mod admin;
 mod atomic;
 mod batch;
+mod batch_reply;
 mod cache;
 mod call;
 mod changes;
@@ -193,6 +194,7 @@ mod write_time;
 pub use admin::Admin;
 pub use atomic::Atomic;
 pub use batch::{BATCH_ITEMS_MAX, BatchItem};
+pub use batch_reply::{BatchWritten, ItemWritten};
 pub use bytes::Bytes;
 pub use cache::{Cache, Cached};
 pub use call::Call;
@@ -215,9 +217,9 @@ pub use pages::{Paged, Pages};
 pub use projection::{Projected, ProjectedPage, ProjectedRow};
 pub use range::{Count, Keys, RowKey};
 pub use reply::{
-    Batch, BatchWritten, Change, ChangeKind, ChangePage, Checked, Cleared, Committed, Contained,
-    Cursor, Delivery, FailedItem, Found, Got, Handle, ItemRow, ItemWritten, Lost, Members, Overlap,
-    Page, Path, Receipt, Row, Value, Written,
+    Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Committed, Contained, Cursor,
+    Delivery, FailedItem, Found, Got, Handle, ItemRow, Lost, Members, Overlap, Page, Path, Receipt,
+    Row, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
 pub use session::Session;

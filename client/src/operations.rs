@@ -6,13 +6,14 @@ use hansa_proto::v1::pipe_request::Body;
 
 use crate::atomic::Atomic;
 use crate::batch::BatchItem;
+use crate::batch_reply::BatchWritten;
 use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::error::Error;
 use crate::etag::Etag;
 use crate::index::query::IndexQuery;
 use crate::key::Key;
-use crate::reply::{Batch, BatchWritten, Checked, Contained, Got, Members, Overlap, Page, Written};
+use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Written};
 use crate::session::Session;
 use crate::wire;
 

@@ -1,9 +1,8 @@
 //! Reply types. Every reply carries a [`Receipt`], which reports the guarantee achieved and the cost of the request.
 //!
 //! This file has the replies to reads and writes. `reply/changes.rs` has the replies for change streams and consumers,
-//! `reply/batch_write.rs` those for batch writes, and `reply/transact.rs` those for transactions.
+//! and `reply/transact.rs` those for transactions.
 
-mod batch_write;
 mod changes;
 mod transact;
 
@@ -17,7 +16,6 @@ use crate::etag::Etag;
 use crate::key::{Field, Key};
 use crate::request_ids::RequestId;
 
-pub use batch_write::{BatchWritten, ItemWritten};
 pub use changes::{Change, ChangeKind, ChangePage, Cursor, Delivery, Handle, Lost};
 pub use transact::{Committed, FailedItem, ItemRow};
 

@@ -5,9 +5,9 @@ use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::{CallSummary, error, receipt};
+use crate::batch_reply::{BatchWritten, ItemWritten};
 use crate::error::Error;
 use crate::etag::Etag;
-use crate::reply::{BatchWritten, ItemWritten};
 
 pub(crate) fn written(body: ReplyBody, about: CallSummary) -> Option<BatchWritten> {
     let ReplyBody::BatchWrite(reply) = body else {

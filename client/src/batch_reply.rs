@@ -1,8 +1,8 @@
-//! The outcomes of batch writes.
+//! The outcomes of batch writes. They contain errors, on which `reply.rs` must not depend.
 
-use super::Receipt;
 use crate::error::Error;
 use crate::etag::Etag;
+use crate::reply::Receipt;
 
 /// The reply to [`batch_write`](crate::Client::batch_write).
 #[derive(Clone, Debug)]
