@@ -28,6 +28,8 @@ def blocking(client: hansa.Client) -> None:
     assert_type(client.transact().item(hansa.Item("k", "a").add(1)).read("k", "b").commit().row(1), hansa.Lookup)
     assert_type(client.session().transaction(lambda tx: tx.get("k", "a")), bytes | None)
     client.transaction(lambda tx: tx.put("k", "a", 1))  # type: ignore[arg-type]
+    assert_type(client.batch_write("k", [hansa.BatchItem.delete("a").if_value("v")]).failures[0], hansa.HansaError)
+    client.batch_write("k", [hansa.Item("k", "a")])  # type: ignore[list-item]
     client.put("k", "a", 1)  # type: ignore[arg-type]
     client.get("k", "a", ack_regions=1)  # type: ignore[call-arg]
 

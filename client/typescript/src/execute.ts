@@ -57,14 +57,21 @@ export interface Plan extends CallOptions {
   parent?: Scope;
 }
 
+export interface Executed<Reply> {
+  reply: Reply;
+  receipt: Receipt;
+  /** For a batch write, the error of each failed item at the item's position. */
+  itemErrors: (HansaError | undefined)[];
+}
+
 export async function execute<O extends Operation>(
   router: Router,
   body: BodyInit & { case: O },
   plan: Plan,
-): Promise<{ reply: ReplyOf<O>; receipt: Receipt }> {
+): Promise<Executed<ReplyOf<O>>> {
   const request = create(pb.PipeRequestSchema, { body }).body as wire.RequestBody;
-  const { reply, receipt } = await new Call(router, request, plan).run();
-  return { reply: reply.value as ReplyOf<O>, receipt };
+  const { reply, receipt, itemErrors } = await new Call(router, request, plan).run();
+  return { reply: reply.value as ReplyOf<O>, receipt, itemErrors };
 }
 
 class Call {
@@ -84,6 +91,7 @@ class Call {
   #waitsFor: "session" | "connection" | "slot" | "confirmation" | "reply" = "connection";
   /** Whether an attempt may have been applied. */
   #isUnknown: boolean;
+  #itemErrors: (HansaError | undefined)[] = [];
   #lane: ids.Lane | undefined;
   #number: ids.RequestNumber | undefined;
   /** The ID of the first attempt that may have been applied, or else of the latest attempt. */
@@ -117,7 +125,7 @@ class Call {
     this.#scope = new Scope(plan.parent ?? router.calls, { signal: plan.signal, timeoutMs: this.#totalMs });
   }
 
-  async run(): Promise<{ reply: wire.ReplyBody; receipt: Receipt }> {
+  async run(): Promise<Executed<wire.ReplyBody>> {
     try {
       this.#scope.throwIfEnded();
       const reply = await (this.plan.session ? this.#inSession(this.plan.session) : this.#inOwnLane());
@@ -133,7 +141,7 @@ class Call {
         const message = "this node does not support `fields`: upgrade it, or connect to an upgraded node";
         throw invalid(message, undefined, "NOT_SERVED");
       }
-      return { reply, receipt };
+      return { reply, receipt, itemErrors: this.#itemErrors };
     } catch (thrown) {
       const error = thrown instanceof Interrupted ? this.#interruption(thrown) : thrown;
       throw error instanceof HansaError ? this.#finalError(error) : error;
@@ -181,7 +189,7 @@ class Call {
     this.#takeNumber(lane);
     try {
       const reply = await this.#retry();
-      idleLanes.push(lane);
+      if (!this.#itemErrors.some((it) => it?.applied === "maybe")) idleLanes.push(lane);
       return reply;
     } catch (error) {
       // A later write in this lane could replace the node's record of an unknown outcome, which `repeat` needs.
@@ -375,8 +383,9 @@ class Call {
   async #write(endpoint: Endpoint, writeClass: WriteClass): Promise<wire.ReplyBody> {
     const pipe = await this.#connect(endpoint, this.#scope);
     const { node } = pipe.hello;
-    // A healthy node can take seconds for a clear or a change of indexes, which says nothing about other writes.
-    const health = ["clear", "indexes"].includes(this.body.case) ? new WriteHealth() : endpoint.writes[writeClass];
+    // A healthy node can take seconds for these requests, which says nothing about other writes.
+    const isLong = ["batchWrite", "clear", "indexes"].includes(this.body.case);
+    const health = isLong ? new WriteHealth() : endpoint.writes[writeClass];
     const roundTripMs = endpoint.roundTripMs ?? 0;
     const [wasUnknown, firstBefore] = [this.#isUnknown, this.#first];
     let sentAt = Infinity;
@@ -413,6 +422,7 @@ class Call {
     if (reply.case !== "error") {
       health.completed();
       health.recordTime(performance.now() - sentAt);
+      if (reply.case === "batchWrite") this.#recordItemErrors(reply.value, wasUnknown);
       return reply;
     }
     this.#updateSession(reply);
@@ -437,6 +447,18 @@ class Call {
       throw new FailedAttempt("clockAhead", error);
     }
     throw this.#rejection(endpoint, pipe, error);
+  }
+
+  #recordItemErrors({ results }: pb.BatchWriteReply, isRetry: boolean): void {
+    if (this.body.case !== "batchWrite" || this.body.value.items.length !== results.length) throw wire.badReply(true);
+    this.#itemErrors = results.map((result) => {
+      if (!result.error) return undefined;
+      const error = wire.error(result.error, false);
+      // Only these reasons are the outcome of every attempt. An item that gets one of them is always strong.
+      const isOutcome = ["CONDITION_FAILED", "NOT_UNIQUE"].includes(error.reason);
+      const isUnknown = error.applied === "maybe" || (isRetry && !isOutcome);
+      return this.#finalError(error, isUnknown, this.#named && { ...this.#named, session: result.requestSession });
+    });
   }
 
   /** If a rejected request ID came from a fast clock, adopts the node's clock, takes a new ID and returns true. */
@@ -489,7 +511,10 @@ class Call {
   #rejection(endpoint: Endpoint, pipe: Pipe, error: HansaError): FailedAttempt {
     // A node finds no body in a request that is newer than the node.
     if (error.field === "body") {
-      const why = "this node's version does not support the request: upgrade the node";
+      const why =
+        this.body.case === "batchWrite"
+          ? "this node does not support batch writes: upgrade it to 0.3.0 or later, or send single writes"
+          : "this node's version does not support the request: upgrade the node";
       return new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
     }
     // No region may combine these keyspaces.
@@ -579,11 +604,11 @@ class Call {
     }
   }
 
-  /** Converts the error of the last attempt into the error of the whole call. */
-  #finalError(error: HansaError): HansaError {
+  /** Converts the error of the last attempt into the error of the whole call, or of one item of a batch. */
+  #finalError(error: HansaError, isUnknown = this.#isUnknown, named = this.#named): HansaError {
     const context = { endpoint: this.#lastEndpoint?.url, attempts: this.#attempts };
-    if (!this.#isUnknown) return amend(error, context);
-    const unknown = { ...context, unfinished: this.#named && ids.formatUnfinished(this.#named) };
+    if (!isUnknown) return amend(error, context);
+    const unknown = { ...context, unfinished: named && ids.formatUnfinished(named) };
     if (error.applied === "maybe") return amend(error, unknown);
     const isBroken = error.reason === "CONNECTION_BROKEN";
     return amend(error, {

@@ -1,11 +1,12 @@
 // The Hansa SDK for Node.js. Reading order:
 //
-// 1. client.ts, operations.ts, session.ts, changes.ts, consumer.ts, indexes.ts, lock.ts, transact.ts and transaction.ts are
-//    the public API. calls.ts and options.ts check its arguments.
+// 1. client.ts, operations.ts, session.ts, batch.ts, changes.ts, consumer.ts, indexes.ts, lock.ts, transact.ts and
+//    transaction.ts are the public API. calls.ts and options.ts check its arguments.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
 // 4. pipe.ts and dial.ts are the only modules that use gRPC. liveness.ts monitors each connection.
 
+export { BATCH_ITEMS_MAX, type BatchItem, type BatchWritten, type ItemWritten } from "./batch.js";
 export { Client } from "./client.js";
 export { HansaError, type Applied, type ErrorKind } from "./errors.js";
 export { jsonReplacer } from "./json.js";

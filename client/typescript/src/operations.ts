@@ -2,6 +2,7 @@ import { isUint8Array } from "node:util/types";
 
 import { create } from "@bufbuild/protobuf";
 
+import * as batch from "./batch.js";
 import { asPartOf, asyncCall, syncCall } from "./calls.js";
 import { amend, HansaError, invalid } from "./errors.js";
 import { execute, type BodyInit, type Plan, type ReplyOf } from "./execute.js";
@@ -316,6 +317,24 @@ export abstract class Operations {
       ttlMs: wire.ttl(options.ttlMs),
     };
     return this.#write({ case: "atomic", value }, options);
+  }
+
+  /**
+   * Makes 1 to 1000 independent writes. The batch is not atomic, so check `failures` of the result.
+   *
+   * The items must total less than 4 MiB, and must change different rows unless they are increments. If any item has a condition,
+   * the default level is strong. The client retries the call, but does not retry failed items. With `repeat`, pass the same items
+   * in the same order.
+   */
+  @asyncCall
+  async batchWrite(
+    keyspace: string,
+    items: readonly batch.BatchItem[],
+    options: t.WriteOptions = {},
+  ): Promise<batch.BatchWritten> {
+    const value = { keyspace, items: batch.encodeItems(items) };
+    const plan = this.#writePlan("write", options, value.items.some((it) => it.expect.case) ? "strong" : undefined);
+    return batch.written(keyspace, await execute(this.#router, { case: "batchWrite", value }, plan));
   }
 
   /** Returns the builder of a transaction, which reads, checks and writes up to 100 registers, all or nothing. */

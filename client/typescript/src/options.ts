@@ -225,6 +225,12 @@ export const SHAPES = {
       conditions: { effect: "has no condition", unless: "ifEtag" },
     },
   },
+  batchWrite: {
+    ...ROW_WRITE,
+    at: 2,
+    has: WRITE,
+    advice: every([...CONDITIONS, ...ROW, "ttlMs", "context"], "set it in each item"),
+  },
   lock: { at: 2, ...LOCK },
   withLock: { at: 3, ...LOCK },
   changes: {
@@ -398,11 +404,15 @@ export function checkOptions(name: ShapeName, options: unknown): void {
   }
 }
 
-/** The objects of transactions and indexes, in which every unknown property is an error. */
+/** The objects of batch writes, transactions and indexes, in which every unknown property is an error. */
 const EXACT = {
   "an item": [
     ...["keyspace", "key", ...ROW, "ifFound", "ifAbsent", "ifEtag", "ifValue", "ifAtLeast"],
     ...["put", "delete", "add", "ttlMs", "read"],
+  ],
+  "a batch item": [
+    ...["key", ...ROW, "put", "delete", "increment", "add", "remove", "turn"],
+    ...["ifAbsent", "ifEtag", "ifValue", "ttlMs", "context"],
   ],
   "a row in a transaction": ROW,
   "a write in a transaction": [...ROW, "ttlMs"],

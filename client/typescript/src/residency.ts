@@ -2,13 +2,14 @@
 // and the value would already have left the allowed regions.
 
 import { amend, HansaError } from "./errors.js";
-import type { Hello, Home, QueryIndexRequest } from "./generated/hansa/v1/kv_pb.js";
+import type { BatchWriteRequest, Hello, Home, QueryIndexRequest } from "./generated/hansa/v1/kv_pb.js";
 import { EMPTY, type RequestBody } from "./wire.js";
 
 /** Returns an error if the request must not go to the node that sent this handshake. */
 export function checkResidency(hello: Hello, body: RequestBody): HansaError | undefined {
   if (body.case === "consumers" || body.case === "indexes") return undefined;
   if (body.case === "queryIndex") return checkIndexQuery(hello, body.value);
+  if (body.case === "batchWrite") return checkBatchWrite(hello, body.value);
   if (body.case !== "transact") return checkKeys(hello, body.value.keyspace, (homes) => keysOf(body, homes));
   for (const { keyspace, key } of body.value.items) {
     const error = checkKeys(hello, keyspace, () => [key]);
@@ -35,17 +36,35 @@ function checkIndexQuery(hello: Hello, query: QueryIndexRequest): HansaError | u
 }
 
 function checkKeys(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint8Array[]): HansaError | undefined {
+  const regions = restrictions(hello, keyspace, keys).find((it) => !allows(hello, it));
+  return regions && servedElsewhere(keyspace, regions);
+}
+
+function checkBatchWrite(hello: Hello, { keyspace, items }: BatchWriteRequest): HansaError | undefined {
+  const all = restrictions(hello, keyspace, () => items.map((it) => it.key));
+  if (all.every((it) => allows(hello, it))) return undefined;
+  const common = all.reduce((regions, next) => regions.filter((it) => next.includes(it)));
+  if (common.length > 0) return servedElsewhere(keyspace, common);
+  return denied("no region may serve all keys of the batch: send a separate batch for each region's keys", []);
+}
+
+/** Returns the allowed regions of each key that is restricted. */
+function restrictions(hello: Hello, keyspace: string, keys: (homes: Home[]) => Uint8Array[]): string[][] {
   const homes = hello.homes.filter((it) => it.keyspace === keyspace);
-  if (homes.length === 0) return undefined;
+  if (homes.length === 0) return [];
   homes.sort((a, b) => b.prefix.length - a.prefix.length);
-  for (const key of keys(homes)) {
-    const regions = homes.find((it) => startsWith(key, it.prefix))?.regions ?? [];
-    if (!allows(hello, regions)) {
-      const description = `these keys of \`${keyspace}\` are served only in ${regions.join(", ")}: connect to a node there`;
-      return new HansaError({ kind: "denied", applied: "no", reason: "RESIDENCY", description, regions });
-    }
-  }
-  return undefined;
+  return keys(homes)
+    .map((key) => homes.find((it) => startsWith(key, it.prefix))?.regions ?? [])
+    .filter((it) => it.length > 0);
+}
+
+function servedElsewhere(keyspace: string, regions: string[]): HansaError {
+  const problem = `these keys of \`${keyspace}\` are served only in ${regions.join(", ")}`;
+  return denied(`${problem}: connect to a node there`, regions);
+}
+
+function denied(description: string, regions: string[]): HansaError {
+  return new HansaError({ kind: "denied", applied: "no", reason: "RESIDENCY", description, regions });
 }
 
 function allows(hello: Hello, regions: string[]): boolean {
@@ -53,7 +72,7 @@ function allows(hello: Hello, regions: string[]): boolean {
 }
 
 function keysOf(
-  body: Exclude<RequestBody, { case: "consumers" | "indexes" | "queryIndex" | "transact" }>,
+  body: Exclude<RequestBody, { case: "batchWrite" | "consumers" | "indexes" | "queryIndex" | "transact" }>,
   homes: Home[],
 ): Uint8Array[] {
   switch (body.case) {

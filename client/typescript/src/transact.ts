@@ -127,36 +127,26 @@ export class Transact {
 /** @internal */
 export function encodeItem(it: Item): pb.TransactItem {
   if (typeof it.keyspace !== "string") throw invalid("`keyspace` must be the name of a keyspace", "keyspace");
-  const isSet = (name: "ifFound" | "ifAbsent" | "delete"): boolean => {
-    if (name in it && it[name] !== true) throw invalid(`\`${name}\` must be true, or be omitted`, name);
-    return name in it;
-  };
   return create(pb.TransactItemSchema, {
     keyspace: it.keyspace,
     key: wire.bytes(it.key, "key"),
     sort: wire.optionalBytes(it.sort, "sort"),
     field: wire.field(it.field),
-    expect: atMostOne<pb.TransactItem["expect"]>("ifFound, ifAbsent, ifEtag, ifValue and ifAtLeast", [
-      isSet("ifFound") && { case: "found", value: true },
-      isSet("ifAbsent") && { case: "found", value: false },
+    expect: wire.atMostOne<pb.TransactItem["expect"]>("ifFound, ifAbsent, ifEtag, ifValue and ifAtLeast", [
+      wire.isSet(it, "ifFound") && { case: "found", value: true },
+      wire.isSet(it, "ifAbsent") && { case: "found", value: false },
       "ifEtag" in it && { case: "etag", value: wire.bytes(it.ifEtag, "ifEtag") },
       "ifValue" in it && { case: "value", value: wire.bytes(it.ifValue, "ifValue") },
       "ifAtLeast" in it && { case: "atLeast", value: wire.int64(it.ifAtLeast as Integer, "ifAtLeast") },
     ]),
-    change: atMostOne<pb.TransactItem["change"]>("put, delete and add", [
+    change: wire.atMostOne<pb.TransactItem["change"]>("put, delete and add", [
       "put" in it && { case: "put", value: wire.bytes(it.put, "put") },
-      isSet("delete") && { case: "delete", value: true },
+      wire.isSet(it, "delete") && { case: "delete", value: true },
       "add" in it && { case: "add", value: wire.int64(it.add as Integer, "add") },
     ]),
     ttlMs: wire.ttl(it.ttlMs),
     read: wire.flag(it.read, "read"),
   });
-}
-
-function atMostOne<T>(names: string, choices: readonly (T | false)[]): T | undefined {
-  const [chosen, other] = choices.filter((it): it is T => it !== false);
-  if (other) throw invalid(`specify at most one of ${names} in each item`);
-  return chosen;
 }
 
 /** @internal */

@@ -70,6 +70,18 @@ export function flag(value: unknown, name: string): boolean {
   throw invalid(`\`${name}\` must be true or false`, name);
 }
 
+/** Checks a property of an item that must be true if it is present. */
+export function isSet<T extends object>(item: T, name: keyof T & string): boolean {
+  if (name in item && item[name] !== true) throw invalid(`\`${name}\` must be true, or be omitted`, name);
+  return name in item;
+}
+
+export function atMostOne<T>(names: string, choices: readonly (T | false)[]): T | undefined {
+  const [chosen, other] = choices.filter((it): it is T => it !== false);
+  if (other) throw invalid(`specify at most one of ${names} in each item`);
+  return chosen;
+}
+
 export function list<T>(value: readonly T[], name: string): readonly T[] {
   if (Array.isArray(value)) return value;
   throw invalid(`\`${name}\` must be an array`, name);

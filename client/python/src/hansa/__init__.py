@@ -15,6 +15,7 @@ import pkgutil as _pkgutil
 
 from ._async_client import AsyncClient, AsyncSession
 from ._atomic import Atomic
+from ._batch import BATCH_ITEMS_MAX, BatchItem, BatchItemResult, BatchWriteResult
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
 from ._credentials import Certs
@@ -90,6 +91,7 @@ __version__ = "0.3.0"
 __path__ = _pkgutil.extend_path(__path__, __name__)
 
 __all__ = [
+    "BATCH_ITEMS_MAX",
     "Applied",
     "AsyncChanges",
     "AsyncClient",
@@ -102,7 +104,10 @@ __all__ = [
     "AsyncTransact",
     "AsyncTransaction",
     "Atomic",
+    "BatchItem",
+    "BatchItemResult",
     "BatchResult",
+    "BatchWriteResult",
     "Certs",
     "Change",
     "ChangePage",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import cast
 
 from . import _residency, _retry, _wire
@@ -44,6 +44,8 @@ _HEDGED = ("get", "batch_get", "scan", "members", "query_index")
 # A stalled node can still return other errors. The empty reason stands for success.
 _WRITE_OUTCOMES = ("", "CONDITION_FAILED", "NOT_UNIQUE", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 _CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
+_UNSUPPORTED = "this node's version does not support the request: upgrade the node"
+_NO_BATCH_WRITES = "this node does not support batch writes: upgrade it to 0.3.0 or later, or send single writes"
 # The advice after an unknown outcome, for requests that have no request ID.
 _CALL_AGAIN = {
     "clear": "some rows may have been deleted, so call `clear` again",
@@ -86,6 +88,8 @@ class Call:
     identity: Unfinished | None = None
     """The request ID as sent. It is fixed once an attempt may have been applied."""
     waits_for_session: bool = False
+    item_errors: dict[int, HansaError] = field(default_factory=dict)
+    """For a batch write, the errors of its failed items by position."""
 
     _lane: Lane | None = None
     _sequence: tuple[int, int] | None = None
@@ -159,12 +163,15 @@ class Call:
         # Only a strong write gets NOT_UNIQUE, even if the request names no level.
         is_outcome = (is_strong and is_stored) or error.reason == "NOT_UNIQUE"
         if self.unknown and error.applied == "no" and not is_outcome:
-            last = error
-            message = f"{self._advice}; the last attempt failed: {last.message} ({last.reason})"
-            error = IndeterminateError("UNKNOWN_OUTCOME", message, "maybe")
-            error.etag, error.retry_after, error.endpoint = last.etag, last.retry_after, last.endpoint
+            error = self._after_unknown(error)
         error.attempts = self.attempts
         error.unfinished = self.identity if error.applied == "maybe" else None
+        return error
+
+    def _after_unknown(self, last: HansaError) -> HansaError:
+        message = f"{self._advice}; the last attempt failed: {last.message} ({last.reason})"
+        error = IndeterminateError("UNKNOWN_OUTCOME", message, "maybe")
+        error.etag, error.retry_after, error.endpoint = last.etag, last.retry_after, last.endpoint
         return error
 
     def timeout_error(self) -> HansaError:
@@ -315,7 +322,7 @@ class Call:
             failure = Failure.PERMANENT
         elif error.field == "body":
             # A node finds no body in a request that is newer than itself.
-            error = InvalidError("NOT_SERVED", "this node's version does not support the request: upgrade the node")
+            error = InvalidError("NOT_SERVED", _NO_BATCH_WRITES if self._name == "batch_write" else _UNSUPPORTED)
             failure = Failure.ENDPOINT
         elif self._name == "transact" and error.reason == "RESIDENCY" and not error.regions:
             # No region may combine these keyspaces.
@@ -417,8 +424,9 @@ class Call:
     async def _write(self, endpoint: Endpoint) -> pb.PipeReply:
         assert self._write_class is not None
         pipe = await self._connect(endpoint)
-        # A healthy node can take seconds for a clear or a change of indexes, which says nothing about other writes.
-        health = WriteHealth() if self._name in ("clear", "indexes") else endpoint.writes[self._write_class]
+        # A healthy node can take seconds for these requests, which says nothing about other writes.
+        is_long = self._name in ("batch_write", "clear", "indexes")
+        health = WriteHealth() if is_long else endpoint.writes[self._write_class]
         round_trip = endpoint.round_trip or 0
         unknown_before = self.unknown
         sent_at = 0.0
@@ -465,7 +473,25 @@ class Call:
         if reply.error.reason == "UNKNOWN_OUTCOME" and not reply.error.server_hlc:
             # The client's clock value may be older than the node's records. A new handshake fetches a newer one.
             endpoint.retire(pipe)
-        return self._accept(endpoint, pipe, reply)
+        self._accept(endpoint, pipe, reply)
+        if self._name == "batch_write":
+            self._record_item_errors(endpoint, reply.batch_write, is_retry=unknown_before)
+        return reply
+
+    def _record_item_errors(self, endpoint: Endpoint, reply: pb.BatchWriteReply, *, is_retry: bool) -> None:
+        if len(reply.results) != len(self.request.batch_write.items):
+            raise AttemptFailed(Failure.PERMANENT, _wire.bad_reply("maybe"))
+        for index, result in enumerate(reply.results):
+            if not result.HasField("error"):
+                continue
+            error = _wire.error(result.error, is_read=False)
+            # Only these reasons are the outcome of every attempt. An item that gets one of them is always strong.
+            if is_retry and error.applied == "no" and error.reason not in ("CONDITION_FAILED", "NOT_UNIQUE"):
+                error = self._after_unknown(error)
+            error.endpoint, error.attempts = endpoint.address.url, self.attempts
+            if error.applied == "maybe" and self.identity:
+                error.unfinished = replace(self.identity, id=replace(self.identity.id, session=result.request_session))
+            self.item_errors[index] = error
 
     def _set_request_id(self, node: str) -> None:
         if self.unknown and self.identity:

@@ -6,6 +6,7 @@ import asyncio
 import time
 import weakref
 from collections.abc import Callable, Sequence
+from typing import Unpack
 
 from . import _wire
 from ._call import Call
@@ -15,7 +16,7 @@ from ._router import Router
 from ._runtime import Runtime
 from ._session_state import Lane, SessionState
 from ._tasks import Place
-from ._types import Duration, ReadLevel, Receipt, StreamLevel, Unfinished, Wish, WriteLevel, to_seconds
+from ._types import Duration, ReadLevel, Receipt, StreamLevel, Unfinished, Wish, WriteLevel, WriteOptions, to_seconds
 from .generated import kv_pb2 as pb
 
 # The longest timeout that a node accepts, in seconds.
@@ -112,13 +113,26 @@ class Core:
         effect: Effect,
         default_level: WriteLevel | None,
         /,
+        **options: Unpack[WriteOptions],
+    ) -> tuple[pb.PipeReply, Receipt]:
+        reply, receipt, _ = await self.write_items(request, session, effect, default_level, **options)
+        return reply, receipt
+
+    async def write_items(
+        self,
+        request: pb.PipeRequest,
+        session: SessionState | None,
+        effect: Effect,
+        default_level: WriteLevel | None,
+        /,
         *,
         level: WriteLevel | None = None,
         ack_regions: int = 0,
         repeat: Unfinished | None = None,
         timeout: Duration | None = None,
         traceparent: str = "",
-    ) -> tuple[pb.PipeReply, Receipt]:
+    ) -> tuple[pb.PipeReply, Receipt, dict[int, HansaError]]:
+        """Like `write`, but also returns the errors of a batch's failed items."""
         if repeat is None:
             level = (default_level or ("session" if session else None)) if level is None else level
         elif level in (None, repeat.level):
@@ -130,16 +144,17 @@ class Core:
         runtime = self.runtime()
         call = Call(runtime.router, request, effect, self._timeout(timeout), level, repeat)
         if repeat or session or effect is Effect.CLEAR:
-            return await self._run(runtime, call, session, traceparent)
+            reply, receipt = await self._run(runtime, call, session, traceparent)
+            return reply, receipt, call.item_errors
         # A clock reset replaces the list, which also discards the lanes that are in use.
         idle_lanes = runtime.shared.idle_lanes
         lane = idle_lanes.pop() if idle_lanes else Lane()
         call.take_number(lane)
         is_known = False
         try:
-            result = await self._run(runtime, call, None, traceparent)
-            is_known = True
-            return result
+            reply, receipt = await self._run(runtime, call, None, traceparent)
+            is_known = all(it.applied == "no" for it in call.item_errors.values())
+            return reply, receipt, call.item_errors
         except HansaError as error:
             is_known = error.applied == "no"
             raise

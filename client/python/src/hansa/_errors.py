@@ -133,11 +133,15 @@ def naming(call: str, keyspace: str = "", lock: bytes | None = None) -> Iterator
     try:
         yield
     except HansaError as error:
-        error.call, error.keyspace = call, keyspace
-        of_lock = "" if lock is None else f" of `{lock.decode(errors='backslashreplace')}`"
-        error._subject = f"`{call}`{of_lock}" + (f" in keyspace `{keyspace}`: " if keyspace else ": ")
-        _name_argument(error)
+        name_call(error, call, keyspace, lock)
         raise
+
+
+def name_call(error: HansaError, call: str, keyspace: str = "", lock: bytes | None = None) -> None:
+    error.call, error.keyspace = call, keyspace
+    of_lock = "" if lock is None else f" of `{lock.decode(errors='backslashreplace')}`"
+    error._subject = f"`{call}`{of_lock}" + (f" in keyspace `{keyspace}`: " if keyspace else ": ")
+    _name_argument(error)
 
 
 def _name_argument(error: HansaError) -> None:

@@ -7,9 +7,10 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar, Unpack, cast
 
-from . import _indexes, _wire
+from . import _batch, _indexes, _wire
 from ._arguments import operation, token_bytes
 from ._atomic import Atomic
+from ._batch import BatchItem, BatchWriteResult
 from ._core import Core
 from ._errors import HansaError, IndeterminateError, InvalidError, invalid
 from ._pages import AsyncItems, AsyncPages
@@ -574,6 +575,21 @@ class AsyncOperations:
             return await self._write(request, Effect.ONCE, options, "strong")
         counts = any(it.HasField("increment") for it in body.changes)
         return await self._write(request, Effect.ONCE if counts else Effect.IDEMPOTENT, options)
+
+    @operation(WriteOptions)
+    async def batch_write(
+        self, keyspace: str, items: Iterable[BatchItem], **options: Unpack[WriteOptions]
+    ) -> BatchWriteResult:
+        """Makes 1 to 1000 independent writes. The batch is not atomic, so check `failures` of the result.
+
+        The items must total less than 4 MiB, and must change different rows unless they are increments. If any item has
+        a condition, the default level is strong. The client retries the call, but does not retry failed items.
+
+        With `repeat`, pass the same items in the same order.
+        """
+        listed = list(items)
+        check_types("batch_write", inspect.unwrap(AsyncOperations.batch_write), {"items": listed})
+        return await _batch.send(self._core, self._session, keyspace, listed, options)
 
     @checked
     def transact(self) -> AsyncTransact:

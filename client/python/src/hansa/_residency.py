@@ -19,10 +19,21 @@ def violation(hello: pb.Hello, request: pb.PipeRequest) -> HansaError | None:
         return None
     if request.HasField("query_index"):
         return _of_index_query(hello, request.query_index)
+    if request.HasField("batch_write"):
+        return _of_batch_write(hello, request.batch_write)
     for keyspace, key in _rows(hello, request):
         if error := _of_key(hello, keyspace, key):
             return error
     return None
+
+
+def _of_batch_write(hello: pb.Hello, batch: pb.BatchWriteRequest) -> HansaError | None:
+    homes = [regions for it in batch.items if (regions := _home_regions(hello, batch.keyspace, it.key))]
+    if all(hello.region in it for it in homes):
+        return None
+    if common := [region for region in homes[0] if all(region in it for it in homes)]:
+        return _served_elsewhere(batch.keyspace, common)
+    return _denied("no region may serve all keys of the batch: send a separate batch for each region's keys", ())
 
 
 def _of_index_query(hello: pb.Hello, query: pb.QueryIndexRequest) -> HansaError | None:
@@ -45,6 +56,10 @@ def _of_index_query(hello: pb.Hello, query: pb.QueryIndexRequest) -> HansaError 
 def _of_key(hello: pb.Hello, keyspace: str, key: bytes) -> HansaError | None:
     if _allows(hello, regions := _home_regions(hello, keyspace, key)):
         return None
+    return _served_elsewhere(keyspace, regions)
+
+
+def _served_elsewhere(keyspace: str, regions: Collection[str]) -> HansaError:
     message = f"these keys of `{keyspace}` are served only in {', '.join(regions)}: connect to a node there"
     return _denied(message, regions)
 

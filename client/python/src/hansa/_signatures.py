@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_CONDITION = "use `cas` for a conditional write or delete, or an `Item` in a transaction"
+_CONDITION = "use `cas` for a conditional write or delete, or the `if_` methods of an `Item` or a `BatchItem`"
 _RANGE = "to work on a range of rows, list them with `query`"
 # Advice for an option that belongs to another call.
 _ADVICE = {

@@ -235,6 +235,7 @@ class Operations(_Wrapper):
     remove = _blocking(AsyncOperations.remove)
     turn = _blocking(AsyncOperations.turn)
     atomic = _blocking(AsyncOperations.atomic)
+    batch_write = _blocking(AsyncOperations.batch_write)
     transact = _wrapping(AsyncOperations.transact, Transact)
 
     @checked

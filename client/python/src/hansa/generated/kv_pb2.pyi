@@ -720,6 +720,72 @@ class BatchRow(_message.Message):
     fence: int
     def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ..., fence: _Optional[int] = ...) -> None: ...
 
+class BatchWriteRequest(_message.Message):
+    __slots__ = ("keyspace", "items", "options")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    items: _containers.RepeatedCompositeFieldContainer[BatchWriteItem]
+    options: RequestOptions
+    def __init__(self, keyspace: _Optional[str] = ..., items: _Optional[_Iterable[_Union[BatchWriteItem, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class BatchWriteItem(_message.Message):
+    __slots__ = ("key", "sort", "field", "put", "delete", "increment", "add", "remove", "turn", "expect_absent", "expect_etag", "expect_value", "ttl_ms", "context", "request_session")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    TURN_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_ABSENT_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_ETAG_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_VALUE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_SESSION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort: bytes
+    field: Field
+    put: bytes
+    delete: bool
+    increment: int
+    add: bytes
+    remove: bytes
+    turn: bool
+    expect_absent: bool
+    expect_etag: bytes
+    expect_value: bytes
+    ttl_ms: int
+    context: bytes
+    request_session: int
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., put: _Optional[bytes] = ..., delete: bool = ..., increment: _Optional[int] = ..., add: _Optional[bytes] = ..., remove: _Optional[bytes] = ..., turn: bool = ..., expect_absent: bool = ..., expect_etag: _Optional[bytes] = ..., expect_value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., context: _Optional[bytes] = ..., request_session: _Optional[int] = ...) -> None: ...
+
+class BatchWriteReply(_message.Message):
+    __slots__ = ("header", "results")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    results: _containers.RepeatedCompositeFieldContainer[BatchWriteResult]
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., results: _Optional[_Iterable[_Union[BatchWriteResult, _Mapping]]] = ...) -> None: ...
+
+class BatchWriteResult(_message.Message):
+    __slots__ = ("error", "etag", "total", "fence", "request_session")
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_SESSION_FIELD_NUMBER: _ClassVar[int]
+    error: Error
+    etag: bytes
+    total: int
+    fence: int
+    request_session: int
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., etag: _Optional[bytes] = ..., total: _Optional[int] = ..., fence: _Optional[int] = ..., request_session: _Optional[int] = ...) -> None: ...
+
 class TransactRequest(_message.Message):
     __slots__ = ("items", "options")
     ITEMS_FIELD_NUMBER: _ClassVar[int]
@@ -1117,7 +1183,7 @@ class OverlapReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., common: _Optional[int] = ...) -> None: ...
 
 class PipeRequest(_message.Message):
-    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "query_index", "indexes", "cancel", "ping")
+    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "query_index", "indexes", "batch_write", "cancel", "ping")
     ID_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
@@ -1137,6 +1203,7 @@ class PipeRequest(_message.Message):
     TRANSACT_FIELD_NUMBER: _ClassVar[int]
     QUERY_INDEX_FIELD_NUMBER: _ClassVar[int]
     INDEXES_FIELD_NUMBER: _ClassVar[int]
+    BATCH_WRITE_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     id: int
@@ -1158,12 +1225,13 @@ class PipeRequest(_message.Message):
     transact: TransactRequest
     query_index: QueryIndexRequest
     indexes: IndexesRequest
+    batch_write: BatchWriteRequest
     cancel: bool
     ping: bool
-    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., transact: _Optional[_Union[TransactRequest, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexRequest, _Mapping]] = ..., indexes: _Optional[_Union[IndexesRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., transact: _Optional[_Union[TransactRequest, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexRequest, _Mapping]] = ..., indexes: _Optional[_Union[IndexesRequest, _Mapping]] = ..., batch_write: _Optional[_Union[BatchWriteRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
 
 class PipeReply(_message.Message):
-    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "query_index", "indexes")
+    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "transact", "query_index", "indexes", "batch_write")
     ID_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -1185,6 +1253,7 @@ class PipeReply(_message.Message):
     TRANSACT_FIELD_NUMBER: _ClassVar[int]
     QUERY_INDEX_FIELD_NUMBER: _ClassVar[int]
     INDEXES_FIELD_NUMBER: _ClassVar[int]
+    BATCH_WRITE_FIELD_NUMBER: _ClassVar[int]
     id: int
     hello: Hello
     error: Error
@@ -1206,7 +1275,8 @@ class PipeReply(_message.Message):
     transact: TransactReply
     query_index: QueryIndexReply
     indexes: IndexesReply
-    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexReply, _Mapping]] = ..., indexes: _Optional[_Union[IndexesReply, _Mapping]] = ...) -> None: ...
+    batch_write: BatchWriteReply
+    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexReply, _Mapping]] = ..., indexes: _Optional[_Union[IndexesReply, _Mapping]] = ..., batch_write: _Optional[_Union[BatchWriteReply, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel")
