@@ -2530,7 +2530,10 @@ pub mod kv_client {
         pub async fn batch_write(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchWriteRequest>,
-        ) -> std::result::Result<tonic::Response<super::BatchWriteReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::BatchWriteReply>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -2845,7 +2848,10 @@ pub mod kv_server {
         async fn batch_write(
             &self,
             request: tonic::Request<super::BatchWriteRequest>,
-        ) -> std::result::Result<tonic::Response<super::BatchWriteReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::BatchWriteReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the elements of one set, page by page.
