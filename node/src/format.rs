@@ -9,7 +9,7 @@
 //! | 1 | The first release |
 //! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
 //! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
-//! | 4 | Loss marks in session tokens; batch markers in the store; transactions; indexes; strong scans |
+//! | 4 | Loss marks in session tokens; log entries that stay in the journal; transactions; indexes; strong scans |
 
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;

@@ -348,7 +348,6 @@ mod tests {
         for _ in 0..8 {
             write(1, Some(vec![0; 1 << 19].into()));
         }
-        store.maintain().unwrap();
         let mut due = MergeSchedule {
             looked: store.stats().written_bytes,
             ..MergeSchedule::new(0)

@@ -249,9 +249,11 @@ impl Source {
         }
         let losses = reader.records.finish().map_err(text)?;
         let mut problems = losses.problems;
-        if losses.ranges.iter().any(|it| {
-            it.family == Some(Family::Slot) && own.iter().any(|shard| it.overlaps(*shard))
-        }) {
+        if losses
+            .ranges
+            .iter()
+            .any(|it| it.family == Family::Slot && own.iter().any(|shard| it.overlaps(*shard)))
+        {
             problems.push("votes are damaged, so the last strong writes before the node stopped may be missing".to_owned());
         }
         Ok(Salvaged {

@@ -406,19 +406,22 @@ async fn serve_store(
     match end {
         StopReason::Damaged(tables) => {
             healing = Healing::Approved(tables);
-            close(store).await;
         }
-        StopReason::SpaceFreed => close(store).await,
+        StopReason::SpaceFreed => {}
         StopReason::Failed(part) => return Err(ServeError::Ended(part)),
-        StopReason::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
-        StopReason::Offered(offered) => take_offered(settings, store, offered).await?,
+        StopReason::Outdated(eviction) => {
+            begin_renewal(settings, Arc::clone(&store), me, eviction).await?
+        }
+        StopReason::Offered(offered) => take_offered(settings, Arc::clone(&store), offered).await?,
         StopReason::Told => {
+            store.begin_close();
             let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
             if merged.is_err() {
                 tracing::warn!("compaction did not finish before the shutdown timeout");
             }
         }
     }
+    close(store).await;
     Ok(sockets.map(|it| (it, healing)))
 }
 
@@ -431,7 +434,12 @@ async fn close(store: Arc<dyn Store>) {
     };
     // Wait for the other references to be dropped. If one of them kept the store open, the next startup would report that the store is in
     // use.
-    let _ = timeout(STOP_WITHIN, only_holder).await;
+    if timeout(STOP_WITHIN, only_holder).await.is_err() {
+        tracing::warn!(
+            "cannot close the store cleanly, because it is still in use; the next startup must use this version of Hansa or \
+            a later one, and replays the journal"
+        );
+    }
     let _ = tokio::task::spawn_blocking(move || drop(store)).await;
 }
 
@@ -698,8 +706,7 @@ fn notify_supervisor(state: NotifyState<'_>) {
     }
 }
 
-/// Writes the renewal file, which makes the next startup replace the outdated store (`open/renewal.rs`). The store is closed when this
-/// returns.
+/// Writes the renewal file, which makes the next startup replace the outdated store (`open/renewal.rs`).
 async fn begin_renewal(
     settings: &Settings,
     store: Arc<dyn Store>,

@@ -29,7 +29,7 @@
 //! 2. `store/checked.rs`: the layer that all engines share.
 //! 3. `store/record.rs`: the encoding of a value.
 //! 4. `store/raw.rs`: the interface of an engine.
-//! 5. `store/fjall.rs`: the default engine. `store/sled.rs` is an alternative, and `store/memory.rs` is for tests.
+//! 5. `store/lsm.rs`: the default engine. `store/sled.rs` is an alternative, and `store/memory.rs` is for tests.
 //! 6. `store/overlay.rs`: the core's view, which includes writes that are not yet durable.
 //! 7. `store/warm.rs`: a cache of recently used rows.
 //! 8. `store/directory.rs`: creating and locking the directory.
@@ -43,9 +43,9 @@ mod checked;
 pub(crate) mod damage;
 pub(crate) mod directory;
 mod error;
-mod fjall;
 mod forgotten;
 pub(crate) mod keyring;
+mod lsm;
 mod memory;
 pub mod overlay;
 mod raw;
@@ -70,8 +70,8 @@ pub use self::error::StoreError;
 
 use self::checked::Checked;
 use self::directory::Directory;
-use self::fjall::FjallStore;
 use self::keyring::Keyring;
+use self::lsm::LsmStore;
 use self::memory::MemoryStore;
 use self::sled::SledStore;
 
@@ -197,6 +197,19 @@ pub trait Store: View + 'static {
         self.apply(batch)
     }
 
+    /// A copy of the batch that was applied last, for [`Store::redo`]. It is encrypted like the store. Returns `None` if the copy would
+    /// exceed `bytes_max`, if an earlier batch is not yet synced, or if the engine or the stored format does not support copies.
+    #[doc(hidden)]
+    fn redo_record(&self, _bytes_max: usize) -> Option<Bytes> {
+        None
+    }
+
+    /// Applies a [`Store::redo_record`] if the store ends exactly before that batch, and returns whether it did. The caller must sync.
+    #[doc(hidden)]
+    fn redo(&self, _record: &[u8]) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
     /// The free disk space and the reserve in bytes, if the free space was below the reserve at the last check. Otherwise `None`. Does not
     /// block.
     #[doc(hidden)]
@@ -216,6 +229,10 @@ pub trait Store: View + 'static {
     fn is_poisoned(&self) -> bool {
         self.stats().poisoned
     }
+
+    /// Ends long compactions with an error, so that their callers release the store. No batch may follow.
+    #[doc(hidden)]
+    fn begin_close(&self) {}
 
     /// Whether a read or a compaction has failed since the last call in a way that indicates a damaged file.
     #[doc(hidden)]
@@ -298,7 +315,7 @@ pub trait Store: View + 'static {
         })
     }
 
-    /// About how many bytes [`Store::maintain`] would read: the engine's files without its journal.
+    /// About how many bytes [`Store::maintain`] would read: the engine's files without the unflushed part of its journal.
     fn table_bytes(&self) -> u64 {
         self.stats().disk_bytes
     }
@@ -328,7 +345,7 @@ pub struct Stats {
 /// A storage engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 pub enum Engine {
-    /// A log-structured merge tree with a journal. It is the default, because it lost no data in any of Hansa's storage tests.
+    /// The default: the log-structured merge trees of the `fjall` project, with Hansa's own journal.
     #[default]
     Fjall,
     /// A log-structured B-tree. The engine omits some syncs that durability needs, so its adapter (`store/sled.rs`) adds them.
@@ -425,12 +442,18 @@ pub(crate) fn open_with(
             options,
             keys.cloned(),
         ))),
-        Engine::Fjall => open_on_disk(engine, dir, options, keys, |db| {
-            FjallStore::open(db, options, keys)
-        }),
-        Engine::Sled => open_on_disk(engine, dir, options, keys, |db| {
-            SledStore::open(db, options)
-        }),
+        Engine::Fjall => open_on_disk(
+            engine,
+            dir,
+            options,
+            keys,
+            |db| lsm::create(db, options),
+            |db| LsmStore::open(db, options, keys),
+        ),
+        Engine::Sled => {
+            let open = |db: &Path| SledStore::open(db, options);
+            open_on_disk(engine, dir, options, keys, |db| open(db).map(drop), open)
+        }
     }
 }
 
@@ -439,10 +462,16 @@ fn open_on_disk<R: raw::RawStore>(
     dir: &Path,
     options: Options,
     keys: Option<&Arc<Keyring>>,
-    open_raw: impl Fn(&Path) -> Result<R, StoreError>,
+    create: impl FnOnce(&Path) -> Result<(), StoreError>,
+    open_raw: impl FnOnce(&Path) -> Result<R, StoreError>,
 ) -> Result<Arc<dyn Store>, StoreError> {
-    let directory = Directory::open(dir, engine, |db| open_raw(db).map(drop))?;
-    let raw = open_raw(&directory.db())?;
+    let directory = Directory::open(dir, engine, create)?;
+    let raw = open_raw(&directory.db()).inspect_err(|error| {
+        // Recovery syncs the journal, and that sync can fail like any other.
+        if is_device_failure(error) {
+            directory.note_failure();
+        }
+    })?;
     Ok(Arc::new(Checked::new(
         raw,
         engine,
@@ -450,6 +479,10 @@ fn open_on_disk<R: raw::RawStore>(
         options,
         keys.cloned(),
     )))
+}
+
+fn is_device_failure(error: &StoreError) -> bool {
+    matches!(error, StoreError::Io { source, .. } if rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO))
 }
 
 /// Copies every record of `from` into `to`, one family after another, and then syncs `to`.

@@ -187,12 +187,8 @@ mod tests {
         match fs::read_dir(path) {
             Ok(mut entries) => entries.any(|it| holds_secret(&it.unwrap().path())),
             Err(_) => {
-                // Search only the start of the file. The secret is written early, and a new journal is 64 MB of zeros.
                 let bytes = fs::read(path).unwrap_or_default();
-                bytes
-                    .windows(SECRET.len())
-                    .take(1 << 18)
-                    .any(|it| it == SECRET)
+                bytes.windows(SECRET.len()).any(|it| it == SECRET)
             }
         }
     }

@@ -65,7 +65,7 @@ fn verdict_on(tables: &[DamagedTable], shards: &BTreeSet<ShardId>) -> Verdict {
         // Set `has_other_damage` for any loss outside the rows. Also set it for a damaged table that has lost no records, because the
         // node is about to restart and replace that table.
         verdict.has_other_damage |=
-            table.lost.is_empty() || table.lost.iter().any(|it| it.family != Some(Family::Data));
+            table.lost.is_empty() || table.lost.iter().any(|it| it.family != Family::Data);
         let has_lost_rows = |shard: &&ShardId| table.lost.iter().any(|it| it.overlaps(**shard));
         verdict
             .damaged_rows

@@ -86,11 +86,11 @@ impl<R: RawStore> Checked<R> {
     }
 
     /// Rejects all further writes if `outcome` is a failure.
-    fn poison_on_failure(
+    fn poison_on_failure<T>(
         &self,
         what: &str,
-        outcome: Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
+        outcome: Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         if let Err(error) = &outcome {
             self.poison.get_or_init(|| {
                 if let Some(directory) = &self.directory {
@@ -285,6 +285,19 @@ impl<R: RawStore> Store for Checked<R> {
         self.write(batch, Kept::HalfReserve)
     }
 
+    fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
+        self.raw.redo_record(bytes_max)
+    }
+
+    fn redo(&self, record: &[u8]) -> Result<bool, StoreError> {
+        self.refuse_if_poisoned()?;
+        self.poison_on_failure("a batch write", self.raw.redo(record))
+    }
+
+    fn begin_close(&self) {
+        self.raw.begin_close();
+    }
+
     fn shortage(&self) -> Option<(u64, u64)> {
         let reserve = self.reserve_bytes.load(Ordering::Acquire);
         let free = self.free_bytes.load(Ordering::Relaxed);
@@ -357,6 +370,7 @@ impl<R: RawStore> Store for Checked<R> {
 
     fn housekeep(&self) -> Result<(), StoreError> {
         self.refuse_if_poisoned()?;
+        self.poison_on_failure("background work", self.raw.check_failure())?;
         self.raw.housekeep()?;
         // This call only refreshes the value that `shortage` returns.
         let _ = self.room_for(0);

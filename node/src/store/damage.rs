@@ -13,7 +13,7 @@ use hansa_consistency::key::ShardId;
 use hansa_consistency::port::Family;
 
 use super::directory::{db_of, lock};
-use super::{Engine, StoreError, fjall};
+use super::{Engine, StoreError, lsm};
 
 /// A callback that throttles the search for damage. It receives the number of bytes of each read, and can sleep or end the search. Once
 /// damage has been found, it receives 0 instead, so that the rest of the search is not throttled.
@@ -22,8 +22,7 @@ pub(crate) type Pace<'a> = dyn FnMut(u64) -> ControlFlow<()> + 'a;
 /// Keys whose newest records may be lost. Both bounds are inclusive, and `None` is unbounded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LostRange {
-    /// The column family of the keys, or `None` for the engine's own metadata.
-    pub(crate) family: Option<Family>,
+    pub(crate) family: Family,
     pub(crate) from: Option<Bytes>,
     pub(crate) to: Option<Bytes>,
 }
@@ -38,19 +37,20 @@ impl LostRange {
     }
 }
 
-/// A table whose file is missing or differs from what was written.
+/// A table, or a segment of the journal, whose file is missing or differs from what was written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DamagedTable {
     pub(crate) path: PathBuf,
     /// The key ranges that the table has lost. Empty if all records are intact.
     pub(crate) lost: Vec<LostRange>,
+    /// The table's family, or `None` for a segment.
     pub(super) family: Option<Family>,
     pub(super) id: u64,
     /// Whether the file is intact, but contains a different table than the manifest lists.
     pub(crate) is_foreign: bool,
 }
 
-/// Verifies every byte of the tables of the store in `dir`, which may be open. Returns `None` if `pace` breaks.
+/// Verifies every byte of the tables and retained segments of the store in `dir`, which may be open. Returns `None` if `pace` breaks.
 ///
 /// # Errors
 /// If the engine's list of tables is damaged, an error for which [`StoreError::condemns`] is true.
@@ -60,14 +60,14 @@ pub(crate) fn find(
     pace: &mut Pace<'_>,
 ) -> Result<Option<Vec<DamagedTable>>, StoreError> {
     match engine {
-        Engine::Fjall => fjall::damage::find(&db_of(dir), pace),
+        Engine::Fjall => lsm::damage::find(&db_of(dir), pace),
         Engine::Sled | Engine::Memory => Ok(Some(Vec::new())),
     }
 }
 
 /// The number of bytes that [`find`] reads in the closed store in `dir`.
 pub(crate) fn table_bytes(dir: &Path) -> u64 {
-    fjall::damage::table_bytes(&db_of(dir))
+    lsm::damage::table_bytes(&db_of(dir))
 }
 
 /// Replaces these tables of the closed store in `dir`, and keeps the damaged files in the directory `aside`. Can be repeated after a crash.
@@ -75,5 +75,5 @@ pub(crate) fn replace(dir: &Path, tables: &[DamagedTable], aside: &Path) -> Resu
     let (_lock, db) = (lock(dir)?, db_of(dir));
     tables
         .iter()
-        .try_for_each(|it| fjall::damage::replace(&db, it, aside))
+        .try_for_each(|it| lsm::damage::replace(&db, it, aside))
 }

@@ -8,13 +8,19 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{Engine, StoreError};
+use super::{Engine, StoreError, lsm};
 use crate::disk::DiskSpace;
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// The version of the directory's layout, the record keys, and the adapter's use of the engine. Development versions before 0.1.0 wrote
 /// lower numbers, which no release reads.
-const FORMAT: u32 = 4;
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Layout {
+    /// The layout of `sled`, and of the default engine up to version 0.2.0.
+    Original = 4,
+    /// The default engine with its own journal.
+    Segments = 5,
+}
 
 const TITLE: &str = "hansa store";
 
@@ -48,9 +54,7 @@ impl Directory {
         let exists = fs::exists(&current).map_err(StoreError::io("looking for the store"))?;
         if exists {
             check_format(&current, engine)?;
-            directory.write_again().map_err(StoreError::io(
-                "rewriting the store's files after a disk failure",
-            ))?;
+            directory.write_again()?;
         } else {
             let creating = dir.join("creating");
             begin(&creating, engine).map_err(StoreError::io("creating a new store"))?;
@@ -80,20 +84,26 @@ impl Directory {
         }
     }
 
-    /// After a failure, rewrites the files that the engine was appending to. Files in subdirectories need no rewrite, because they
-    /// are written once and used only after a sync.
-    fn write_again(&self) -> io::Result<()> {
+    /// After a failure, rewrites the files that the engine was appending to. Tables need no rewrite, because they are written once and
+    /// used only after a sync.
+    fn write_again(&self) -> Result<(), StoreError> {
+        let rewriting = || StoreError::io("rewriting the store's files after a disk failure");
         let note = self.dir.join(FAILED);
-        if !fs::exists(&note)? {
+        if !fs::exists(&note).map_err(rewriting())? {
             return Ok(());
         }
-        for entry in fs::read_dir(self.db())? {
-            let entry = entry?;
-            if entry.file_type()?.is_file() {
-                rewrite(&entry.path())?;
+        let mut paths = lsm::unflushed_segments(&self.db())?;
+        let mut rewrite_all = || {
+            for entry in fs::read_dir(self.db())? {
+                let entry = entry?;
+                if entry.file_type()?.is_file() {
+                    paths.push(entry.path());
+                }
             }
-        }
-        fs::remove_file(note)
+            paths.iter().try_for_each(|it| rewrite(it))?;
+            fs::remove_file(&note)
+        };
+        rewrite_all().map_err(rewriting())
     }
 
     /// The free bytes of the file system that this process may use.
@@ -154,8 +164,28 @@ fn begin(creating: &Path, engine: Engine) -> io::Result<()> {
         _ => {}
     }
     fs::create_dir_all(creating.join("db"))?;
-    let mut format = File::create(creating.join("FORMAT"))?;
-    write!(format, "{TITLE}\nengine = {engine}\nformat = {FORMAT}\n")
+    fs::write(
+        creating.join("FORMAT"),
+        format_text(engine, Layout::Original),
+    )
+}
+
+fn format_text(engine: Engine, layout: Layout) -> String {
+    format!("{TITLE}\nengine = {engine}\nformat = {}\n", layout as u32)
+}
+
+/// The layout of the default engine's files in `db`.
+pub(super) fn layout(db: &Path) -> Result<Layout, StoreError> {
+    check_format(db.parent().unwrap_or(db), Engine::Fjall)
+}
+
+/// Records the layout of the default engine's files in `db`, atomically and durably.
+pub(super) fn set_layout(db: &Path, layout: Layout) -> Result<(), StoreError> {
+    let written = replace_file(
+        &db.with_file_name("FORMAT"),
+        format_text(Engine::Fjall, layout).as_bytes(),
+    );
+    written.map_err(StoreError::io("writing the store's FORMAT file"))
 }
 
 fn finish(creating: &Path, current: &Path) -> io::Result<()> {
@@ -204,7 +234,7 @@ pub(crate) fn sync_names(dir: &Path) -> io::Result<()> {
 }
 
 /// Syncs every file and directory under `path`, because some engines do not sync the directories that they create.
-fn sync_tree(path: &Path) -> io::Result<()> {
+pub(super) fn sync_tree(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
@@ -234,7 +264,7 @@ fn allocated(path: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn check_format(current: &Path, engine: Engine) -> Result<(), StoreError> {
+fn check_format(current: &Path, engine: Engine) -> Result<Layout, StoreError> {
     let not_a_store = |what: String| StoreError::NotAStore {
         dir: current.to_owned(),
         what,
@@ -248,18 +278,18 @@ fn check_format(current: &Path, engine: Engine) -> Result<(), StoreError> {
     let text = String::from_utf8_lossy(&bytes);
     let (found, format) =
         parse_format(&text).ok_or_else(|| not_a_store("the file FORMAT is damaged".into()))?;
-    if format > FORMAT {
+    if format > Layout::Segments as u32 {
         return Err(StoreError::NewerFormat {
             what: format!("the store in {}", current.display()),
             found: format,
-            known: FORMAT,
+            known: Layout::Segments as u32,
         });
     }
-    if format < FORMAT {
+    if format < Layout::Original as u32 {
         return Err(StoreError::OlderFormat {
             dir: current.to_owned(),
             found: format,
-            known: FORMAT,
+            known: Layout::Original as u32,
         });
     }
     if found != engine.name() {
@@ -269,7 +299,11 @@ fn check_format(current: &Path, engine: Engine) -> Result<(), StoreError> {
             wanted: engine,
         });
     }
-    Ok(())
+    Ok(if format == Layout::Original as u32 {
+        Layout::Original
+    } else {
+        Layout::Segments
+    })
 }
 
 /// Parses the `FORMAT` file, and returns the engine's name and the format number. Later formats must keep its first three lines, and may

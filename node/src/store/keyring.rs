@@ -4,8 +4,7 @@
 //! `keyring/file.rs` stores the keys, protected by the *key provider*, a key file or an external command that wraps and unwraps keys.
 //!
 //! A key is durable in that file before any record is encrypted with it. After a rotation, the engine rewrites all its
-//! tables with the new keys. Old keys are dropped only at startup, which reads every record. Until then, the engine's
-//! journal could bring back records that use an old key.
+//! tables with the new keys. Old keys are dropped only at startup, which reads every record.
 //!
 //! The key of a purged keyspace stays current until the next rotation of all keys, which *retires* it without a successor. It is then
 //! dropped like any other old key.

@@ -65,6 +65,22 @@ impl<'a> RawBatch<'a> {
         })
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// The writes to one family, in the order of their keys.
+    pub(super) fn of(&self, family: Family) -> &[&'a Write] {
+        let rest = &self.writes[self.writes.partition_point(|it| it.family < family)..];
+        &rest[..rest.partition_point(|it| it.family == family)]
+    }
+
+    /// Replaces the contents of `record` with the stored form that `value` has under the key of `write`.
+    pub(super) fn encode(&self, write: &Write, value: &[u8], record: &mut Vec<u8>) {
+        record.clear();
+        (self.encode)(write.family, &write.key, value, record);
+    }
+
     /// Visits each write with its stored value, or with `None` for a delete. All values are encoded in the same buffer.
     pub(super) fn for_each(&self, mut visit: impl FnMut(Family, &[u8], Option<&[u8]>)) {
         let mut record = Vec::new();
@@ -73,8 +89,7 @@ impl<'a> RawBatch<'a> {
                 visit(write.family, &write.key, None);
                 continue;
             };
-            record.clear();
-            (self.encode)(write.family, &write.key, value, &mut record);
+            self.encode(write, value, &mut record);
             visit(write.family, &write.key, Some(record.as_slice()));
         }
     }
@@ -120,11 +135,29 @@ pub(super) trait RawStore: RawView + 'static {
     /// Makes all applied batches durable.
     fn sync(&self) -> Result<(), StoreError>;
 
+    /// As [`Store::redo_record`](super::Store::redo_record).
+    fn redo_record(&self, _bytes_max: usize) -> Option<Bytes> {
+        None
+    }
+
+    /// As [`Store::redo`](super::Store::redo).
+    fn redo(&self, _record: &[u8]) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// Fails if the engine's background work has failed.
+    fn check_failure(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// As [`Store::forget`](super::Store::forget); an engine may keep everything.
     fn forget(&self, _family: Family, _from: Bytes, _to: Bytes) {}
 
     /// As [`Store::write_format`](super::Store::write_format).
     fn write_format(&self, _format: u8) {}
+
+    /// As [`Store::begin_close`](super::Store::begin_close).
+    fn begin_close(&self) {}
 
     /// As [`Store::garbage_bytes`](super::Store::garbage_bytes).
     fn garbage_bytes(&self) -> u64 {

@@ -93,6 +93,19 @@ fn fill_checksum(family: Family, key: &[u8], record: &mut [u8]) {
     record[1..HEAD].copy_from_slice(&sum.to_le_bytes());
 }
 
+/// Whether a record has the right checksum for this key. This needs no encryption key.
+pub(super) fn is_intact(family: Family, key: &[u8], record: &[u8]) -> bool {
+    let parts = record.split_first_chunk::<HEAD>();
+    parts.is_some_and(|([first, sum @ ..], payload)| {
+        u64::from_le_bytes(*sum) == checksum(family, *first, key, payload)
+    })
+}
+
+/// The format of an intact record.
+pub(super) fn format_of(record: &[u8]) -> u8 {
+    record[0] & !ENCRYPTED
+}
+
 /// A record with its checksum filled in.
 #[cfg(test)]
 pub(super) fn summed(family: Family, key: &[u8], mut record: Vec<u8>) -> Bytes {
@@ -154,14 +167,15 @@ pub(super) fn unwrap(
         let key = Bytes::copy_from_slice(key);
         StoreError::Damaged(Damaged { family, key, what })
     };
-    let Some((&[first, ref sum @ ..], payload)) = record.split_first_chunk::<HEAD>() else {
+    let Some(&[first, ..]) = record.first_chunk::<HEAD>() else {
         return Err(damaged(format!(
             "the record is truncated to {} bytes",
             record.len()
         )));
     };
-    let holds = u64::from_le_bytes(*sum) == checksum(family, first, key, payload);
-    if !holds && !DiskRules::of_process().broken(DiskMutant::ChecksumIgnored) {
+    if !is_intact(family, key, &record)
+        && !DiskRules::of_process().broken(DiskMutant::ChecksumIgnored)
+    {
         return Err(damaged("checksum mismatch".into()));
     }
     let format = first & !ENCRYPTED;

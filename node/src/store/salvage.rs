@@ -7,8 +7,8 @@ use hansa_consistency::port::Family;
 
 use super::damage::LostRange;
 use super::directory::db_of;
-use super::fjall::salvage::Records;
 use super::keyring::Keyring;
+use super::lsm::salvage::Records;
 use super::{StoreError, record};
 
 /// Reads the records of each family in the order of their keys.
@@ -29,16 +29,14 @@ pub(crate) struct Losses {
 impl<'a> SalvageReader<'a> {
     /// Opens the closed store in `dir`. Holds the contents of its journals in memory.
     pub(crate) fn open(dir: &Path, keys: Option<&'a Keyring>) -> Result<Self, StoreError> {
-        let db = db_of(dir);
-        let [meta, data, slot, log, ledger] = Family::ALL.map(|it| Records::open(&db, it));
         Ok(SalvageReader {
-            families: [meta?, data?, slot?, log?, ledger?],
+            families: Records::open(&db_of(dir), keys)?,
             keys,
             damaged: Vec::new(),
         })
     }
 
-    /// The key and the value of a family's next intact record.
+    /// The key and the value of a family's next intact record. The family must not be `Log`.
     pub(crate) fn next(&mut self, family: Family) -> Result<Option<(Bytes, Bytes)>, StoreError> {
         while let Some((key, stored)) = self.families[family as usize].next_record()? {
             match record::unwrap(self.keys, family, &key, stored) {
@@ -53,7 +51,7 @@ impl<'a> SalvageReader<'a> {
     /// Counts a record as lost.
     pub(crate) fn reject(&mut self, family: Family, key: Bytes) {
         self.damaged.push(LostRange {
-            family: Some(family),
+            family,
             from: Some(key.clone()),
             to: Some(key),
         });

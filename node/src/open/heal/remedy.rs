@@ -79,24 +79,14 @@ impl Remedy {
             (Discard::default(), BTreeSet::new(), false);
         for range in tables.iter().flat_map(|it| &it.lost) {
             let family = match range.family {
-                Some(Family::Ledger) => continue,
-                // A range that starts at 0xff contains none of the core's metadata, whose keys are ASCII. It contains only the store's
-                // internal keys, and losing them is harmless.
-                Some(Family::Meta)
-                    if range
-                        .from
-                        .as_ref()
-                        .is_some_and(|it| it.starts_with(&[0xff])) =>
-                {
-                    continue;
-                }
-                Some(Family::Meta) | None => {
+                Family::Ledger => continue,
+                Family::Meta => {
                     return Remedy {
                         cure: own.is_empty().then_some(Cure::Rebuild),
                         only_copy: own,
                     };
                 }
-                Some(family) => family,
+                family => family,
             };
             for shard in shards.iter().copied().filter(|it| range.overlaps(*it)) {
                 if !own.contains(&shard) {

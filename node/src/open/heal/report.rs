@@ -42,7 +42,7 @@ impl LostKeys {
         names: &Names,
     ) -> Vec<LostKeys> {
         let mut all = Vec::new();
-        for range in ranges.filter(|it| it.family == Some(Family::Data)) {
+        for range in ranges.filter(|it| it.family == Family::Data) {
             for shard in shards
                 .clone()
                 .filter(|it| range.overlaps(**it) && it.keyspace != KeyspaceId::SYSTEM)

@@ -41,10 +41,10 @@ fn another_format_is_rejected() {
         open(dir.path(), Engine::Sled).unwrap_err()
     };
     assert!(matches!(
-        refusal(FORMAT + 1),
-        StoreError::NewerFormat { known: FORMAT, .. }
+        refusal(6),
+        StoreError::NewerFormat { known: 5, .. }
     ));
-    let older = refusal(FORMAT - 1);
+    let older = refusal(3);
     assert!(matches!(older, StoreError::OlderFormat { .. }));
     assert!(
         older

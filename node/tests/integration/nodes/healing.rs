@@ -216,10 +216,6 @@ async fn unreplicated_writes_survive_healing_in_a_cluster_without_a_configuratio
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_replica_is_salvaged_and_rebuilt_without_losing_its_intact_rows() {
     let mut cluster = filled(1).await;
-    let mut client = cluster.client(0).await;
-    // Make the engine replace its journal, which would otherwise keep an intact copy of the row that is damaged below.
-    client.fill_a_journal().await;
-    client.compact().await;
     damage(&mut cluster, 0, &[2, 4], 7).await;
     let mut settings = cluster.settings(0).clone();
     let refused = super::support::serve(settings.clone(), std::future::pending()).await;

@@ -381,10 +381,10 @@ impl Client {
         }
     }
 
-    /// Writes the key `ballast` until the engine has begun a new journal, which it does after 64 MB. Each put is journaled twice, as a
-    /// row and as a log entry. The values compress well, so the tables stay small.
+    /// Writes the key `ballast` until the engine has begun a new segment of its journal, which it does after 12 MiB with a small cache.
+    /// The change history keeps the old segment.
     pub(crate) async fn fill_a_journal(&mut self) {
-        for _ in 0..38 {
+        for _ in 0..15 {
             self.put("ballast", &"x".repeat(1_000_000), Level::Eventual)
                 .await
                 .unwrap();

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
-use hansa_node::store::{Engine, KEY_BYTES_MAX, Store, StoreError, VALUE_BYTES_MAX, View, open};
+use hansa_node::store::{Engine, KEY_BYTES_MAX, Store, StoreError, VALUE_BYTES_MAX, View};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use super::groups::noise;
-use super::{OPTIONS, delete, pairs, put, verify_all};
+use super::{OPTIONS, delete, open, pairs, put, verify_all};
 
 /// An empty store and its directory.
 pub(crate) struct Bench {

@@ -9,11 +9,11 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use hansa_consistency::port::Family;
-use hansa_node::store::{Engine, StoreError, open};
+use hansa_node::store::{Engine, StoreError};
 use rand::RngExt;
 
 use super::disk::Ext4;
-use super::{OPTIONS, groups, put, say};
+use super::{OPTIONS, groups, open, put, say};
 
 const ACCIDENTS: u32 = 20;
 

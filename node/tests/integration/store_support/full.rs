@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use hansa_consistency::port::{Family, Write};
-use hansa_node::store::{Engine, Options, Store, StoreError, open};
+use hansa_node::store::{Engine, Options, Store, StoreError};
 
 use super::disk::Small;
 use super::groups::noise;
-use super::{OPTIONS, put, say};
+use super::{OPTIONS, open, put, say};
 
 /// More batches than fit on any of the file systems here.
 const BATCHES_MAX: u64 = 2000;

@@ -9,18 +9,30 @@ pub(crate) mod rot;
 
 use std::io::Write as _;
 use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::verify::{Counts, Unverified, verify};
-use hansa_node::store::{Options, View};
+use hansa_node::store::{Engine, Options, Store, StoreError, View};
 
 /// A small cache, and a reserve of free disk space that is small enough for the tests' file systems.
 pub(crate) const OPTIONS: Options = Options {
     cache_bytes: 4 << 20,
     reserve_bytes: 1 << 20,
 };
+
+/// Opens a store that writes the newest format.
+pub(crate) fn open(
+    engine: Engine,
+    dir: &Path,
+    options: Options,
+) -> Result<Arc<dyn Store>, StoreError> {
+    hansa_node::store::open(engine, dir, options)
+        .inspect(|it| it.write_format(hansa_node::format::CURRENT))
+}
 
 /// A write of `value` under `key`.
 pub(crate) fn put(family: Family, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Write {

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::verify::Unverified;
-use hansa_node::store::{Engine, Store, StoreError, open};
+use hansa_node::store::{Engine, Store, StoreError};
+use lsm_tree::AbstractTree as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::groups::noise;
-use super::{OPTIONS, put, say, verify_all};
+use super::{OPTIONS, open, put, say, verify_all};
 
 const RECORDS: u64 = 200;
 const TRIALS: u64 = 24;
@@ -36,14 +37,16 @@ fn write_records(store: &dyn Store) {
 fn spoil(engine: Engine, db: &Path, at: &str, byte: usize) {
     match engine {
         Engine::Fjall => {
-            let db = fjall::Database::builder(db).open().unwrap();
-            let family = db
-                .keyspace("data", fjall::KeyspaceCreateOptions::default)
-                .unwrap();
-            let mut value = family.get(at).unwrap().unwrap().to_vec();
+            let config = lsm_tree::Config::new(
+                db.join("keyspaces/2"),
+                Default::default(),
+                Default::default(),
+            );
+            let tree = config.open().unwrap();
+            let mut value = tree.get(at, u64::MAX).unwrap().unwrap().to_vec();
             value[byte] ^= 0x10;
-            family.insert(at, value).unwrap();
-            db.persist(fjall::PersistMode::SyncAll).unwrap();
+            tree.insert(at, value, tree.get_highest_seqno().unwrap() + 1);
+            tree.flush_active_memtable(0).unwrap();
         }
         Engine::Sled => {
             let db = open_sled(db);
@@ -76,7 +79,10 @@ fn open_sled(db: &Path) -> sled::Db {
 /// served.
 pub(crate) fn damaged_record(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    write_records(&*open(engine, dir.path(), OPTIONS).unwrap());
+    let store = open(engine, dir.path(), OPTIONS).unwrap();
+    write_records(&*store);
+    store.maintain().unwrap();
+    drop(store);
     for (n, byte) in [(3, 0), (50, 1), (51, 8), (52, 9), (199, 308)] {
         spoil(engine, &dir.path().join("current/db"), &key(n), byte);
     }

@@ -1,4 +1,7 @@
-//! Finds the damaged tables of a `fjall` database, and replaces each with a table of its intact records.
+//! Finds the damaged tables of a database, and replaces each with a table of its intact records. `damage/segments.rs` does the same for
+//! the journal.
+
+mod segments;
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -9,12 +12,13 @@ use hansa_consistency::port::Family;
 use lsm_tree::table::Writer;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::manifest::{ListedTable, Manifest, tree_number, trees};
+use super::checkpoint::Checkpoint;
+use super::failure;
+use super::manifest::{ListedTable, Manifest, tree_number};
 use super::table::{TableReader, unless_damaged};
-use super::{failure, markers};
 use crate::store::StoreError;
 use crate::store::damage::{DamagedTable, LostRange, Pace};
-use crate::store::directory::{make_durable, sync_names};
+use crate::store::directory::{Layout, layout, make_durable, sync_names};
 
 /// A file is hashed in pieces of this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -22,20 +26,20 @@ const PIECE_BYTES: usize = 256 << 10;
 /// How many times a manifest is read before a failure counts as damage. An open database may replace its manifest between two reads.
 const MANIFEST_READS: usize = 3;
 
-fn read_manifest(db: &Path, family: Option<Family>) -> Result<Manifest, StoreError> {
+fn read_manifest(db: &Path, family: Family) -> Result<Manifest, StoreError> {
     let mut earlier = (1..MANIFEST_READS).map(|_| Manifest::read(db, family));
     earlier
         .find(Result::is_ok)
         .unwrap_or_else(|| Manifest::read(db, family))
 }
 
-/// Compares every table with the checksum in its manifest. The database may be open. Returns `None` if `pace` breaks.
+/// Compares every table and retained segment with its checksum. The database may be open. Returns `None` if `pace` breaks.
 pub(in crate::store) fn find(
     db: &Path,
     pace: &mut Pace<'_>,
 ) -> Result<Option<Vec<DamagedTable>>, StoreError> {
     let mut damaged = Vec::new();
-    for family in trees() {
+    for family in Family::ALL {
         let manifest = read_manifest(db, family)?;
         for table in manifest.tables() {
             let path = manifest.table_path(table.id);
@@ -53,10 +57,13 @@ pub(in crate::store) fn find(
             }
         }
     }
+    if layout(db)? == Layout::Segments && segments::find(db, pace, &mut damaged)?.is_break() {
+        return Ok(None);
+    }
     Ok(Some(damaged))
 }
 
-/// The total size of the table files that the manifests list. Unreadable manifests and missing files are skipped.
+/// The total size of the tables and the retained segments. Unreadable manifests and missing files are skipped.
 pub(in crate::store) fn table_bytes(db: &Path) -> u64 {
     let size = |manifest: Manifest| -> u64 {
         let files = manifest
@@ -64,10 +71,10 @@ pub(in crate::store) fn table_bytes(db: &Path) -> u64 {
             .filter_map(|it| fs::metadata(manifest.table_path(it.id)).ok());
         files.map(|it| it.len()).sum()
     };
-    trees()
-        .filter_map(|it| Manifest::read(db, it).ok())
-        .map(size)
-        .sum()
+    let manifests = Family::ALL
+        .into_iter()
+        .filter_map(|it| Manifest::read(db, it).ok());
+    manifests.map(size).sum::<u64>() + Checkpoint::read(db).map_or(0, |it| it.retained_bytes())
 }
 
 /// The checksum of a file, or `None` if the file is missing or the disk cannot read it.
@@ -90,7 +97,7 @@ pub(super) fn checksum_of(
 }
 
 /// Reads a table whose checksum is wrong, and determines the key ranges that it has lost.
-fn locate(path: PathBuf, family: Option<Family>, id: u64) -> Result<DamagedTable, StoreError> {
+fn locate(path: PathBuf, family: Family, id: u64) -> Result<DamagedTable, StoreError> {
     let mut reader = TableReader::open(&path)?;
     while reader.next_record()?.is_some() {}
     // If every block is valid although the file's checksum is wrong, the file holds a different table than the manifest lists. None of its
@@ -107,7 +114,7 @@ fn locate(path: PathBuf, family: Option<Family>, id: u64) -> Result<DamagedTable
     Ok(DamagedTable {
         lost: lost.collect(),
         path,
-        family,
+        family: Some(family),
         id,
         is_foreign,
     })
@@ -119,28 +126,29 @@ pub(in crate::store) fn replace(
     table: &DamagedTable,
     aside: &Path,
 ) -> Result<(), StoreError> {
-    let manifest = Manifest::read(db, table.family)?;
+    let Some(family) = table.family else {
+        return segments::replace(db, table, aside);
+    };
+    let manifest = Manifest::read(db, family)?;
     let Some(old) = manifest.tables().find(|it| it.id == table.id) else {
         return Ok(());
     };
     let setting_aside = StoreError::io("setting a damaged table aside");
-    let name = format!("table-{}-{}", tree_number(table.family), table.id);
+    let name = format!("table-{}-{}", tree_number(family), table.id);
     keep(&table.path, aside, &name).map_err(setting_aside)?;
     let id = manifest.tables().map(|it| it.id).fold(0, u64::max) + 1;
     let checksum = match table.is_foreign {
         true => None,
         false => copy_records(&table.path, manifest.table_path(id), id)?,
     };
-    let replacing = || StoreError::io("replacing a damaged table");
-    if !table.lost.is_empty() {
-        markers::request_restart(db).map_err(replacing())?;
-    }
     let new = checksum.map(|checksum| ListedTable {
         id,
         checksum,
         ..old
     });
-    manifest.replace(table.id, new).map_err(replacing())
+    manifest
+        .replace(table.id, new)
+        .map_err(StoreError::io("replacing a damaged table"))
 }
 
 /// Hard-links a file into `aside`, so that it survives the removal of `path`. Copies the file if it cannot be linked.
@@ -156,7 +164,7 @@ fn keep(path: &Path, aside: &Path, name: &str) -> std::io::Result<()> {
 
 /// Writes the intact records of a table into a new, durable table. Returns its checksum, or `None` if no record is intact.
 fn copy_records(from: &Path, to: PathBuf, id: u64) -> Result<Option<u128>, StoreError> {
-    let failed = |error: lsm_tree::Error| failure("writing a table", error.into());
+    let failed = |error: lsm_tree::Error| failure("writing a table", error);
     // Remove any file at the new path. No manifest lists this ID, so such a file can only be left over from a crash.
     let _ = fs::remove_file(&to);
     let writer = Writer::new(to, id, 0).map_err(failed)?;

@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use fjall::AbstractTree as _;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
+use lsm_tree::AbstractTree as _;
 use lsm_tree::table::filter::standard_bloom::Builder;
 
-use super::{FjallStore, read_failure};
+use super::batch::{Update, record_bytes};
+use super::{Db, read_failure};
 use crate::lock::lock;
 use crate::store::StoreError;
 
@@ -44,14 +46,22 @@ pub(super) struct Samples {
 }
 
 impl Samples {
-    pub(super) fn offer(&mut self, family: Family, key: &[u8], bytes: usize, seqno: u64) {
+    pub(super) fn offer(&mut self, update: &Update, seqno: u64) {
+        let family = update.family;
+        if family == Family::Meta {
+            return;
+        }
         self.writes += 1;
         // Sample pseudo-randomly instead of at a fixed interval, because batches repeat the same families in the same order.
         let random = self.writes.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         if random.leading_zeros() < self.halvings {
             return;
         }
-        let key = key.to_vec();
+        let key = update.key.to_vec();
+        let bytes = update
+            .value
+            .as_ref()
+            .map_or(0, |it| record_bytes(family, it));
         self.taken.push(Sample {
             family,
             key,
@@ -69,7 +79,7 @@ impl Samples {
 /// records have been added to the estimate.
 pub(super) type Measured = BTreeMap<Bytes, Bytes>;
 
-impl FjallStore {
+impl Db {
     /// Adds the records that have become garbage since the last call to the estimate.
     pub(super) fn estimate_garbage(&self) -> Result<(), StoreError> {
         let samples = std::mem::take(&mut *lock(&self.samples));
@@ -86,13 +96,13 @@ impl FjallStore {
 
     /// The size of the value that the sampled write has replaced, or 0 if no table holds an earlier value of its key.
     fn replaced_bytes(&self, sample: &Sample) -> Result<usize, StoreError> {
-        let version = self.families[sample.family as usize].tree.current_version();
+        let version = self.tree(sample.family).current_version();
         let (key, hash) = (&sample.key[..], Builder::get_hash(&sample.key));
         for table in version.iter_tables() {
             if table.metadata.key_range.contains_key(key) {
                 let found = table.get(key, sample.seqno, hash);
-                if let Some(found) = found.map_err(|it| read_failure(sample.family, it.into()))? {
-                    return Ok(found.value.len());
+                if let Some(found) = found.map_err(|it| read_failure(sample.family, it))? {
+                    return Ok(record_bytes(sample.family, &found.value));
                 }
             }
         }
@@ -101,17 +111,16 @@ impl FjallStore {
 
     fn measure_forgotten(&self) -> Result<(), StoreError> {
         let (mut measured, mut bytes) = (lock(&self.measured), 0);
-        for (start, end) in self.forgotten[Family::Log as usize].ranges() {
+        for (start, end) in self.droppable.forgotten[Family::Log as usize].ranges() {
             let from = measured.entry(start.clone()).or_insert(start);
             if *from >= end {
                 continue;
             }
-            let records = self.families[Family::Log as usize].range(from.to_vec()..end.to_vec());
+            let snapshot = self.snapshots.newest();
+            let records = self.range(&snapshot, Family::Log, from, Some(&end), Order::Ascending)?;
             *from = end;
             for record in records {
-                let (key, value) = record
-                    .into_inner()
-                    .map_err(|it| read_failure(Family::Log, it))?;
+                let (key, value) = record?;
                 self.garbage_bytes
                     .fetch_add(value.len() as u64, Ordering::Relaxed);
                 bytes += (key.len() + value.len()) as u64;

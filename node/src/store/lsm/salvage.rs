@@ -1,9 +1,12 @@
-//! Reads whatever is intact in the files of a closed `fjall` database, without the engine and without changing a file.
+//! Reads whatever is intact in the files of a database, without opening it and without changing a file.
 //!
-//! The records of all tables and journals are merged by key. The record with the highest sequence number wins, as in the engine.
+//! The records of all tables and journals are merged by key. The record with the highest sequence number wins, as in a tree. Pointers to
+//! log entries are not followed.
+
+mod journal;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -11,13 +14,13 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use hansa_consistency::port::Family;
 
+use super::FAMILIES;
 use super::damage::checksum_of;
-use super::journal;
-use super::manifest::{Manifest, tree_number, tree_path};
-use super::markers::{self, Found, Markers};
+use super::manifest::{Manifest, tree_path};
 use super::table::{TableReader, unless_damaged};
 use crate::store::StoreError;
 use crate::store::damage::LostRange;
+use crate::store::keyring::Keyring;
 
 /// A record's sequence number, and its value or `None` for a deletion.
 type Version = (u64, Option<Bytes>);
@@ -51,22 +54,41 @@ pub(in crate::store) struct Records {
     sources: Vec<Source>,
     heads: BinaryHeap<Head>,
     last_key: Option<Bytes>,
-    markers: Found,
     /// Descriptions of damage that is not limited to a key range, so any record may be lost.
     problems: Vec<String>,
 }
 
 impl Records {
-    pub(in crate::store) fn open(db: &Path, family: Family) -> Result<Records, StoreError> {
+    /// Opens all families of a closed database.
+    pub(in crate::store) fn open(
+        db: &Path,
+        keys: Option<&Keyring>,
+    ) -> Result<[Records; FAMILIES], StoreError> {
+        let found = journal::read(db, keys)?;
+        let [meta, data, slot, log, ledger] =
+            Family::ALL.map(|it| Records::of_tables(db, it, found.manifests[it as usize]));
+        let mut all = [meta?, data?, slot?, log?, ledger?];
+        for (records, journaled) in all.iter_mut().zip(found.records) {
+            records.problems.extend(found.problem.clone());
+            records.add(Source::Journals(journaled.into_iter()))?;
+        }
+        Ok(all)
+    }
+
+    /// Opens only the tables of a family. A manifest with a number below `manifest_min` is outdated.
+    pub(super) fn of_tables(
+        db: &Path,
+        family: Family,
+        manifest_min: u64,
+    ) -> Result<Records, StoreError> {
         let mut records = Records {
             family,
             sources: Vec::new(),
             heads: BinaryHeap::new(),
             last_key: None,
-            markers: Found::new(),
             problems: Vec::new(),
         };
-        for (path, listed) in records.tables(db)? {
+        for (path, listed) in records.tables(db, manifest_min)? {
             let checksum = checksum_of(&path, &mut |_| ControlFlow::Continue(()))?;
             let is_damaged = listed.is_some_and(|it| checksum != ControlFlow::Continue(Some(it.0)));
             let reader = Box::new(TableReader::open(&path)?);
@@ -76,23 +98,21 @@ impl Records {
                 is_damaged,
             ))?;
         }
-        let mut journaled = BTreeMap::new();
-        let problem = journal::read_intact(db, &mut |seqno, item| {
-            if item.tree == tree_number(Some(family)) {
-                journaled.insert(Bytes::copy_from_slice(item.key), (seqno, item.value()));
-            }
-        })?;
-        records.problems.extend(problem);
-        records.add(Source::Journals(journaled.into_iter()))?;
         Ok(records)
     }
 
     /// The tables that the manifest lists, each with its checksum and the number to add to its sequence numbers. If the manifest is
     /// unusable, returns all table files without those values.
     #[allow(clippy::type_complexity, reason = "the type is used only here")]
-    fn tables(&mut self, db: &Path) -> Result<Vec<(PathBuf, Option<(u128, u64)>)>, StoreError> {
-        let family = Some(self.family);
-        match Manifest::read(db, family).and_then(|it| it.check_is_newest().map(|()| it)) {
+    fn tables(
+        &mut self,
+        db: &Path,
+        manifest_min: u64,
+    ) -> Result<Vec<(PathBuf, Option<(u128, u64)>)>, StoreError> {
+        let family = self.family;
+        match Manifest::read(db, family)
+            .and_then(|it| it.check_is_newest(manifest_min).map(|()| it))
+        {
             Ok(manifest) => {
                 let listed = manifest.tables();
                 return Ok(listed
@@ -124,12 +144,8 @@ impl Records {
         while let Some(Reverse((key, _, value, source))) = self.heads.pop() {
             self.advance(source)?;
             let is_newest = self.last_key.replace(key.clone()).as_ref() != Some(&key);
-            match value.filter(|_| is_newest) {
-                Some(value) if markers::is_marker(&key) => {
-                    self.markers.push((key.into(), value.into()))
-                }
-                Some(value) => return Ok(Some((key, value))),
-                None => {}
+            if let Some(value) = value.filter(|_| is_newest) {
+                return Ok(Some((key, value)));
             }
         }
         Ok(None)
@@ -146,32 +162,17 @@ impl Records {
             Source::Table(it, ..) => it.lost.clone(),
             Source::Journals(_) => Vec::new(),
         });
-        let family = Some(self.family);
+        let family = self.family;
         bounds
             .map(|(from, to)| LostRange { family, from, to })
             .collect()
     }
 
-    /// Describes the damage that is not limited to a key range. Every reader in `all` must have reached its end.
-    pub(in crate::store) fn problems(all: &[Records; Family::ALL.len()]) -> Vec<String> {
+    /// Describes the damage that is not limited to a key range.
+    pub(in crate::store) fn problems(all: &[Records; FAMILIES]) -> Vec<String> {
         let mut problems: Vec<String> = all.iter().flat_map(|it| it.problems.clone()).collect();
         problems.sort();
         problems.dedup();
-        // Missing batch markers (`markers.rs`) normally show that writes were lost. Do not report that if a lost block may have held the
-        // markers. `Records::lost` already reports that block's key range.
-        let ends_after_markers =
-            |it: &LostRange| it.to.as_ref().is_none_or(|to| to[..] >= *markers::START);
-        let may_lack_markers = all
-            .iter()
-            .any(|it| it.lost().iter().any(ends_after_markers));
-        if let Err(family) = Markers::check(&all.each_ref().map(|it| it.markers.clone()))
-            && !may_lack_markers
-        {
-            problems.push(format!(
-                "writes to column family {} are missing",
-                family.name()
-            ));
-        }
         problems
     }
 }

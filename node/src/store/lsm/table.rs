@@ -1,4 +1,4 @@
-//! Reads the records of a `fjall` table that may be damaged, and finds the key ranges that are lost.
+//! Reads the records of a table that may be damaged, and finds the key ranges that are lost.
 //!
 //! A table is an archive of sections, whose table of contents is at the end of the file. The section `data` comes first, and holds the
 //! records in blocks. Each block has a header with its length, and both have checksums. The other sections hold the index, the filter

@@ -1,7 +1,6 @@
-//! Reads and replaces the *manifest* of a `fjall` tree, which lists the tree's tables, without the engine. A database has one
-//! log-structured merge tree for each column family, and one for the engine's *catalog* of those families.
+//! Reads and replaces the *manifest* of a tree, which lists the tree's tables, without opening the tree.
 //!
-//! The engine must not open a tree whose manifest is missing, outdated or damaged. It would delete the tree or the unlisted tables, or
+//! `lsm-tree` must not open a tree whose manifest is missing, outdated or damaged. It would delete the tree or the unlisted tables, or
 //! panic twice and abort the process. It stores a checksum of each manifest, but never verifies it.
 //!
 //! ```text
@@ -21,7 +20,7 @@ use bytes::{Buf as _, BufMut as _};
 use hansa_consistency::port::Family;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::broken;
+use super::{broken, read_required, require};
 use crate::store::StoreError;
 use crate::store::directory::{replace_file, sync_names};
 
@@ -29,16 +28,11 @@ const CURRENT: &str = "current";
 
 const TABLES: &[u8] = b"tables";
 
-/// Lists all trees in the order of their numbers: first the engine's catalog as `None`, then the families.
-pub(super) fn trees() -> impl Iterator<Item = Option<Family>> {
-    [None].into_iter().chain(Family::ALL.map(Some))
+pub(super) fn tree_number(family: Family) -> u64 {
+    family as u64 + 1
 }
 
-pub(super) fn tree_number(family: Option<Family>) -> u64 {
-    family.map_or(0, |it| it as u64 + 1)
-}
-
-pub(super) fn tree_path(db: &Path, family: Option<Family>) -> PathBuf {
+pub(super) fn tree_path(db: &Path, family: Family) -> PathBuf {
     db.join("keyspaces").join(tree_number(family).to_string())
 }
 
@@ -61,18 +55,10 @@ pub(super) struct Manifest {
     levels: Vec<Vec<Vec<ListedTable>>>,
 }
 
-/// Reads a file that must exist. A missing file is reported as damage.
-fn read_required(path: &Path) -> Result<Vec<u8>, StoreError> {
-    fs::read(path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => broken(format!("{} is missing", path.display())),
-        _ => StoreError::io("reading a manifest of the storage engine")(error),
-    })
-}
-
 impl Manifest {
     /// # Errors
     /// [`StoreError::Broken`] if the manifest is missing or damaged.
-    pub(super) fn read(db: &Path, family: Option<Family>) -> Result<Manifest, StoreError> {
+    pub(super) fn read(db: &Path, family: Family) -> Result<Manifest, StoreError> {
         let tree = tree_path(db, family);
         let marker = tree.join(CURRENT);
         let current = read_required(&marker)?;
@@ -97,16 +83,26 @@ impl Manifest {
         })
     }
 
+    /// Checks that the manifest is the newest, and that its tables exist.
+    pub(super) fn check(&self, number_min: u64) -> Result<(), StoreError> {
+        self.check_is_newest(number_min)?;
+        // After a kill, this manifest's name may be only in the page cache, and opening the tree deletes the previous manifest.
+        sync_names(&self.tree).map_err(StoreError::io("syncing a manifest"))?;
+        self.tables()
+            .try_for_each(|it| require(&self.table_path(it.id)))
+    }
+
     /// Checks that the file `current`, which names the manifest in use, has not been replaced by an older copy. A crash can leave behind a
-    /// manifest whose number is one higher than `current` names. Any higher number shows that `current` is outdated.
-    pub(super) fn check_is_newest(&self) -> Result<(), StoreError> {
+    /// manifest whose number is one higher than `current` names. Any higher number shows that `current` is outdated. So does a number
+    /// below `number_min`, which comes from the checkpoint.
+    pub(super) fn check_is_newest(&self, number_min: u64) -> Result<(), StoreError> {
         let listing = StoreError::io("listing the storage engine's files");
         for entry in fs::read_dir(&self.tree).map_err(listing)?.flatten() {
             let name = entry.file_name();
             let number = name
                 .to_str()
                 .and_then(|it| it.strip_prefix('v')?.parse().ok());
-            if number > Some(self.number + 1) {
+            if self.number < number_min || number > Some(self.number + 1) {
                 let marker = self.tree.join(CURRENT);
                 return Err(broken(format!("{} is outdated", marker.display())));
             }

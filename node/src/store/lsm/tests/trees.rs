@@ -1,13 +1,11 @@
 //! Tests of the engine's sizes and options (*tuning*), of reclaiming space, and of the periodic cleanup (*housekeeping*). Reclaiming
 //! compacts a small column family as a whole. It *drains* a large family, by merging a few tables at a time into the last level.
 
-use fjall::KeyspaceCreateOptions;
-use hansa_consistency::port::Write;
+use lsm_tree::compaction::Leveled;
 
-use super::filter::CLOSING_GRACE;
 use super::*;
-
-const MIB: u64 = 1 << 20;
+use crate::store::lsm::filter::CLOSING_GRACE;
+use crate::store::lsm::manifest::tree_path;
 
 /// The size of the tables in the tests of draining, which keeps their stores small.
 const SMALL_TABLE_BYTES: u64 = 16 << 10;
@@ -17,30 +15,18 @@ const SMALL_FAMILY_BYTES: u64 = 256 << 10;
 
 const ROWS: u32 = 3000;
 
-fn open(path: &Path, cache_bytes: u64) -> FjallStore {
-    let options = Options {
-        cache_bytes,
-        reserve_bytes: 0,
-    };
-    FjallStore::open(path, options, None).unwrap()
-}
-
 fn key(row: u32) -> Bytes {
     Bytes::copy_from_slice(&row.to_be_bytes())
 }
 
 /// 400 bytes that do not compress.
 fn value(row: u32, round: u64) -> Bytes {
-    let word = |at: u32| {
-        let place = [row.to_be_bytes(), at.to_be_bytes()].concat();
-        xxhash_rust::xxh3::xxh3_64_with_seed(&place, round).to_le_bytes()
-    };
-    (0..50).flat_map(word).collect()
+    noise(u64::from(row) << 8 | round, 400)
 }
 
 /// Writes these rows and flushes them into a new table. `round` selects their values, and `None` deletes them.
 fn write_table(
-    store: &FjallStore,
+    store: &LsmStore,
     family: Family,
     rows: impl Iterator<Item = u32>,
     round: Option<u64>,
@@ -52,27 +38,24 @@ fn write_table(
     };
     let writes: Vec<Write> = rows.map(write).collect();
     store.apply(&RawBatch::unencoded(&writes)).unwrap();
-    let keyspace = &store.families[family as usize];
-    flush(&store.db, keyspace, Instant::now() + FLUSH_WAIT_MAX).unwrap();
+    store.db.flush().unwrap();
 }
 
 /// The sizes of the table files of a family, including replaced tables.
-fn table_files(store: &FjallStore, family: Family) -> Vec<u64> {
-    let folder = store.families[family as usize].path().join("tables");
+fn table_files(store: &LsmStore, family: Family) -> Vec<u64> {
+    let folder = tree_path(&store.db.path, family).join("tables");
     let files = fs::read_dir(folder).unwrap();
     let sizes = files.filter_map(|it| Some(it.ok()?.metadata().ok()?.len()));
     sizes.collect()
 }
 
 /// A store whose rows are in small tables of the last level.
-fn store_of_small_tables(path: &Path, family: Family) -> FjallStore {
-    let store = open(path, 16 * MIB);
+fn store_of_small_tables(path: &Path, family: Family) -> LsmStore {
+    let store = open(path);
     write_table(&store, family, 0..ROWS, Some(0));
-    let tree = &store.families[family as usize].tree;
+    let tree = store.db.tree(family);
     tree.major_compact(SMALL_TABLE_BYTES, 0).unwrap();
-    store
-        .force_flush(&store.families[Family::Meta as usize])
-        .unwrap();
+    store.db.release().unwrap();
     store
 }
 
@@ -80,71 +63,25 @@ fn store_of_small_tables(path: &Path, family: Family) -> FjallStore {
 fn tuning_subtracts_large_write_buffers_and_allocation_overhead_from_the_block_cache() {
     let sizes = |cache: u64, disk: Option<u64>| {
         let tuning = Tuning::new(cache * MIB, disk.map(|it| it * MIB));
-        (
-            tuning.block_cache_bytes / MIB,
-            tuning.journals_bytes() / MIB,
-        )
+        (tuning.block_cache_bytes / MIB, tuning.buffer_bytes / MIB)
     };
-    assert_eq!(sizes(4, None), (4, 64));
-    assert_eq!(sizes(16, None), (16, 64));
-    assert_eq!(sizes(128, None), (100, 88));
-    assert_eq!(sizes(256, None), (127, 160));
-    assert_eq!(sizes(8192, None), (5953, 256));
-    assert_eq!(sizes(8192, Some(512)), (6148, 64), "a small disk");
-}
-
-#[test]
-fn tuning_encodes_options_as_the_engine_does() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(open(dir.path(), 256 * MIB));
-    let tuning = Tuning::of(dir.path(), 256 * MIB);
-    assert!(!tuning.store_options(dir.path()).unwrap());
-}
-
-#[test]
-fn tuning_is_applied_to_a_store_from_an_earlier_release() {
-    let dir = tempfile::tempdir().unwrap();
-    {
-        let db = Database::builder(dir.path()).open().unwrap();
-        let [_, data, ..] = Family::ALL.map(|it| {
-            db.keyspace(it.name(), KeyspaceCreateOptions::default)
-                .unwrap()
-        });
-        data.insert(&key(0)[..], &value(0, 0)[..]).unwrap();
-        data.rotate_memtable_and_wait().unwrap();
-        // Move the table to the last level. Its filter is not partitioned, as in earlier releases.
-        let strategy = Arc::new(fjall::compaction::Leveled::default());
-        data.tree.compact(strategy, 0).unwrap();
-    }
-    for cache_bytes in [256 * MIB, 16 * MIB, 128 * MIB] {
-        let store = open(dir.path(), cache_bytes);
-        let data = &store.families[Family::Data as usize];
-        assert_eq!(store.get(Family::Data, &key(0)).unwrap(), Some(value(0, 0)));
-        assert!(data.tree.pinned_filter_size() > 0);
-        let wanted = store.tuning.options(Family::Data);
-        assert_eq!(
-            data.config.compaction_strategy.get_config(),
-            wanted.compaction_strategy.get_config()
-        );
-        assert_eq!(
-            data.config.filter_block_partitioning_policy,
-            wanted.filter_block_partitioning_policy
-        );
-        let tuning = store.tuning;
-        drop(store);
-        assert!(!tuning.store_options(dir.path()).unwrap());
-    }
+    assert_eq!(sizes(4, None), (4, 12));
+    assert_eq!(sizes(16, None), (16, 12));
+    assert_eq!(sizes(128, None), (100, 32));
+    assert_eq!(sizes(256, None), (136, 60));
+    assert_eq!(sizes(8192, None), (6088, 60));
+    assert_eq!(sizes(8192, Some(512)), (6148, 12), "a small disk");
 }
 
 #[test]
 fn tuning_partitions_the_filters_and_indexes_of_compacted_tables() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), 16 * MIB);
+    let store = open(dir.path());
     for round in 0..2 {
         write_table(&store, Family::Data, 0..100, Some(round));
     }
-    let tree = &store.families[Family::Data as usize].tree;
-    let strategy = fjall::compaction::Leveled::default().with_l0_threshold(1);
+    let tree = store.db.tree(Family::Data);
+    let strategy = Leveled::default().with_l0_threshold(1);
     tree.compact(Arc::new(strategy), 0).unwrap();
     let version = tree.current_version();
     assert_eq!(version.table_count(), 1);
@@ -180,7 +117,7 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
             left -= 1;
             left > 0
         };
-        let drained = store.reclaim_space(
+        let drained = store.db.reclaim_space(
             SMALL_FAMILY_BYTES,
             SMALL_TABLE_BYTES,
             &|_| Ok(()),
@@ -207,11 +144,13 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
 fn reclaim_writes_no_table_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Data);
-    let data = &store.families[Family::Data as usize];
-    data.insert("unflushed", "value").unwrap();
+    let data = store.db.tree(Family::Data);
+    apply(&store, &[put(Family::Data, "unflushed", "value")]);
     let before = data.disk_space();
     let full = |needed| Err(StoreError::Full { free: 0, needed });
-    let reclaimed = store.reclaim_space(u64::MAX, SMALL_TABLE_BYTES, &full, &mut || true);
+    let reclaimed = store
+        .db
+        .reclaim_space(u64::MAX, SMALL_TABLE_BYTES, &full, &mut || true);
     assert!(matches!(reclaimed, Err(StoreError::Full { .. })));
     assert_eq!(data.disk_space(), before);
 }
@@ -222,20 +161,20 @@ fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
     let store = store_of_small_tables(dir.path(), Family::Data);
     // Write one table of deletions that overlaps more than 50 tables of the last level, which is more than a normal step merges.
     write_table(&store, Family::Data, 1..ROWS - 1, None);
-    let drained = store.reclaim_space(
+    let drained = store.db.reclaim_space(
         SMALL_FAMILY_BYTES,
         SMALL_TABLE_BYTES,
         &|_| Ok(()),
         &mut || true,
     );
     assert!(drained.unwrap());
-    assert_eq!(store.families[Family::Data as usize].approximate_len(), 2);
+    assert_eq!(store.db.tree(Family::Data).approximate_len(), 2);
 }
 
 #[test]
 fn reclaim_changes_nothing_without_free_disk_space() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), 16 * MIB);
+    let store = open(dir.path());
     (0..2).for_each(|round| write_table(&store, Family::Data, 0..10, Some(round)));
     let before = table_files(&store, Family::Data);
     let full = |needed| Err(StoreError::Full { free: 0, needed });
@@ -249,12 +188,12 @@ fn housekeeping_drops_tables_of_truncated_log_entries_without_reading_them() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Log);
     write_table(&store, Family::Log, ROWS..ROWS + 1, Some(0));
-    let log = &store.families[Family::Log as usize];
-    let (before, next_table) = (log.disk_space(), log.tree.next_table_id());
+    let log = store.db.tree(Family::Log);
+    let (before, next_table) = (log.disk_space(), log.next_table_id());
     store.forget(Family::Log, key(100), key(ROWS - 100));
     store.housekeep().unwrap();
     assert!(log.disk_space() < before / 5);
-    assert_eq!(log.tree.next_table_id(), next_table, "no table was written");
+    assert_eq!(log.next_table_id(), next_table, "no table was written");
     for row in (0..100).chain(ROWS - 100..=ROWS) {
         assert_eq!(
             store.get(Family::Log, &key(row)).unwrap(),
@@ -266,7 +205,7 @@ fn housekeeping_drops_tables_of_truncated_log_entries_without_reading_them() {
 #[test]
 fn housekeeping_reserves_disk_space_for_compactions() {
     let dir = tempfile::tempdir().unwrap();
-    let raw = open(dir.path(), 16 * MIB);
+    let raw = open(dir.path());
     write_table(&raw, Family::Data, 0..ROWS, Some(0));
     assert_eq!(raw.compaction_bytes(), 0);
     raw.housekeep().unwrap();
@@ -276,13 +215,17 @@ fn housekeeping_reserves_disk_space_for_compactions() {
 #[test]
 fn closing_cancels_a_long_compaction_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), 16 * MIB);
+    let store = open(dir.path());
     write_table(&store, Family::Data, 0..100, Some(0));
     store.sync().unwrap();
-    store.closing.get_or_init(|| Instant::now() - CLOSING_GRACE);
+    store
+        .db
+        .droppable
+        .closing
+        .get_or_init(|| Instant::now() - CLOSING_GRACE);
     assert!(store.maintain().is_err());
     drop(store);
-    let store = open(dir.path(), 16 * MIB);
+    let store = open(dir.path());
     assert_eq!(
         store.get(Family::Data, &key(99)).unwrap(),
         Some(value(99, 0))
@@ -291,11 +234,11 @@ fn closing_cancels_a_long_compaction_and_loses_nothing() {
 }
 
 #[test]
-fn housekeeping_compacts_a_level_that_has_stopped_writes() {
+fn writes_that_wait_for_level_0_start_its_compaction() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), 16 * MIB);
-    let tree = &store.families[Family::Data as usize].tree;
-    for _ in 0..reclaim::HALT_RUNS {
+    let store = open(dir.path());
+    let tree = store.db.tree(Family::Data);
+    for _ in 0..workers::HALT_RUNS {
         let write = Write {
             family: Family::Data,
             key: key(0),
@@ -305,8 +248,8 @@ fn housekeeping_compacts_a_level_that_has_stopped_writes() {
         // This flush bypasses the engine's threads, so they do not look for a compaction.
         tree.flush_active_memtable(0).unwrap();
     }
-    assert_eq!(tree.l0_run_count(), reclaim::HALT_RUNS);
-    store.housekeep().unwrap();
+    assert_eq!(tree.l0_run_count(), workers::HALT_RUNS);
+    store.db.wait_for_workers(workers::HALT_RUNS).unwrap();
     assert_eq!(tree.l0_run_count(), 0);
     assert_eq!(store.get(Family::Data, &key(0)).unwrap(), Some(value(0, 0)));
 }
@@ -314,11 +257,11 @@ fn housekeeping_compacts_a_level_that_has_stopped_writes() {
 #[test]
 fn a_manifest_that_omits_its_tables_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), 16 * MIB);
+    let store = open(dir.path());
     write_table(&store, Family::Slot, 0..10, Some(0));
-    let folder = store.families[Family::Slot as usize].path().to_path_buf();
+    let folder = tree_path(&store.db.path, Family::Slot);
     drop(store);
-    check_files(dir.path()).unwrap();
+    drop(open(dir.path()));
 
     let current = fs::read(folder.join("current")).unwrap();
     let number = u64::from_le_bytes(current[..8].try_into().unwrap());
@@ -330,6 +273,6 @@ fn a_manifest_that_omits_its_tables_is_rejected() {
     let at = usize::try_from(tables.pos()).unwrap();
     bytes[at + 1..at + 8].fill(0);
     fs::write(&path, bytes).unwrap();
-    let damage = check_files(dir.path()).unwrap_err().to_string();
+    let damage = rejection(dir.path());
     assert!(damage.contains("checksum"), "{damage}");
 }

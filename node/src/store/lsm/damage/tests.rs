@@ -38,7 +38,7 @@ fn store() -> (TempDir, PathBuf) {
     // Compact the rows into a table. This call also deletes the journal, from which the engine would recover the damaged rows.
     store.erase_deleted().unwrap();
     drop(store);
-    let manifest = Manifest::read(&db_of(dir.path()), Some(Family::Data)).unwrap();
+    let manifest = Manifest::read(&db_of(dir.path()), Family::Data).unwrap();
     let mut paths = manifest.tables().map(|it| manifest.table_path(it.id));
     let first_key = |path: &Path| {
         TableReader::open(path)

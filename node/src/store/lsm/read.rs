@@ -1,0 +1,281 @@
+//! Snapshots and reads.
+//!
+//! Every read uses a snapshot, which is published after each batch and after each change of the files. A tree keeps the buffers and
+//! tables of its earlier versions until no snapshot needs them, and the same holds for the segments of the journal.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::{Bound, ControlFlow};
+use std::os::unix::fs::FileExt as _;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use hansa_consistency::key::Order;
+use hansa_consistency::port::Family;
+use lsm_tree::{AbstractTree as _, GlobalTableId, Guard as _, KvPair, SeqNo, Slice};
+
+use super::batch::Pointer;
+use super::filter::Segments;
+use super::{Db, damaged_file, read_failure, segment};
+use crate::lock::lock;
+use crate::store::raw::{RawView, Visit, taken};
+use crate::store::{StoreError, record};
+
+/// A scan reads neighboring log entries together, up to this many bytes.
+const RUN_BYTES_MAX: u32 = 64 << 10;
+
+/// Two log entries are neighbors if at most this many bytes are between them.
+const RUN_GAP_BYTES_MAX: u32 = 4096;
+
+/// The store at one moment.
+pub(super) struct Snapshot {
+    /// The snapshot shows the writes with a lower sequence number.
+    pub(super) seqno: SeqNo,
+    segments: Arc<Segments>,
+}
+
+/// The newest snapshot, and the earlier snapshots that may be in use, oldest first.
+pub(super) struct Snapshots(Mutex<(Arc<Snapshot>, VecDeque<Arc<Snapshot>>)>);
+
+impl Snapshots {
+    pub(super) fn new(seqno: SeqNo, segments: Arc<Segments>) -> Snapshots {
+        Snapshots(Mutex::new((
+            Arc::new(Snapshot { seqno, segments }),
+            VecDeque::new(),
+        )))
+    }
+
+    pub(super) fn newest(&self) -> Arc<Snapshot> {
+        Arc::clone(&lock(&self.0).0)
+    }
+
+    /// The sequence number of the oldest snapshot that is in use.
+    pub(super) fn oldest_seqno(&self) -> SeqNo {
+        let (newest, earlier) = &mut *lock(&self.0);
+        earlier.retain(is_in_use);
+        earlier.front().unwrap_or(newest).seqno
+    }
+
+    fn add(&self, snapshot: Snapshot) {
+        let (newest, earlier) = &mut *lock(&self.0);
+        if earlier.len() == earlier.capacity() {
+            earlier.retain(is_in_use);
+        }
+        earlier.extend(Some(std::mem::replace(newest, Arc::new(snapshot))).filter(is_in_use));
+    }
+}
+
+fn is_in_use(snapshot: &Arc<Snapshot>) -> bool {
+    Arc::strong_count(snapshot) > 1
+}
+
+/// The key of a segment among the open files. No tree has this ID.
+pub(super) fn file_id(segment: u32) -> GlobalTableId {
+    (u64::MAX, u64::from(segment)).into()
+}
+
+impl Db {
+    /// Publishes the current state, and returns its sequence number, which exceeds that of every earlier snapshot.
+    pub(super) fn publish(&self, _buffers: &MutexGuard<'_, ()>) -> SeqNo {
+        let seqno = self.seqno.next() + 1;
+        self.snapshots.add(Snapshot {
+            seqno,
+            segments: self.droppable.segments(),
+        });
+        seqno
+    }
+
+    /// Like [`Db::watched`], for a step that reads a segment.
+    fn watched_in<T>(
+        &self,
+        segment: u32,
+        step: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.watched(step).inspect_err(|error| {
+            if error.condemns() && self.droppable.segments().is_unflushed(segment) {
+                self.has_unflushed_damage.store(true, Ordering::Relaxed);
+            }
+        })
+    }
+
+    /// Reads bytes of the journal without verifying them.
+    pub(super) fn read_bytes(&self, place: Pointer) -> Result<Vec<u8>, StoreError> {
+        let read = || -> io::Result<Vec<u8>> {
+            let id = file_id(place.segment);
+            let file = match self.files.access_for_table(&id) {
+                Some(file) => file,
+                None => {
+                    let file = Arc::new(File::open(segment::path(&self.path, place.segment))?);
+                    self.files.insert_for_table(id, Arc::clone(&file));
+                    file
+                }
+            };
+            let mut bytes = vec![0; place.len as usize];
+            file.read_exact_at(&mut bytes, place.at.into())?;
+            Ok(bytes)
+        };
+        self.watched_in(place.segment, || {
+            read().map_err(StoreError::io("reading the journal"))
+        })
+    }
+
+    fn verify_entry(&self, key: &[u8], stored: &[u8], segment: u32) -> Result<(), StoreError> {
+        self.watched_in(segment, || {
+            match record::is_intact(Family::Log, key, stored) {
+                true => Ok(()),
+                false => Err(damaged_file(
+                    Family::Log,
+                    format!("checksum mismatch in segment {segment} of the journal"),
+                )),
+            }
+        })
+    }
+
+    pub(super) fn read_entry(&self, key: &[u8], pointer: Pointer) -> Result<Vec<u8>, StoreError> {
+        let stored = self.read_bytes(pointer)?;
+        self.verify_entry(key, &stored, pointer.segment)
+            .map(|()| stored)
+    }
+
+    pub(super) fn get(
+        &self,
+        snapshot: &Snapshot,
+        family: Family,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, StoreError> {
+        let value = self.watched(|| {
+            self.tree(family)
+                .get(key, snapshot.seqno)
+                .map_err(|it| read_failure(family, it))
+        })?;
+        match value.as_ref().and_then(|it| Pointer::parse(family, it)) {
+            None => Ok(value.map(taken)),
+            Some(pointer) if snapshot.segments.has_expired(pointer) => Ok(None),
+            Some(pointer) => Ok(Some(self.read_entry(key, pointer)?.into())),
+        }
+    }
+
+    /// The keys and values of a tree with `from <= key < to`. Pointers are not followed.
+    pub(super) fn range<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+    ) -> Result<impl Iterator<Item = Result<KvPair, StoreError>> + use<'a>, StoreError> {
+        // A tree has no empty keys, not even as bounds.
+        let from = if from.is_empty() {
+            Bound::Unbounded
+        } else {
+            Bound::Included(from)
+        };
+        let to = to.map_or(Bound::Unbounded, Bound::Excluded);
+        let pairs = self.watched(|| {
+            Ok(self
+                .tree(family)
+                .range::<&[u8], _>((from, to), snapshot.seqno, None))
+        })?;
+        let mut pairs = order.arrange(pairs);
+        let mut next = move || {
+            pairs
+                .next()
+                .map(|it| it.into_inner())
+                .transpose()
+                .map_err(|it| read_failure(family, it))
+        };
+        Ok(std::iter::from_fn(move || {
+            self.watched(&mut next).transpose()
+        }))
+    }
+}
+
+/// The smallest range of the journal that covers both ranges, if they are worth reading together.
+fn joined(a: Pointer, b: Pointer) -> Option<Pointer> {
+    let at = a.at.min(b.at);
+    let len = a.end().max(b.end()) - at;
+    (a.segment == b.segment && len <= RUN_BYTES_MAX.min(a.len + b.len + RUN_GAP_BYTES_MAX))
+        .then_some(Pointer { at, len, ..a })
+}
+
+pub(super) struct LsmView {
+    db: Arc<Db>,
+    snapshot: Arc<Snapshot>,
+}
+
+impl LsmView {
+    pub(super) fn of(db: &Arc<Db>) -> LsmView {
+        LsmView {
+            db: Arc::clone(db),
+            snapshot: db.snapshots.newest(),
+        }
+    }
+
+    /// Visits log entries that are all within `place`, with one read.
+    fn visit_run(
+        &self,
+        run: &[(Slice, Pointer)],
+        place: Pointer,
+        visit: &mut Visit<'_>,
+    ) -> Result<ControlFlow<()>, StoreError> {
+        if let [(key, pointer)] = run {
+            return Ok(visit(key, self.db.read_entry(key, *pointer)?.into()));
+        }
+        let bytes = self.db.read_bytes(place)?;
+        for (key, pointer) in run {
+            let stored = &bytes[(pointer.at - place.at) as usize..][..pointer.len as usize];
+            self.db.verify_entry(key, stored, place.segment)?;
+            if visit(key, Bytes::copy_from_slice(stored)).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+impl RawView for LsmView {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.db.get(&self.snapshot, family, key)
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
+        let (mut pairs, mut run) = (
+            self.db
+                .range(&self.snapshot, family, from, to, order)?
+                .peekable(),
+            Vec::new(),
+        );
+        while let Some((key, value)) = pairs.next().transpose()? {
+            let flow = match Pointer::parse(family, &value) {
+                None => visit(&key, taken(value)),
+                Some(pointer) if self.snapshot.segments.has_expired(pointer) => continue,
+                Some(mut place) => {
+                    run.clear();
+                    run.push((key, place));
+                    while let Some(Ok((key, value))) = pairs.peek()
+                        && let Some(pointer) = Pointer::parse(family, value)
+                        && let Some(both) = joined(place, pointer)
+                    {
+                        run.push((key.clone(), pointer));
+                        place = both;
+                        pairs.next();
+                    }
+                    self.visit_run(&run, place, visit)?
+                }
+            };
+            if flow.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
