@@ -126,7 +126,8 @@ impl Edge {
         Ok(options)
     }
 
-    async fn write(
+    /// An `async fn` would keep the arguments in the future, which is copied for every request.
+    fn write(
         &self,
         target: Target,
         command: Command,
@@ -134,16 +135,26 @@ impl Edge {
         options: Option<v1::RequestOptions>,
         default_level: Level,
         within: TransportTimeout,
-    ) -> Result<Written, Failure> {
+    ) -> impl Future<Output = Result<Written, Failure>> {
         debug_assert_eq!(
             command.row().map(|row| row.shard().keyspace),
             Some(target.id)
         );
         self.kv.hot.note(&command);
-        self.check_default_unchanged(target, &command, options.as_ref())?;
-        let mut options = self.write_options(options, default_level, within)?;
-        options.ttl = ttl;
-        let reply = self.execute(options.request(command)).await?;
+        let checked = self.check_default_unchanged(target, &command, options.as_ref());
+        let request = checked.and_then(|()| {
+            let mut options = self.write_options(options, default_level, within)?;
+            options.ttl = ttl;
+            Ok(options.request(command))
+        });
+        async move {
+            let request = request?;
+            let reply = self.execute(request).await?;
+            self.written(reply)
+        }
+    }
+
+    fn written(&self, reply: unstable::Reply) -> Result<Written, Failure> {
         let header = self.header_at(wire::reached(reply.level, None), &reply);
         match reply.answer {
             Answer::Written { etag, total } => Ok(Written {
