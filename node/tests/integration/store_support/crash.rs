@@ -195,7 +195,14 @@ pub(crate) fn failed_sync(engine: Engine) {
     }
     assert!(store.stats().poisoned);
     assert_eq!(store.get(Family::Data, b"later").unwrap(), None);
-    assert_eq!(groups::check(&*store, Some(0)), Ok(Some(0)), "reads go on");
+    // Reads continue. Only a large log entry is not in memory, and so needs the dead disk.
+    for write in groups::group(0) {
+        let is_on_disk = write.family == Family::Log && write.value.as_ref().unwrap().len() > 4096;
+        match store.get(write.family, &write.key) {
+            Err(StoreError::Io { .. }) if is_on_disk => {}
+            read => assert_eq!(read.unwrap(), write.value),
+        }
+    }
     drop(store);
     if engine == Engine::Sled {
         // Wait for the lock of sled's file. A thread of sled's pool may still hold the file open, which prevents unmounting the disk.
