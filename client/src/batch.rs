@@ -152,7 +152,9 @@ pub(crate) fn call(caller: Caller, keyspace: String, items: Vec<BatchItem>) -> C
 fn check(items: &[BatchItem]) -> Result<(), Error> {
     let count = items.len();
     if !(1..=ITEMS_MAX).contains(&count) {
-        let message = format!("the batch has {count} items, but must have 1 to {ITEMS_MAX}");
+        let message = format!(
+            "the batch has {count} items, but must have 1 to {ITEMS_MAX}; split larger batches"
+        );
         return Err(Error::invalid(message).with_field("items"));
     }
     for (index, item) in items.iter().enumerate() {

@@ -57,7 +57,8 @@ export interface BatchWritten {
 export function encodeItems(items: readonly BatchItem[]): pb.BatchWriteItem[] {
   const { length } = wire.list(items, "items");
   if (length < 1 || length > BATCH_ITEMS_MAX) {
-    throw invalid(`the batch has ${length} items, but must have 1 to ${BATCH_ITEMS_MAX}`, "items");
+    const message = `the batch has ${length} items, but must have 1 to ${BATCH_ITEMS_MAX}; split larger batches`;
+    throw invalid(message, "items");
   }
   return Array.from(items, (it, index) => {
     try {
@@ -68,6 +69,24 @@ export function encodeItems(items: readonly BatchItem[]): pb.BatchWriteItem[] {
       throw amend(error, { field, description: `${field}: ${error.description}` });
     }
   });
+}
+
+/** The IDs of recent items with an unknown outcome. The first item shares its ID with its batch, so it maps to the batch's length. */
+const unfinishedItems = new Map<string, number>();
+
+const UNFINISHED_ITEMS_MAX = 10 * BATCH_ITEMS_MAX;
+
+/** @internal */
+export function checkRepeat(repeat: string | undefined, length: number): void {
+  if (repeat && length > 1 && (unfinishedItems.get(repeat) ?? length) !== length) {
+    throw invalid("`repeat` is the ID of one item, so other items could apply twice: send it alone", "repeat");
+  }
+}
+
+function rememberUnfinished(id: string, length: number): void {
+  unfinishedItems.set(id, Math.max(length, unfinishedItems.get(id) ?? 0));
+  const [oldest] = unfinishedItems.keys();
+  if (oldest && unfinishedItems.size > UNFINISHED_ITEMS_MAX) unfinishedItems.delete(oldest);
 }
 
 function encodeItem(it: Partial<BatchItem>): pb.BatchWriteItem {
@@ -103,6 +122,7 @@ function encodeItem(it: Partial<BatchItem>): pb.BatchWriteItem {
 export function written(keyspace: string, { reply, receipt, itemErrors }: Executed<pb.BatchWriteReply>): BatchWritten {
   const results = reply.results.map(({ etag, total, fence }, index) => {
     const error = itemErrors[index];
+    if (error?.unfinished) rememberUnfinished(error.unfinished, index === 0 ? itemErrors.length : 1);
     if (error) return attribute(error, { call: "batchWrite", keyspace }) as HansaError;
     return serializable({ etag: wire.buffer(etag), total, fence: fence || undefined });
   });

@@ -334,6 +334,7 @@ export abstract class Operations {
   ): Promise<batch.BatchWritten> {
     const value = { keyspace, items: batch.encodeItems(items) };
     const plan = this.#writePlan("write", options, value.items.some((it) => it.expect.case) ? "strong" : undefined);
+    batch.checkRepeat(options.repeat, items.length);
     return batch.written(keyspace, await execute(this.#router, { case: "batchWrite", value }, plan));
   }
 

@@ -102,6 +102,7 @@ describe("batchWrite on fake nodes", TIMEOUT, () => {
     assert.ok(first === second && second !== third);
     assert.deepEqual([errors[0]?.temporary, errors[0]?.unfinished, errors[0]?.call], [true, undefined, "batchWrite"]);
     assert.equal(errors[1]?.unfinished, `77-2-${HLC}/default/east-1`);
+    await assert.rejects(client.batchWrite("k", increments(2), { repeat: errors[1]?.unfinished }), /ID of one item/);
   });
 
   test("only a recorded failure resolves an item after a lost reply", async (t) => {

@@ -13,7 +13,7 @@ from ._errors import HansaError, invalid, name_call
 from ._retry import Effect
 from ._session_state import SessionState
 from ._signatures import checked
-from ._types import Data, Duration, Field, Receipt, WriteLevel, WriteOptions, to_bytes
+from ._types import Data, Duration, Field, Receipt, UnfinishedItem, WriteLevel, WriteOptions, to_bytes
 from .generated import kv_pb2 as pb
 
 BATCH_ITEMS_MAX = 1000
@@ -68,6 +68,8 @@ class BatchItem:
     @checked
     def increment(cls, key: Data, by: int = 1, *, sort: Data = b"", field: Field | None = None) -> Self:
         """Adds `by`, which may be negative, to a counter or quota."""
+        if not -(2**63) <= by < 2**63:
+            raise invalid("`by` must fit into a signed 64-bit integer", "by")
         return cls._new(key, sort, field, increment=by)
 
     @classmethod
@@ -138,7 +140,10 @@ async def send(
     core: Core, session: SessionState | None, keyspace: str, items: Sequence[BatchItem], options: WriteOptions
 ) -> BatchWriteResult:
     if not 1 <= len(items) <= BATCH_ITEMS_MAX:
-        raise invalid(f"the batch has {len(items)} items, but must have 1 to {BATCH_ITEMS_MAX}", "items")
+        message = f"the batch has {len(items)} items, but must have 1 to {BATCH_ITEMS_MAX}; split larger batches"
+        raise invalid(message, "items")
+    if len(items) > 1 and isinstance(options.get("repeat"), UnfinishedItem):
+        raise invalid("`repeat` is the ID of one item, so other items could apply twice: send it alone", "repeat")
     request = pb.PipeRequest(batch_write=pb.BatchWriteRequest(keyspace=keyspace))
     request.batch_write.items.extend(it._message for it in items)
     level: WriteLevel | None = "strong" if any(it._message.HasField("expect") for it in items) else None

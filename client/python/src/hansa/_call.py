@@ -24,7 +24,7 @@ from ._retry import Effect, Failure, Target
 from ._router import HEDGE_AFTER, Router
 from ._session_state import Lane
 from ._tasks import abandon, jitter, log, wait_for_event
-from ._types import ReadLevel, RequestId, StreamLevel, Unfinished, WriteLevel
+from ._types import ReadLevel, RequestId, StreamLevel, Unfinished, UnfinishedItem, WriteLevel
 from ._write_health import STALLED_AFTER, WriteClass, WriteHealth
 from .generated import kv_pb2 as pb
 
@@ -490,7 +490,8 @@ class Call:
                 error = self._after_unknown(error)
             error.endpoint, error.attempts = endpoint.address.url, self.attempts
             if error.applied == "maybe" and self.identity:
-                error.unfinished = replace(self.identity, id=replace(self.identity.id, session=result.request_session))
+                item_id = replace(self.identity.id, session=result.request_session)
+                error.unfinished = UnfinishedItem(item_id, self.identity.level, self.identity.node)
             self.item_errors[index] = error
 
     def _set_request_id(self, node: str) -> None:

@@ -134,6 +134,10 @@ class Unfinished:
         raise ValueError("invalid ID of an unfinished write: expected SESSION-SEQ-ISSUED/LEVEL/NODE")
 
 
+class UnfinishedItem(Unfinished):
+    """Identifies one item of a batch, and so is not valid for a batch of several items."""
+
+
 class ReadOptions(TypedDict, total=False):
     """The keyword arguments that every read accepts."""
 
