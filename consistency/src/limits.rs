@@ -191,7 +191,7 @@ pub const HISTORY_SEGMENTS: u32 = 16;
 /// The minimum time for which an entry stays in the change history regardless of the size limit, in milliseconds.
 pub const HISTORY_LEAST_MS: u64 = 5000;
 
-/// The size assumed for a history entry whose actual size is unknown after a restart, in bytes.
+/// The least size assumed for a history entry whose actual size is unknown after a restart, in bytes.
 pub const HISTORY_ENTRY_BYTES: u64 = 256;
 
 /// The maximum number of rows with a time to live in a keyspace whose change streams report expiries. Each row takes

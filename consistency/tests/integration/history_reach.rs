@@ -88,3 +88,18 @@ fn a_full_history_stays_close_to_its_size_limit_across_logs_and_restarts() {
     let mean = full.iter().sum::<usize>() / full.len();
     assert!((100..125).contains(&mean), "{mean}");
 }
+
+#[test]
+fn history_size_limit_counts_large_entries_from_before_a_restart() {
+    let mut play = Play::new(Rules::default());
+    play.run("cluster history=60m history_bytes=160000");
+    play.run("changes a registers reader");
+    // Each value is too small to close a segment before the next restart.
+    for _ in 0..20 {
+        for line in ["b put registers/k x*9000", "tick 4s", "crash a", "start a"] {
+            play.run(line);
+        }
+    }
+    play.run("tick 15s");
+    assert_eq!(play.run("changes a registers reader"), "too old");
+}

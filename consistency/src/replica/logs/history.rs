@@ -17,11 +17,13 @@
 //! | --- | --- |
 //! | `reach.rs` | How far back the history is complete |
 //! | `horizon.rs` | The time before which a store that began empty has no history |
+//! | `sizes.rs` | The size of the open segment after a restart |
 //! | `backfill.rs` | Copying older entries from another replica when a shard moves to this node |
 
 mod backfill;
 mod horizon;
 mod reach;
+mod sizes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,13 +31,14 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, ShardId};
 use crate::layout;
-use crate::limits::{HISTORY_ENTRY_BYTES, HISTORY_LEAST_MS, HISTORY_SEGMENTS};
+use crate::limits::{HISTORY_LEAST_MS, HISTORY_SEGMENTS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::unstable::Effect;
 use crate::unstable::site::HeldHistory;
 use crate::version::{Origin, Seq};
 
+use self::sizes::EntrySizes;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
@@ -184,6 +187,7 @@ impl Replica {
             history.shards.extend(shard.map(|it| (it, logs)));
         })?;
         let mut closed: BTreeMap<(KeyspaceId, Hlc), u64> = BTreeMap::new();
+        let mut sizes: BTreeMap<KeyspaceId, EntrySizes> = BTreeMap::new();
         for (shard, held) in &self.shards {
             for (origin, log) in held.logs.iter().filter(|it| it.1.dropped > 0) {
                 let Some(kept) = history.of(*shard, *origin) else {
@@ -196,7 +200,12 @@ impl Replica {
                 let open = log.dropped.saturating_sub(kept.marked());
                 if open > 0 {
                     let segments = history.keyspaces.entry(shard.keyspace).or_default();
-                    segments.add((*shard, *origin), open * HISTORY_ENTRY_BYTES);
+                    let newest = layout::entry(*shard, *origin, log.dropped);
+                    let size = sizes
+                        .entry(shard.keyspace)
+                        .or_default()
+                        .estimate(reader, &newest);
+                    segments.add((*shard, *origin), open.saturating_mul(size));
                 }
             }
         }
