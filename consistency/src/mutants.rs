@@ -1003,6 +1003,8 @@ rules! {
     HistoryCopiedBeforeRows: Script("a_new_replica_copies_all_rows_before_any_history");
     /// A page of rows that arrives twice ends the pull of the next page, which is then also sent twice.
     RepeatedPageEndsPull: Script("a_repeated_page_of_rows_does_not_repeat_the_next_pull");
+    /// When the retry of a forwarded write is rejected, the node forgets that the first attempt may have been applied.
+    RejectedRetryForgetsFirstAttempt: Script("a_rejected_retry_does_not_make_a_forwarded_write_look_new");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -52,10 +52,17 @@ impl Replica {
             return;
         }
         let shard = job.request.command.shard();
-        if let Some(node) = self.node_of_first_attempt(&job.request) {
+        let (first, is_retry) = (
+            self.node_of_first_attempt(&job.request),
+            job.request.retry_of.is_some(),
+        );
+        if is_retry && let Some(node) = first.or_else(|| self.redirect_retry(id)) {
             self.forward_to_first_node(turn, id, node);
             return;
         }
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
         if let Some(until) = self.held_until(turn.now.monotonic, &job.request) {
             self.membership.hold_back(id);
             self.set_timer(until, Timer::Answered);

@@ -76,6 +76,17 @@ struct AcceptedRequest {
     id: RequestId,
     /// The request's log entry, and the answer to send once that entry is durable. `None` if the request was forwarded.
     here: Option<(Dot, Answer, Context)>,
+    forwarded: Option<ForwardedAttempt>,
+}
+
+/// The first attempt of a request, as this node has forwarded it.
+#[derive(Clone, Copy, Debug)]
+struct ForwardedAttempt {
+    to: NodeId,
+    /// The issue time that the other node has seen.
+    issued: Hlc,
+    /// Whether a retry has followed. The rejection of one attempt then does not show that the request was not applied.
+    has_retry: bool,
 }
 
 /// Whether a request was accepted before.
@@ -139,26 +150,44 @@ impl RecentRequests {
         context: Context,
     ) {
         let here = Some((dot, answer, context));
-        self.remember(row, AcceptedRequest { id, here });
+        self.remember(
+            row,
+            AcceptedRequest {
+                id,
+                here,
+                forwarded: None,
+            },
+        );
     }
 
     /// Records a request that was forwarded to another node, which may have accepted it.
-    pub(crate) fn remember_elsewhere(&mut self, row: Row, id: RequestId) {
-        self.remember(row, AcceptedRequest { id, here: None });
+    fn remember_elsewhere(&mut self, row: Row, id: RequestId, forwarded: Option<ForwardedAttempt>) {
+        self.remember(
+            row,
+            AcceptedRequest {
+                id,
+                here: None,
+                forwarded,
+            },
+        );
     }
 
     /// Removes a forwarded request that the other node has definitely rejected. The session's earlier requests stay marked as possibly
     /// accepted, because the table keeps only the latest request of each session and row, and the removed record represented them too.
     pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
         let key = (id.session, row.clone());
-        let elsewhere = |taken: &&AcceptedRequest| taken.id.seq == id.seq && taken.here.is_none();
+        let elsewhere = |taken: &&AcceptedRequest| {
+            let has_retry = taken.forwarded.is_some_and(|it| it.has_retry)
+                && !rules.broken(Mutant::RejectedRetryForgetsFirstAttempt);
+            taken.id.seq == id.seq && taken.here.is_none() && !has_retry
+        };
         let Some(id) = self.answers.get(&key).filter(elsewhere).map(|it| it.id) else {
             return;
         };
         self.answers.remove(&key);
         if id.seq > 0 && !rules.broken(Mutant::RefusalForgetsEarlier) {
             let seq = id.seq - 1;
-            self.remember_elsewhere(key.1, RequestId { seq, ..id });
+            self.remember_elsewhere(key.1, RequestId { seq, ..id }, None);
         }
     }
 
@@ -250,6 +279,25 @@ impl Replica {
         (elsewhere && is_remembered_here(request)).then_some(node)
     }
 
+    /// If this node has forwarded the first attempt of a client's retry, turns the job into a retry of that attempt, and returns the node
+    /// that received it. For that node, this node is then like any client that retries.
+    pub(crate) fn redirect_retry(&mut self, id: JobId) -> Option<NodeId> {
+        let job = self.jobs.get_mut(&id).filter(|it| it.may_forward)?;
+        let (request, recent) = (&mut job.request, &mut self.eventual.recent);
+        let (_, level) = request.retry_of.filter(|_| is_remembered_here(request))?;
+        let (name, row) = (request.request_id?, request.command.row()?.clone());
+        let taken = recent.answers.get(&(name.session, row.clone()))?;
+        let mut attempt = taken.forwarded.filter(|_| taken.id.seq == name.seq)?;
+        attempt.has_retry = true;
+        recent.remember_elsewhere(row, name, Some(attempt));
+        request.request_id = Some(RequestId {
+            issued: attempt.issued,
+            ..name
+        });
+        request.retry_of = Some((attempt.to, level));
+        Some(attempt.to)
+    }
+
     /// Rejects a write that would have to wait or be forwarded, if it may already have been accepted. Returns whether the
     /// request has ended.
     pub(crate) fn refuse_repeated(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
@@ -286,6 +334,7 @@ impl Replica {
         &mut self,
         turn: &Turn<'_>,
         request: &mut Request,
+        to: NodeId,
     ) -> Result<(), Refusal> {
         let (Some(id), Some(row)) = (request.request_id, request.command.row()) else {
             return Ok(());
@@ -302,8 +351,15 @@ impl Replica {
             RetryStatus::Here(..) => return Err(unknown(ACCEPTED_HERE)),
             RetryStatus::Unclear(why) => return Err(unknown(why)),
         }
-        self.eventual.recent.remember_elsewhere(row.clone(), id);
         let issued = self.clock.read(turn.now);
+        let attempt = ForwardedAttempt {
+            to,
+            issued,
+            has_retry: false,
+        };
+        self.eventual
+            .recent
+            .remember_elsewhere(row.clone(), id, Some(attempt));
         request.request_id = Some(RequestId { issued, ..id });
         request.retry_of = None;
         Ok(())

@@ -492,7 +492,7 @@ impl Replica {
             return self.refuse(turn, id, Reason::NotHere, LEAVING);
         }
         let mut request = job.request.clone();
-        match self.prepare_forwarded_write(turn, &mut request) {
+        match self.prepare_forwarded_write(turn, &mut request, to) {
             Ok(()) => self.send_forward(turn, id, request, to),
             Err(refusal) => self.finish(turn, id, Err(refusal)),
         }
