@@ -32,6 +32,7 @@ use crate::settings::{Names, value_type_name};
 use crate::store::Engine;
 use crate::store::keyring::Keyring;
 use crate::store::salvage::SalvageReader;
+use crate::store::sequence::SequenceFile;
 use crate::unstable::Settings;
 
 /// The store of a stopped node. Its data directory is locked until this is dropped.
@@ -244,11 +245,20 @@ impl Source {
             }
         }
         let mut incarnations: BTreeSet<u32> = self.incarnation.into_iter().collect();
-        while let Some((key, _)) = reader.records.next(Family::Meta).map_err(text)? {
+        let mut sequence = 0;
+        while let Some((key, value)) = reader.records.next(Family::Meta).map_err(text)? {
+            if key == layout::SEQUENCE {
+                sequence = u64::from_record(&value).unwrap_or(0);
+            }
             incarnations.extend(layout::log_states_of(&key).map(|(_, origin)| origin.incarnation));
         }
         let losses = reader.records.finish().map_err(text)?;
         let mut problems = losses.problems;
+        if let Some(reached) =
+            SequenceFile::peek(&self.store.with_file_name("sequence")).filter(|it| *it > sequence)
+        {
+            problems.push(format!("the store ends at sequence {sequence}, but had reached {reached}, so the newest writes may be missing"));
+        }
         if losses
             .ranges
             .iter()

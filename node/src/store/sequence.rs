@@ -169,6 +169,17 @@ impl SequenceFile {
         })
     }
 
+    /// Reads [`Self::current`] without changing the file. Returns `None` if the file cannot be read.
+    pub(crate) fn peek(path: &Path) -> Option<u64> {
+        let file = File::open(path).ok()?;
+        let plain = (0..2).filter_map(|slot| read_slot(&file, slot).ok()?);
+        let copies =
+            [COPIES_AT, COPIES_AT + copy::SLOT_BYTES].map(|at| CopySlot::read(&file, at as u64));
+        plain
+            .chain(copies.iter().flatten().map(CopySlot::sequence))
+            .max()
+    }
+
     /// The highest sequence known to be durable. If the newest slot is damaged, this is one write behind, because such damage looks
     /// the same as a write that a crash interrupted.
     pub fn current(&self) -> u64 {

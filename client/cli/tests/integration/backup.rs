@@ -484,6 +484,16 @@ fn a_store_without_its_manifest_is_salvaged_into_a_new_cluster() {
             .contains("inside the node's data directory")
     );
 
+    assert_eq!(code(&salvage(&home, &format!("{backup}-intact"))), 0);
+    let mut sequence =
+        hansa_node::store::sequence::SequenceFile::open(&data.join("sequence")).unwrap();
+    sequence.write(sequence.current() + 1000).unwrap();
+    let truncated = salvage(&home, &format!("{backup}-truncated"));
+    assert_eq!(code(&truncated), 1);
+    assert!(
+        String::from_utf8_lossy(&truncated.stdout).contains("the newest writes may be missing")
+    );
+
     fs::remove_file(data.join("store/current/db/keyspaces/2/current")).unwrap();
     let saved = salvage(&home, &backup);
     let said = String::from_utf8_lossy(&saved.stdout);
