@@ -113,7 +113,7 @@ struct Db {
     failure: OnceLock<String>,
     /// Set when a read fails in a way that indicates a damaged file.
     is_suspect: AtomicBool,
-    /// Set when a read finds damage in a segment that recovery would replay. A flush then saves that segment's rows from memory.
+    /// Set when a read finds damage in a segment that recovery would replay.
     has_unflushed_damage: AtomicBool,
     /// The log entries that were deleted since the retained segments were last marked for measuring.
     log_deletions: AtomicU64,
@@ -133,6 +133,11 @@ impl Db {
         self.failure
             .get()
             .map_or(Ok(()), |it| Err(StoreError::Poisoned { cause: it.clone() }))
+    }
+
+    /// Whether recovery could not replay the journal, so that a flush must save its rows from memory.
+    fn take_unflushed_damage(&self) -> bool {
+        self.has_unflushed_damage.swap(false, Ordering::Relaxed) || lock(&self.journal).is_lost()
     }
 
     /// Whether an earlier version may be the next to open the store.
@@ -228,7 +233,7 @@ impl LsmStore {
         let is_in_place = fs::metadata(&self.db.path).is_ok_and(|it| it.ino() == self.inode);
         let may_downgrade = self.db.may_downgrade(&lock(&self.db.checkpoint));
         self.begin_close();
-        let is_damaged = self.db.has_unflushed_damage.load(Ordering::Relaxed);
+        let is_damaged = self.db.take_unflushed_damage();
         let is_long = lock(&self.db.journal).len() > REPLAY_BYTES_MAX;
         let flushed = match is_in_place && (may_downgrade || is_long || is_damaged) {
             true => self.db.flush(),

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -109,6 +109,13 @@ impl Journal {
 
     pub(super) fn len(&self) -> u64 {
         self.len
+    }
+
+    /// Whether another program has deleted or truncated the file.
+    pub(super) fn is_lost(&self) -> bool {
+        self.file
+            .metadata()
+            .is_ok_and(|it| it.nlink() == 0 || it.len() < self.len)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -86,10 +86,33 @@ impl Manifest {
     /// Checks that the manifest is the newest, and that its tables exist.
     pub(super) fn check(&self, number_min: u64) -> Result<(), StoreError> {
         self.check_is_newest(number_min)?;
+        self.check_names()?;
         // After a kill, this manifest's name may be only in the page cache, and opening the tree deletes the previous manifest.
         sync_names(&self.tree).map_err(StoreError::io("syncing a manifest"))?;
         self.tables()
             .try_for_each(|it| require(&self.table_path(it.id)))
+    }
+
+    /// Rejects a foreign file among the tables, which `lsm-tree` would report as unrecoverable damage. It skips only files of macOS.
+    fn check_names(&self) -> Result<(), StoreError> {
+        let is_known = |name: &str| {
+            name.parse::<u64>().is_ok() || name == ".DS_Store" || name.starts_with("._")
+        };
+        let mut entries = fs::read_dir(self.tree.join("tables"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .find(|it| !is_known(&it.file_name().to_string_lossy()))
+            .map_or(Ok(()), |it| {
+                let message = format!(
+                    "{} is not a file of the store; move it elsewhere",
+                    it.path().display()
+                );
+                Err(StoreError::io("listing the tables")(io::Error::other(
+                    message,
+                )))
+            })
     }
 
     /// Checks that the file `current`, which names the manifest in use, has not been replaced by an older copy. A crash can leave behind a

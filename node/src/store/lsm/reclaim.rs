@@ -210,7 +210,7 @@ impl Db {
 
     /// The work of [`Store::housekeep`](crate::store::Store::housekeep).
     pub(super) fn keep_house(&self) -> Result<(), StoreError> {
-        if self.has_unflushed_damage.swap(false, Ordering::Relaxed) {
+        if self.take_unflushed_damage() {
             self.flush()?;
             // The scrub can check the segment only now that it is retained.
             self.is_suspect.store(true, Ordering::Relaxed);

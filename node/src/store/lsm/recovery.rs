@@ -19,7 +19,7 @@ use super::read::Snapshots;
 use super::segment::{self, FIRST_FRAME, Frame, SegmentId, Summary};
 use super::tuning::{self, Tuning};
 use super::workers::{Flush, Work};
-use super::{Db, FAMILIES, failure, read_required, require};
+use super::{Db, FAMILIES, broken, failure, read_required, require};
 use crate::store::directory::{Layout, make_durable, set_layout, sync_names};
 use crate::store::keyring::Keyring;
 use crate::store::{Options, StoreError};
@@ -154,11 +154,15 @@ pub(super) fn read_journal<T>(
             .pop()
             .unwrap_or(0);
         if newest > id.number && read_required(&segment::path(db, newest))? != id.next().header() {
-            return Err(segment::damaged(&path, end));
+            let next = segment::path(db, newest);
+            return Err(broken(format!(
+                "{} is damaged or incomplete at byte {end}, or {} does not belong to it",
+                path.display(),
+                next.display()
+            )));
         }
         if segment::used(&content).len() > end {
-            tracing::warn!(journal = %path.display(), at = end, "discarding an incomplete write at the end of the journal; the write \
-                was never acknowledged");
+            tracing::warn!(journal = %path.display(), at = end, "discarding an incomplete write at the end of the journal");
         }
         return visit(id, &content[..end], &frames);
     }

@@ -177,7 +177,7 @@ impl Db {
     /// Returns when all batches from before the call are in tables.
     pub(super) fn flush(&self) -> Result<(), StoreError> {
         let mut journal = lock(&self.journal);
-        if !journal.is_empty() {
+        if !journal.is_empty() || journal.is_lost() {
             self.rotate(&mut journal)?;
         }
         let newest = journal.id.number;

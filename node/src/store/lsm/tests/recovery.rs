@@ -296,3 +296,28 @@ fn damage_that_a_read_finds_in_the_newest_segment_costs_no_row() {
     drop(store);
     assert_has(&open(dir.path()), &writes[..10]);
 }
+
+#[test]
+fn a_foreign_file_among_the_tables_is_named_and_is_not_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()));
+    fs::write(db_of(dir.path()).join("keyspaces/2/tables/.nfs001"), "").unwrap();
+    let error = open_with(dir.path(), None).err().unwrap();
+    assert!(
+        !error.condemns() && error.to_string().contains(".nfs001 is not"),
+        "{error}"
+    );
+}
+
+#[test]
+fn closing_saves_the_rows_of_a_segment_that_another_program_has_deleted() {
+    let (dir, writes) = (
+        tempfile::tempdir().unwrap(),
+        [put(Family::Data, "key", "value")],
+    );
+    let store = open(dir.path());
+    commit(&store, &writes);
+    fs::remove_file(segment_path(&dir, 1)).unwrap();
+    drop(store);
+    assert_has(&open(dir.path()), &writes);
+}
