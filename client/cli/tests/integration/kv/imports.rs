@@ -527,3 +527,12 @@ fn import_reports_each_line_of_a_batch_with_an_unknown_outcome() {
     let ids: std::collections::BTreeSet<_> = ids.map(|it| it.1).collect();
     assert_eq!(ids.len(), 16, "{report}");
 }
+
+#[test]
+fn import_applies_all_lines_before_a_bad_line_of_a_pipe() {
+    let world = World::new();
+    let lines = format!("{}\n", EXPORTED[1]).repeat(300) + "{}\n";
+    let import = world.fed(&["kv", "import", "-"], lines.as_bytes());
+    assert!(err(&import).contains("300 applied"), "{}", err(&import));
+    assert_eq!(world.cluster.executed(), 300);
+}

@@ -8,8 +8,8 @@
 //! * A regular file is parsed completely before the first write, so a syntax error or an oversized row leaves the cluster
 //!   unchanged. A pipe can be read only once and is not checked in advance.
 //! * Writes to the same row take effect in file order. The exception is non-negative increments, which commute.
-//! * No write starts after the first failure or signal. An import is not atomic, so the command reports which lines
-//!   failed and which lines have an unknown outcome.
+//! * After a line has failed, no later line starts. No write starts after a signal. An import is not atomic, so the command reports which
+//!   lines failed and which lines have an unknown outcome.
 //!
 //! # Reading order
 //!
@@ -90,8 +90,10 @@ struct Import<'a> {
     last: u64,
     /// Whether the input is exhausted.
     read: bool,
-    /// The most severe failure so far. No write starts after a failure.
+    /// The most severe failure so far.
     worst: Option<Failure>,
+    /// After a failure, only the lines before this number may start.
+    stop_at: u64,
     interrupted: bool,
 }
 
@@ -234,6 +236,7 @@ impl<'a> Import<'a> {
             last: 0,
             read: false,
             worst: None,
+            stop_at: u64::MAX,
             interrupted: false,
         }
     }
@@ -267,7 +270,7 @@ impl<'a> Import<'a> {
             && let Some(stored) = &self.work.stored
             && let Err(unstored) = stored.store_ahead().await
         {
-            self.fail(unstored);
+            self.fail(0, unstored);
         }
     }
 
@@ -281,10 +284,13 @@ impl<'a> Import<'a> {
 
     fn start_requests(&mut self) {
         // A session runs one call at a time, and a waiting call would use up its timeout.
-        while self.worst.is_none()
-            && (self.work.stored.is_none() || self.open.is_empty())
-            && let Some(request) = self.batcher.next_request()
-        {
+        while self.work.stored.is_none() || self.open.is_empty() {
+            if self.worst.is_some() {
+                self.failed.extend(self.batcher.cancel_from(self.stop_at));
+            }
+            let Some(request) = self.batcher.next_request() else {
+                break;
+            };
             self.start(request);
         }
     }
@@ -326,7 +332,7 @@ impl<'a> Import<'a> {
             Err(error) => {
                 self.maybe
                     .extend(request.lines.iter().map(|it| (it.number, None)));
-                self.fail(Failure::local(format!("a request was aborted: {error}")));
+                self.fail(0, Failure::local(format!("a request was aborted: {error}")));
             }
         }
     }
@@ -354,7 +360,7 @@ impl<'a> Import<'a> {
                     self.maybe.insert(line.number, id.map(|it| it.to_string()));
                 }
                 let place = format!("{} {}", self.origin.unit, line.number);
-                self.fail(Failure::Call(error, place));
+                self.fail(line.number, Failure::Call(error, place));
             }
         }
     }
@@ -369,7 +375,7 @@ impl<'a> Import<'a> {
     /// Handles a signal. After the first signal, no write starts and the import waits for the writes in flight, at most for one
     /// request timeout. After the second signal, it does not wait.
     fn interrupt(&mut self) {
-        self.fail(Failure::Interrupted(Applied::No, ""));
+        self.fail(0, Failure::Interrupted(Applied::No, ""));
         if std::mem::replace(&mut self.interrupted, true) {
             let open = self
                 .requests
@@ -382,10 +388,11 @@ impl<'a> Import<'a> {
 
     fn not_done(&mut self, number: u64, failure: Failure) {
         self.failed.push(number);
-        self.fail(failure);
+        self.fail(number, failure);
     }
 
-    fn fail(&mut self, failure: Failure) {
+    fn fail(&mut self, stop_at: u64, failure: Failure) {
+        self.stop_at = self.stop_at.min(stop_at);
         self.worst = Some(match self.worst.take() {
             Some(worst) => worst.or_worse(failure),
             None => failure,
@@ -403,7 +410,7 @@ impl<'a> Import<'a> {
         }
         if let Some(worst) = self.worst {
             self.failed.extend(self.order.give_up());
-            self.failed.extend(self.batcher.unsent());
+            self.failed.extend(self.batcher.cancel_from(0));
             self.failed.sort_unstable();
             return Err(Failure::Import(Box::new(Stopped {
                 worst,

@@ -21,6 +21,9 @@ const SINGLES_DEFAULT: usize = 64;
 /// The first and the lowest limit on the lines of a batch.
 const LINES_MIN: usize = SINGLES_DEFAULT / BATCHES_MAX;
 
+/// The first and the lowest limit on the bytes of a batch.
+const BYTES_MIN: usize = 32 << 10;
+
 /// A batch ends when it reaches this many bytes. With its last line, it stays below the node's limit of 4 MiB.
 const BYTES_MAX: usize = 2 << 20;
 
@@ -42,6 +45,7 @@ pub(super) struct Slot {
     /// The keyspace of a batch, or `None` for a line that must be sent alone.
     keyspace: Option<String>,
     lines: usize,
+    bytes: usize,
 }
 
 struct KeyspaceQueue {
@@ -49,6 +53,8 @@ struct KeyspaceQueue {
     batches_in_flight: usize,
     /// The current limit on the lines of a batch.
     batch_lines: usize,
+    /// The current limit on the bytes of a batch with more than [`LINES_MIN`] lines.
+    batch_bytes: usize,
     uses_batches: bool,
 }
 
@@ -102,6 +108,7 @@ impl Batcher {
                     lines: VecDeque::from([line]),
                     batches_in_flight: 0,
                     batch_lines: LINES_MIN,
+                    batch_bytes: BYTES_MIN,
                     uses_batches: true,
                 };
                 self.keyspaces.insert(keyspace, queue);
@@ -138,6 +145,7 @@ impl Batcher {
         let slot = Slot {
             keyspace,
             lines: lines.len(),
+            bytes: lines.iter().map(|it| size(&it.write)).sum(),
         };
         Some(Request { lines, slot })
     }
@@ -151,6 +159,7 @@ impl Batcher {
         let (mut lines, mut bytes) = (Vec::new(), 0);
         while lines.len() < queue.batch_lines.min(free)
             && bytes < BYTES_MAX
+            && (bytes < queue.batch_bytes || lines.len() < LINES_MIN)
             && let Some(line) = queue.lines.pop_front()
         {
             bytes += size(&line.write);
@@ -170,15 +179,27 @@ impl Batcher {
         let Some(took) = took else { return };
         if took > self.timeout / 4 {
             queue.batch_lines = (slot.lines.min(queue.batch_lines) / 2).max(LINES_MIN);
+            queue.batch_bytes = (slot.bytes.min(queue.batch_bytes) / 2).max(BYTES_MIN);
         } else if took < self.timeout / 10 {
             queue.batch_lines = (2 * slot.lines).clamp(queue.batch_lines, BATCH_ITEMS_MAX);
+            queue.batch_bytes = (2 * slot.bytes).clamp(queue.batch_bytes, BYTES_MAX);
         }
     }
 
-    /// The numbers of the lines that are still queued.
-    pub(super) fn unsent(&self) -> impl Iterator<Item = u64> {
-        let batched = self.keyspaces.values().flat_map(|it| &it.lines);
-        batched.chain(&self.singles).map(|it| it.number)
+    /// Removes the queued lines from the number `first` on, and returns their numbers.
+    pub(super) fn cancel_from(&mut self, first: u64) -> Vec<u64> {
+        let mut cancelled = Vec::new();
+        for lines in self
+            .keyspaces
+            .values_mut()
+            .map(|it| &mut it.lines)
+            .chain([&mut self.singles])
+        {
+            cancelled.extend(lines.iter().map(|it| it.number).filter(|it| *it >= first));
+            lines.retain(|it| it.number < first);
+        }
+        self.queued -= cancelled.len();
+        cancelled
     }
 }
 
@@ -240,6 +261,24 @@ mod tests {
         let mut batcher = filled(None, 100, 1);
         assert!(batcher.stop_batching("ks"));
         assert_eq!(started(&mut batcher), [1; 64]);
-        assert!(batcher.unsent().eq(64..100));
+        assert!(batcher.cancel_from(90).into_iter().eq(90..100));
+        assert!(batcher.cancel_from(0).into_iter().eq(64..90));
+    }
+
+    #[test]
+    fn import_batches_of_small_lines_do_not_raise_the_limit_for_large_lines() {
+        let mut batcher = filled(None, 3000, 1);
+        while let Some(request) = batcher.next_request() {
+            batcher.ended(request.slot, Some(Duration::ZERO));
+        }
+        for line in filled(None, 3000, 4000)
+            .keyspaces
+            .remove("ks")
+            .unwrap()
+            .lines
+        {
+            batcher.push(line);
+        }
+        assert_eq!(started(&mut batcher), [LINES_MIN; 4]);
     }
 }

@@ -30,7 +30,11 @@ fn failed(error: Error) -> Outcome {
 
 fn of_item(error: Error) -> Outcome {
     let is_temporary = matches!(error.kind(), ErrorKind::Overloaded | ErrorKind::Unavailable);
-    match error.applied() == Applied::No && (is_temporary || prevents_batches(&error)) {
+    // A position in the batch means nothing to the user, so get the error of a single write instead.
+    let has_position = error.field().starts_with("items[");
+    match error.applied() == Applied::No
+        && (is_temporary || has_position || prevents_batches(&error))
+    {
         true => Outcome::SendAlone(error),
         false => failed(error),
     }
