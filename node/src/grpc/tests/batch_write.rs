@@ -1,6 +1,7 @@
 //! Tests of batch writes with limits, retries, grants, encryption and unique indexes. `http/tests/conformance.txt` covers the kinds of
 //! items, and `fields.rs` covers hidden fields.
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -215,7 +216,8 @@ async fn batch_write_keeps_indexed_values_unique() {
 #[tokio::test]
 async fn isolated_node_returns_temporary_errors_for_whole_calls() {
     let node = run(&format!("{ALONE}{UNREACHABLE_REGION}")).await;
-    let items = json!([{"key": "a", "put": "x"}, {"key": "b", "put": "x"}]);
+    let items =
+        json!([{"key": "", "put": "invalid"}, {"key": "a", "put": "x"}, {"key": "b", "put": "x"}]);
     let batch = json!({"keyspace": "locks", "items": items, "options": {"deadline_ms": 1000}});
     assert_eq!(
         call(&node, "batch_write", &batch).await,
@@ -224,4 +226,17 @@ async fn isolated_node_returns_temporary_errors_for_whole_calls() {
     // The keyspace may exist in a topology that this node has not received.
     let get = json!({"keyspace": "newer", "key": "a"});
     assert_eq!(call(&node, "get", &get).await, Err("NOT_HERE"));
+}
+
+#[tokio::test]
+async fn batch_write_counts_the_items_of_an_abandoned_call() {
+    let node = run(ALONE).await;
+    let batch = json!({"keyspace": "stock", "items": [{"key": "a", "increment": 1}, {"key": "b", "increment": 1}]});
+    // The first poll starts the batch's task, which cannot run before this thread yields.
+    assert!(call(&node, "batch_write", &batch).now_or_never().is_none());
+    let metrics = node.edge.metrics.encode().unwrap();
+    let items = metrics
+        .lines()
+        .find(|it| it.starts_with("hansa_batch_write_items_total"));
+    assert!(items.unwrap().ends_with(r#"outcome="abandoned"} 2"#));
 }

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Reply, Request};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Reason, Reply, Request};
 use hansa_proto::batch::{item_session, single_request};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
@@ -36,9 +36,12 @@ use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::service::Edge;
 use crate::service::request::parts::part_for;
-use crate::service::security::audited::outcome;
+use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::settings::Names;
 use crate::wire::{self, Options, Target};
+
+const NO_TIME_LEFT: &str = "preparing the batch left no time for this write, so it was not applied; send it again in a smaller batch, or \
+    with a longer deadline";
 
 /// The parts of a write's result that the caller may see.
 #[derive(Clone, Copy)]
@@ -143,23 +146,42 @@ impl Edge {
                 Ok(item.visible)
             }));
         }
-        let mut replies = self
-            .run_batch(requests, units, options.deadline)
-            .await?
-            .into_iter();
-        let mut outcomes: Vec<ItemOutcome> = Vec::with_capacity(count);
-        for (item, part) in accepted.into_iter().zip(parts) {
-            let ended =
-                item.and_then(|visible| Ok((replies.next().ok_or_else(lost_reply)??, visible)));
-            self.count(principal, "batch_write_item", Some(part), outcome(&ended));
-            outcomes.push(ended);
-        }
-        for alike in outcomes.chunk_by(|one, next| outcome(one) == outcome(next)) {
-            self.metrics
-                .count_batch_write_items(outcome(&alike[0]), alike.len());
-        }
+        // If the caller disconnects, the items have no results, but may still be applied.
+        let unfinished = OutcomeGuard::of(|of_call| {
+            if of_call != "ok" {
+                let of_item = |it: &Result<Visible, Failure>| {
+                    it.as_ref().map_or_else(|it| it.reason, |_| of_call)
+                };
+                self.count_items(principal, &parts, accepted.iter().map(of_item));
+            }
+        });
+        let replies = self.run_batch(requests, units, options.deadline).await;
+        unfinished.with(&replies);
+        let mut replies = replies?.into_iter();
+        let mut with_reply = |visible| Ok((replies.next().ok_or_else(lost_reply)??, visible));
+        let outcomes: Vec<ItemOutcome> = accepted
+            .into_iter()
+            .map(|it| it.and_then(&mut with_reply))
+            .collect();
+        self.count_items(principal, &parts, outcomes.iter().map(outcome));
         self.check_common_failure(options, &outcomes)?;
         self.batch_reply(options, outcomes, &sessions)
+    }
+
+    /// Counts the items for the audit log and the metrics.
+    fn count_items(
+        &self,
+        principal: &Principal,
+        parts: &[KeyspaceId],
+        outcomes: impl Iterator<Item = &'static str>,
+    ) {
+        let outcomes: Vec<&str> = outcomes.collect();
+        for (part, outcome) in parts.iter().zip(&outcomes) {
+            self.count(principal, "batch_write_item", Some(*part), outcome);
+        }
+        for alike in outcomes.chunk_by(|one, next| one == next) {
+            self.metrics.count_batch_write_items(alike[0], alike.len());
+        }
     }
 
     fn authorize_item<'a>(
@@ -203,8 +225,15 @@ impl Edge {
         }
     }
 
+    /// Starts no further items after half of the time, so that the encrypted items can still be written.
     async fn encrypt_items(&self, items: &mut [Result<Item<'_>, Failure>], deadline: Duration) {
+        let until = (self.driver.monotonic() + deadline) / 2;
         for some in items.chunks_mut(SUBJECTS_AT_ONCE) {
+            if self.driver.monotonic() >= until {
+                for item in some.iter_mut().filter(|it| it.is_ok()) {
+                    *item = Err(Failure::rejected(Reason::Overloaded, NO_TIME_LEFT));
+                }
+            }
             let mut running = Vec::with_capacity(some.len());
             for slot in some {
                 running.push(async move {
@@ -264,7 +293,7 @@ impl Edge {
         }
         let left = deadline.saturating_sub(self.driver.monotonic());
         if left.is_zero() {
-            return Err(Failure::late(Applied::No));
+            return Err(Failure::rejected(Reason::DeadlineExceeded, NO_TIME_LEFT));
         }
         let (edge, mut task) = (Arc::clone(self), JoinSet::new());
         task.spawn(Caller::current().scope(async move {

@@ -190,7 +190,11 @@ impl Edge {
         );
         let ending = OutcomeGuard::of(|outcome| {
             self.count(&principal, command, id, outcome);
-            for keyspace in &further {
+            // A batch that ends with `ok` may have had all items of a part rejected. It counts those items itself.
+            for keyspace in further
+                .iter()
+                .filter(|_| (command, outcome) != ("batch_write", "ok"))
+            {
                 self.count(&principal, command, Some(*keyspace), outcome);
             }
         });

@@ -15,7 +15,9 @@ use crate::limits::{BATCH_WRITE_BYTES_MAX, BATCH_WRITE_UNIT_BYTES};
 pub(super) fn check_batch(request: &v1::BatchWriteRequest) -> Result<usize, Failure> {
     let count = request.items.len();
     if !(1..=ITEMS_MAX).contains(&count) {
-        let message = format!("the batch has {count} items, but must have 1 to {ITEMS_MAX}");
+        let message = format!(
+            "the batch has {count} items, but must have 1 to {ITEMS_MAX}; split larger batches"
+        );
         return Err(Failure::invalid("items", message));
     }
     let bytes: usize = request.items.iter().map(size).sum();
@@ -61,8 +63,8 @@ fn check_rows_differ(items: &[v1::BatchWriteItem]) -> Result<(), Failure> {
             && !(is_increment(earlier) && is_increment(index))
         {
             let message = format!(
-                "items[{earlier}] changes the same row, and the items of a batch have no order; keep only one of them, or send them in \
-                 consecutive batches"
+                "items[{earlier}] changes the same row or element, and the items of a batch have no order; keep only one of them, or \
+                 send them in consecutive batches"
             );
             return Err(Failure::invalid("key", message).in_item(index));
         }

@@ -15,6 +15,8 @@ use crate::wire::{self, Options};
 
 pub(super) type ItemOutcome = Result<(Reply, Visible), Failure>;
 
+const OWN_REQUEST_ID: &str = ". Each item of a batch has its own request ID (`request_session`), which is valid only for that item";
+
 /// Adds an applied item to the combined reply.
 fn join(all: &mut Reply, item: &Reply) {
     all.join(item);
@@ -26,17 +28,19 @@ fn join(all: &mut Reply, item: &Reply) {
 }
 
 impl Edge {
-    /// Fails if all items were rejected for one reason that concerns the node or the request. Clients then retry and fail over as they do
-    /// for a single write.
+    /// Fails if all items were rejected, and some for a reason that concerns the node or the request. Clients then retry and fail over as
+    /// they do for a single write.
     pub(super) fn check_common_failure(
         &self,
         options: &Options,
         outcomes: &[ItemOutcome],
     ) -> Result<(), Failure> {
-        let Some(Err(first)) = outcomes.first() else {
+        if !outcomes
+            .iter()
+            .all(|it| it.as_ref().is_err_and(|it| it.applied == Applied::No))
+        {
             return Ok(());
-        };
-        let is_alike = |it: &Failure| it.applied == Applied::No && it.reason == first.reason;
+        }
         let concerns_node = [
             Reason::QuorumUnreachable,
             Reason::SessionUnavailable,
@@ -50,13 +54,15 @@ impl Edge {
             Reason::ClockOutOfBounds,
         ];
         let latest = self.hlc().plus_ms(CLOCK_AHEAD_MAX_MS);
-        let is_general = concerns_node.into_iter().any(|it| first.has_reason(it))
-            || first.reason == "KEY_UNREACHABLE"
-            || options.request_id.is_some_and(|it| it.issued > latest);
-        match is_general && outcomes.iter().all(|it| it.as_ref().is_err_and(is_alike)) {
-            true => Err(first.clone()),
-            false => Ok(()),
-        }
+        let is_general = |failure: &&Failure| {
+            concerns_node.into_iter().any(|it| failure.has_reason(it))
+                || failure.reason == "KEY_UNREACHABLE"
+                || options.request_id.is_some_and(|it| it.issued > latest)
+        };
+        let mut failures = outcomes.iter().filter_map(|it| it.as_ref().err());
+        failures
+            .find(is_general)
+            .map_or(Ok(()), |it| Err(it.clone()))
     }
 
     /// `sessions` has the session of each item's request ID, or 0.
@@ -99,6 +105,9 @@ impl Edge {
                             failure
                         })?;
                     context.join(&seen);
+                    if failure.applied == Applied::Maybe && sessions[index] != 0 {
+                        failure.message += OWN_REQUEST_ID;
+                    }
                     result.error = Some(in_item(failure, index).into_error(hlc));
                     result.request_session = sessions[index];
                 }
@@ -136,6 +145,7 @@ impl Edge {
 fn in_item(failure: Failure, index: usize) -> Failure {
     match failure.field {
         "value" => failure.at("put").in_item(index),
+        "element" => failure.at("change").in_item(index),
         "" | "keyspace" => failure,
         field if field.starts_with("options") => failure,
         _ => failure.in_item(index),
