@@ -20,6 +20,8 @@ use rotation::Rotation;
 pub(crate) struct Selection {
     gates: Vec<&'static Gate>,
     is_full: bool,
+    /// Whether `--only` names the gates, so that no sample leaves them out.
+    runs_named: bool,
 }
 
 impl Selection {
@@ -46,7 +48,11 @@ impl Selection {
             .all(|name| gates.iter().any(|it| it.name == *name));
         gates.retain(|gate| names.contains(&gate.name) == runs_named);
         let is_full = kinds.contains(&Release);
-        are_known.then_some(Selection { gates, is_full })
+        are_known.then_some(Selection {
+            gates,
+            is_full,
+            runs_named,
+        })
     }
 }
 
@@ -62,6 +68,10 @@ pub(crate) fn run(root: &Path, selection: &Selection) -> anyhow::Result<bool> {
     };
     let (mut summary, mut all_passed) = (Vec::new(), true);
     for gate in &selection.gates {
+        if !selection.runs_named && gate.is_rotated_out(scope) {
+            println!("not run: gate {}: not in this commit's sample", gate.name);
+            continue;
+        }
         println!("xtask: {}", gate.name);
         let (began, cpu_before) = (Instant::now(), cpu_time::used());
         let passed = gate.run(root, scope)?;

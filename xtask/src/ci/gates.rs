@@ -170,6 +170,8 @@ const SIM: &[&str] = &["sim", "--seeds", "120"];
 const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
+/// A commit runs one of these gates.
+const ROTATING: [&str; 3] = ["sites", "transactions", "indexes"];
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
@@ -262,6 +264,11 @@ const CLIPPY_END_TO_END: &[&str] = &[
 ];
 
 impl Gate {
+    /// Whether the samples of this scope leave out the gate.
+    pub(super) fn is_rotated_out(&self, scope: Scope) -> bool {
+        matches!(scope, Scope::Commit(it) if ROTATING.contains(&self.name) && it.pick(&ROTATING) != self.name)
+    }
+
     /// Runs the gate with its output passed through. Returns true if it passed.
     pub(super) fn run(&self, root: &Path, scope: Scope) -> anyhow::Result<bool> {
         match self.action {
@@ -494,6 +501,18 @@ mod tests {
             _ => None,
         });
         assert_eq!(gates.collect::<BTreeSet<_>>(), scripts);
+    }
+
+    #[test]
+    fn each_rotating_gate_runs_for_a_third_of_the_commits_and_before_a_release() {
+        for gate in GATES {
+            let runs = (0..3).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
+            assert_eq!(
+                runs.count(),
+                if ROTATING.contains(&gate.name) { 1 } else { 3 }
+            );
+            assert!(!gate.is_rotated_out(Scope::Full));
+        }
     }
 
     #[test]

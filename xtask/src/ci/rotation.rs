@@ -1,4 +1,4 @@
-//! Selects the samples of the matrix and of the mutants, so that different commits test different parts.
+//! Selects the samples of the gates, the matrix and the mutants, so that different commits test different parts.
 
 use std::path::Path;
 use std::process::Command;
@@ -42,6 +42,10 @@ impl Rotation {
         let bytes = fs::read(root.join("CHANGELOG.md")).context("cannot read the changelog")?;
         let sum = bytes.into_iter().map(u32::from).fold(0, u32::wrapping_add);
         Ok(Rotation(sum))
+    }
+
+    pub(super) fn pick<'a>(self, names: &[&'a str]) -> &'a str {
+        names[self.0 as usize % names.len()]
     }
 
     /// Selects one of `count` parts, in the harness's notation `NUMBER/COUNT`.
