@@ -37,6 +37,8 @@ pub(super) struct Journal {
     /// The number of batches in this segment and all earlier segments.
     pub(super) batches: u64,
     file: File,
+    /// A second handle, which only syncs. The kernel reports a failed write-back once to each handle, so no other call can consume it.
+    syncer: File,
     len: u64,
     file_len: u64,
     /// The number of frames since the last sync.
@@ -80,16 +82,19 @@ impl Journal {
         content: &[u8],
         summary: Summary,
     ) -> Result<Journal, StoreError> {
-        let file = File::options()
-            .write(true)
-            .open(segment::path(db, id.number))
-            .map_err(writing())?;
+        let open = || {
+            File::options()
+                .write(true)
+                .open(segment::path(db, id.number))
+                .map_err(writing())
+        };
         let (len, mut hash) = (content.len() as u64, Box::new(Xxh3::new()));
         hash.update(content);
         Ok(Journal {
             id,
             batches,
-            file,
+            file: open()?,
+            syncer: open()?,
             len,
             file_len: len,
             unsynced: 0,
@@ -103,7 +108,7 @@ impl Journal {
     fn truncate(&self) -> Result<(), StoreError> {
         self.file
             .set_len(self.len)
-            .and_then(|()| self.file.sync_all())
+            .and_then(|()| self.syncer.sync_all())
             .map_err(writing())
     }
 
@@ -173,7 +178,7 @@ impl Journal {
 
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         if self.unsynced > 0 {
-            self.file
+            self.syncer
                 .sync_data()
                 .map_err(StoreError::io("syncing the journal"))?;
             self.unsynced = 0;
