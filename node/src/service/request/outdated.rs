@@ -20,8 +20,11 @@ impl Edge {
         if !is_behind && !self.is_joining() && self.check_catalog_is_newest().is_ok() {
             return failure;
         }
-        let message = "this node does not know the keyspace, but cannot confirm that it has the cluster's newest topology; nothing was \
-                       applied. Check the name, try another node, or retry later";
+        let message = format!(
+            "{}. This node cannot confirm that it has the cluster's newest topology, so if the name is right, try another node or retry \
+             later",
+            failure.message
+        );
         Failure::rejected(Reason::NotHere, message)
     }
 }
