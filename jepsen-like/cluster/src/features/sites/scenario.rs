@@ -303,7 +303,21 @@ impl<'a> Scenario<'a> {
 
     /// Writes an order, and drops the delayed replies once the hub has it. Returns whether that certainly included the order's reply.
     async fn drop_reply(&self, site: &Site, shop: &Writer, delay: Duration) -> Result<bool> {
-        await_idle(site).await?;
+        // Wait for a working link. The shop keeps writing, so on a slow machine the site never runs out of writes to upload.
+        let earlier = shop.order().await?;
+        retry(async || {
+            let get = self
+                .hub
+                .client
+                .get(ORDERS, earlier.as_str())
+                .level(Consistency::Strong);
+            ensure!(
+                get.await?.bytes().is_some(),
+                "the hub lacks the order {earlier}"
+            );
+            Ok(())
+        })
+        .await?;
         site.delay_replies(delay);
         let mut unanswered_at = Instant::now();
         let key = shop.order().await?;
