@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hansa_client::{
-    Applied, Atomic, Batch, Bytes, Call, Consistency, Contained, Error, Etag, Expect, Field, Got,
-    Key, Members, Page, Paged, Receipt, Row, Unfinished, Value, Written,
+    Applied, Atomic, Batch, BatchWritten, Bytes, Call, Consistency, Contained, Error, Etag, Expect,
+    Field, Got, Key, Members, Page, Paged, Receipt, Row, Unfinished, Value, Written,
 };
 use hansa_consistency::key::FieldType;
 use hansa_jepsen_check::history::{
@@ -92,6 +92,24 @@ impl RequestOptions<'_> {
             WriteIdentity::Again(before) => call.repeat(before),
         };
         self.ask(call, answer).await
+    }
+
+    /// Whether a put can be sent as a batch. A later repeat is a single put, because the first item has the request ID of its batch.
+    pub(super) fn suits_batch(&self) -> bool {
+        self.field.is_none() && matches!(self.naming, WriteIdentity::Fresh)
+    }
+
+    /// Executes a batch write of one item, and returns that item's outcome.
+    pub(super) async fn write_batch(&self, call: Call<BatchWritten>) -> Result<Answer, Error> {
+        let call = call.level(self.level).deadline(self.deadline);
+        let mut batch = call.ack_regions(self.ack_regions).await?;
+        let item = batch.results.pop().transpose()?;
+        Ok(Answer {
+            value: None,
+            etag: item.and_then(|it| version(&it.etag)),
+            receipt: batch.receipt,
+            error: None,
+        })
     }
 
     /// Reads all pages of a set.

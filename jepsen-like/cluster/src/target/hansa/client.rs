@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use hansa_client::{Error, Session, Unfinished};
+use hansa_client::{BatchItem, Error, Session, Unfinished};
 use hansa_jepsen_check::history::{Datum, Membership, Op, Record, Swap};
 use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::workload::{Intent, Tie, split_key};
@@ -18,6 +18,9 @@ use super::ask::{
     key_of, level, stored, total, wanted, written,
 };
 use crate::target::{RunClock, TargetClient};
+
+/// One in this many processes sends each put as a batch write of one item.
+const BATCHING_EVERY: u64 = 4;
 
 /// A client of a Hansa cluster. The SDK assigns request IDs where needed and retries automatically where that is safe.
 /// All attempts of a call form one history line.
@@ -102,6 +105,13 @@ impl HansaClient {
         match (intent.op, &intent.value) {
             (Op::Get, _) => how.ask(call!(self, tie, get(space, key)), got).await,
             (Op::Read, _) => how.ask(call!(self, tie, get(space, key)), total).await,
+            (Op::Put, Some(Datum::Text(value)))
+                if self.process % BATCHING_EVERY == 1 && how.suits_batch() =>
+            {
+                let item = BatchItem::put(key, stored(value));
+                how.write_batch(call!(self, tie, batch_write(space, [item])))
+                    .await
+            }
             (Op::Put, Some(Datum::Text(value))) => {
                 let call = call!(self, tie, put(space, key, stored(value)));
                 how.write(call, written).await
