@@ -38,7 +38,7 @@ use crate::unstable::Effect;
 use crate::unstable::site::HeldHistory;
 use crate::version::{Origin, Seq};
 
-use self::sizes::EntrySizes;
+use self::sizes::{OpenEntries, median_size};
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
@@ -187,7 +187,7 @@ impl Replica {
             history.shards.extend(shard.map(|it| (it, logs)));
         })?;
         let mut closed: BTreeMap<(KeyspaceId, Hlc), u64> = BTreeMap::new();
-        let mut sizes: BTreeMap<KeyspaceId, EntrySizes> = BTreeMap::new();
+        let mut open: BTreeMap<KeyspaceId, Vec<OpenEntries>> = BTreeMap::new();
         for (shard, held) in &self.shards {
             for (origin, log) in held.logs.iter().filter(|it| it.1.dropped > 0) {
                 let Some(kept) = history.of(*shard, *origin) else {
@@ -197,16 +197,21 @@ impl Replica {
                 for mark in &kept.marks {
                     *closed.entry((shard.keyspace, mark.closed)).or_default() += mark.bytes;
                 }
-                let open = log.dropped.saturating_sub(kept.marked());
-                if open > 0 {
-                    let segments = history.keyspaces.entry(shard.keyspace).or_default();
-                    let newest = layout::entry(*shard, *origin, log.dropped);
-                    let size = sizes
-                        .entry(shard.keyspace)
-                        .or_default()
-                        .estimate(reader, &newest);
-                    segments.add((*shard, *origin), open.saturating_mul(size));
+                let count = log.dropped.saturating_sub(kept.marked());
+                if count > 0 {
+                    open.entry(shard.keyspace).or_default().push(OpenEntries {
+                        log: (*shard, *origin),
+                        newest: log.dropped,
+                        count,
+                    });
                 }
+            }
+        }
+        for (keyspace, logs) in open {
+            let size = median_size(reader, &logs);
+            let segments = history.keyspaces.entry(keyspace).or_default();
+            for entries in logs {
+                segments.add(entries.log, entries.count.saturating_mul(size));
             }
         }
         for (shard, logs) in &history.shards {
