@@ -99,7 +99,7 @@ def test_unknown_item_has_its_own_request_id_and_retires_the_lane(fakes, connect
         errors.append(call.result().failures[1])
     assert ids[0].session == ids[1].session != ids[2].session
     assert (errors[0].temporary, errors[0].unfinished, errors[0].call) == (True, None, "batch_write")
-    assert str(errors[1].unfinished) == f"{replace(ids[1], session=77)}/default/eu-1"
+    assert errors[1].unfinished == hansa.Unfinished(replace(ids[1], session=77), None, "eu-1")
     with pytest.raises(hansa.InvalidError, match="the ID of one item"):
         client.batch_write("k", increments(2), repeat=errors[1].unfinished)
 

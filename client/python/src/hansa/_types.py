@@ -123,6 +123,12 @@ class Unfinished:
     def __str__(self) -> str:
         return f"{self.id}/{self.level or 'default'}/{self.node}"
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Unfinished) and vars(self) == vars(other)
+
+    def __hash__(self) -> int:
+        return hash(str(self))
+
     @classmethod
     def parse(cls, text: str) -> Unfinished:
         """Parses `SESSION-SEQ-ISSUED/LEVEL/NODE`. Raises ValueError for any other string."""
