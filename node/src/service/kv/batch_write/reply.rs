@@ -29,15 +29,17 @@ fn join(all: &mut Reply, item: &Reply) {
 
 impl Edge {
     /// Fails if all items were rejected, and some for a reason that concerns the node or the request. Clients then retry and fail over as
-    /// they do for a single write.
+    /// they do for a single write. A failed condition is a result, which such a retry would hide.
     pub(super) fn check_common_failure(
         &self,
         options: &Options,
         outcomes: &[ItemOutcome],
     ) -> Result<(), Failure> {
+        let is_rejected =
+            |it: &Failure| it.applied == Applied::No && !it.has_reason(Reason::ConditionFailed);
         if !outcomes
             .iter()
-            .all(|it| it.as_ref().is_err_and(|it| it.applied == Applied::No))
+            .all(|it| it.as_ref().is_err_and(is_rejected))
         {
             return Ok(());
         }
