@@ -468,7 +468,7 @@ fn open_on_disk<R: raw::RawStore>(
     let directory = Directory::open(dir, engine, create)?;
     let raw = open_raw(&directory.db()).inspect_err(|error| {
         // Recovery syncs the journal, and that sync can fail like any other.
-        if is_device_failure(error) {
+        if error.is_device_failure() {
             directory.note_failure();
         }
     })?;
@@ -479,10 +479,6 @@ fn open_on_disk<R: raw::RawStore>(
         options,
         keys.cloned(),
     )))
-}
-
-fn is_device_failure(error: &StoreError) -> bool {
-    matches!(error, StoreError::Io { source, .. } if rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO))
 }
 
 /// Copies every record of `from` into `to`, one family after another, and then syncs `to`.

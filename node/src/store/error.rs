@@ -152,11 +152,12 @@ impl StoreError {
     pub fn condemns(&self) -> bool {
         match self {
             StoreError::Broken { .. } | StoreError::NotAStore { .. } => true,
-            StoreError::Io { source, .. } if Errno::from_io_error(source) == Some(Errno::IO) => {
-                true
-            }
-            error => error.is_damage(),
+            error => error.is_device_failure() || error.is_damage(),
         }
+    }
+
+    pub(super) fn is_device_failure(&self) -> bool {
+        matches!(self, StoreError::Io { source, .. } if Errno::from_io_error(source) == Some(Errno::IO))
     }
 
     /// Whether the cause is a shortage of file descriptors, memory or disk space. The same call may succeed later.

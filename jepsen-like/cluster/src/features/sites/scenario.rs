@@ -301,24 +301,8 @@ impl<'a> Scenario<'a> {
         Ok(())
     }
 
-    /// Writes an order, and drops the delayed replies once the hub has it. Returns whether that certainly included the order's reply.
-    async fn drop_reply(&self, site: &Site, shop: &Writer, delay: Duration) -> Result<bool> {
-        // Wait for a working link. The shop keeps writing, so on a slow machine the site never runs out of writes to upload.
-        let earlier = shop.order().await?;
-        retry(async || {
-            let get = self
-                .hub
-                .client
-                .get(ORDERS, earlier.as_str())
-                .level(Consistency::Strong);
-            ensure!(
-                get.await?.bytes().is_some(),
-                "the hub lacks the order {earlier}"
-            );
-            Ok(())
-        })
-        .await?;
-        site.delay_replies(delay);
+    /// Writes an order, and waits until the hub has it. Returns a time at which the hub had not answered its upload yet.
+    async fn upload_order(&self, shop: &Writer) -> Result<Instant> {
         let mut unanswered_at = Instant::now();
         let key = shop.order().await?;
         // A strong read finds every row of an answered page, so the hub had not answered when a read without a result began.
@@ -331,6 +315,15 @@ impl<'a> Scenario<'a> {
             Ok(())
         })
         .await?;
+        Ok(unanswered_at)
+    }
+
+    /// Writes an order, and drops the delayed replies once the hub has it. Returns whether that certainly included the order's reply.
+    async fn drop_reply(&self, site: &Site, shop: &Writer, delay: Duration) -> Result<bool> {
+        // Wait for a working link. The shop keeps writing, so on a slow machine the site never runs out of writes to upload.
+        self.upload_order(shop).await?;
+        site.delay_replies(delay);
+        let unanswered_at = self.upload_order(shop).await?;
         site.drop_replies();
         let is_dropped = unanswered_at.elapsed() < delay;
         site.cut(Cut::Reset);
