@@ -123,7 +123,7 @@ pub struct Target {
 /// One request from a client to run a transaction.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// 1 to [`TRANSACTION_ITEMS_MAX`] distinct rows.
+    /// 1 to `TRANSACTION_TARGETS_MAX` distinct rows.
     pub targets: Vec<Target>,
     /// The unique indexes of the targets' keyspaces.
     pub unique: Vec<UniqueIndex>,
@@ -144,6 +144,8 @@ pub struct Call {
     pub kept_claims: Option<KeptClaims>,
     /// How long the node's recent cleanups took. Intents time out later than that, or recoveries would add to an overload.
     pub cleanup_time: Duration,
+    /// The limit on the total size of the values that the call reads, which the node enforces.
+    pub read_bytes_max: usize,
     /// The time to live of the record. Only tests change it.
     pub record_ttl: Duration,
 }
@@ -162,6 +164,7 @@ impl Call {
             deadline,
             kept_claims: None,
             cleanup_time: Duration::ZERO,
+            read_bytes_max: TRANSACTION_BYTES_MAX,
             record_ttl: Duration::from_millis(RECORD_TTL_MS),
         }
     }

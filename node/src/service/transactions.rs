@@ -30,7 +30,7 @@ use std::time::Duration;
 use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::unstable::transaction::{
-    self, AttemptIds, Call, Committed, KeptClaims, Observed, TRANSACTION_BYTES_MAX, Verdict,
+    self, AttemptIds, Call, Committed, KeptClaims, Observed, Verdict,
 };
 use hansa_consistency::unstable::{Command, Reason};
 use hansa_proto::v1;
@@ -115,7 +115,9 @@ impl Edge {
             };
             let mut ids = lock(&edge.transactions.idle_ids).pop().unwrap_or_default();
             let within_limits = |values: &[Observed]| {
-                admitted.hold_values(size_of_values(values)? / TRANSACTION_UNIT_BYTES)?;
+                admitted.hold_values(
+                    size_of_values(values, call.read_bytes_max)? / TRANSACTION_UNIT_BYTES,
+                )?;
                 evaluate(values)
             };
             let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, within_limits);
@@ -209,11 +211,11 @@ impl Edge {
 }
 
 /// Returns the size of the values that a transaction has read, unless it exceeds the limit.
-fn size_of_values(values: &[Observed]) -> Result<usize, Failure> {
+fn size_of_values(values: &[Observed], limit: usize) -> Result<usize, Failure> {
     let bytes = Observed::total_bytes(values);
-    if bytes > TRANSACTION_BYTES_MAX {
+    if bytes > limit {
         let message = format!(
-            "the rows with a condition, `add`, `read` or a unique index hold {bytes} bytes, but a transaction can read at most {TRANSACTION_BYTES_MAX}, \
+            "the rows with a condition, `add`, `read` or a unique index hold {bytes} bytes, but a transaction can read at most {limit}, \
              so nothing was written; use fewer or smaller rows"
         );
         return Err(Failure::invalid("items", message));

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Call, TRANSACTION_ITEMS_MAX, TransactionId, Verdict};
+use super::{Call, TransactionId, Verdict};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::Row;
+use crate::limits::transactions::TRANSACTION_TARGETS_MAX;
 use crate::unstable::{Reason, Refusal};
 
 /// The record of one transaction.
@@ -36,10 +37,10 @@ impl TransactionRecord {
     pub(super) fn new(call: &Call, session: u64, seq: u32) -> Result<TransactionRecord, Refusal> {
         let targets = &call.targets;
         let rows: BTreeMap<&Row, usize> = targets.iter().map(|it| &it.row).zip(0..).collect();
-        let is_valid = rows.len() == targets.len() && rows.len() <= TRANSACTION_ITEMS_MAX;
+        let is_valid = rows.len() == targets.len() && rows.len() <= TRANSACTION_TARGETS_MAX;
         let Some(lowest) = rows.keys().next().filter(|_| is_valid) else {
             let message = format!(
-                "a transaction needs 1 to {TRANSACTION_ITEMS_MAX} items, each for a different row"
+                "a transaction needs 1 to {TRANSACTION_TARGETS_MAX} items, each for a different row"
             );
             return Err(Refusal::not_applied(Reason::Invalid, message));
         };
