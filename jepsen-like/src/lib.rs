@@ -25,6 +25,8 @@ pub mod wan;
 
 /// The commands of `hansa-jepsen`.
 pub mod commands {
+    #[doc(hidden)]
+    pub use hansa_jepsen_bench::commands::dynamodb;
     pub use hansa_jepsen_bench::commands::{
         age, bench, chart, cut, grow, indexes, large, repair, security, sites, space, streams,
         transactions, versions,

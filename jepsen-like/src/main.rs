@@ -33,6 +33,7 @@ Examples:
   hansa-jepsen sites --rebalance          Test edge sites through a long outage
   hansa-jepsen transactions               Test transactions across keys during faults and rebalancing
   hansa-jepsen indexes                    Test secondary indexes during faults, rebalancing and a restore
+  hansa-jepsen dynamodb                   Test the DynamoDB endpoint during partitions and kills
   hansa-jepsen bench --target hansa,etcd  Compare throughput, latency and resource use with etcd
   hansa-jepsen bench repair               Measure the cost of comparing two replicas
   hansa-jepsen check history.jsonl        Check a history from any source
@@ -67,6 +68,8 @@ enum Command {
     Transactions(commands::features::TransactionsArgs),
     /// Test secondary indexes, unique values and strong scans on real processes, during faults, rebalancing and a restore.
     Indexes(commands::features::FeaturesArgs),
+    /// Test the DynamoDB endpoint's items, transactions and streams on real processes, during partitions and kills.
+    Dynamodb(commands::features::FeaturesArgs),
     /// Measure throughput and latency, and compare them with etcd or Redis.
     ///
     /// With --bars, exits with code 1 if a performance target is missed. See docs/internals/benchmarks.md.
@@ -155,6 +158,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Indexes(Box<commands::indexes::IndexesArgs>),
+    /// Measure the latency, throughput and fairness of the DynamoDB endpoint, and compare its throughput with dynalite.
+    ///
+    /// Exits with code 1 if a performance target is missed.
+    Dynamodb(commands::dynamodb::DynamodbArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -179,6 +186,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Sites(args)) => commands::sites::sites(&args),
         Some(Part::Transactions(args)) => commands::transactions::transactions(&args),
         Some(Part::Indexes(args)) => commands::indexes::indexes(&args),
+        Some(Part::Dynamodb(args)) => commands::dynamodb::dynamodb(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
@@ -197,6 +205,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Sites(args) => commands::features::sites(args),
         Command::Transactions(args) => commands::features::transactions(args),
         Command::Indexes(args) => commands::features::indexes(args),
+        Command::Dynamodb(args) => commands::features::dynamodb(args),
         Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),

@@ -38,6 +38,7 @@
 //! - `sites.rs`: the cost of edge sites at the hub, on the link and at a site.
 //! - `transactions.rs`: the latency, throughput, fairness and recovery time of transactions.
 //! - `indexes.rs`: the cost of secondary indexes and of strong range queries.
+//! - `dynamodb.rs`: the latency, throughput and fairness of the DynamoDB endpoint.
 //! - [`versions`]: throughput, CPU time and latency compared with an earlier binary.
 //! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
@@ -56,6 +57,7 @@ mod compiler;
 pub mod cut;
 pub mod document;
 pub(crate) mod driver_cpu;
+pub(crate) mod dynamodb;
 mod figures;
 pub mod gaps;
 pub mod grow;

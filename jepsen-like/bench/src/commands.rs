@@ -7,6 +7,8 @@ pub mod age;
 pub mod bench;
 pub mod chart;
 pub mod cut;
+#[doc(hidden)]
+pub mod dynamodb;
 pub mod grow;
 pub mod indexes;
 pub mod large;

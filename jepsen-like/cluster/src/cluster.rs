@@ -18,6 +18,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -109,6 +110,8 @@ pub struct Cluster {
     spec: Spec,
     program: PathBuf,
     ports: Ports,
+    /// Further ports, whose client addresses serve the DynamoDB endpoint.
+    dynamodb_ports: Option<Ports>,
     network: Network,
     clocks: Option<Clocks>,
     copies: Copies,
@@ -149,6 +152,27 @@ impl Cluster {
         keyspaces: Option<&str>,
         variables: &[(&'static str, &'static str)],
     ) -> Result<Cluster> {
+        Cluster::launch(spec, keyspaces, variables, None).await
+    }
+
+    /// Like [`Cluster::start_with`], and also returns the loopback address of each node's DynamoDB endpoint.
+    pub(crate) async fn start_with_dynamodb(
+        spec: Spec,
+        keyspaces: &str,
+    ) -> Result<(Cluster, Vec<SocketAddr>)> {
+        let nodes = spec.layout.nodes();
+        let ports = Ports::take(nodes)?;
+        let addresses = (0..nodes).map(|it| ports.of(it).client).collect();
+        let cluster = Cluster::launch(spec, Some(keyspaces), &[], Some(ports)).await?;
+        Ok((cluster, addresses))
+    }
+
+    async fn launch(
+        spec: Spec,
+        keyspaces: Option<&str>,
+        variables: &[(&'static str, &'static str)],
+        dynamodb_ports: Option<Ports>,
+    ) -> Result<Cluster> {
         spec.check()?;
         let program = spec.binary()?;
         let files = Files::new(&spec)?;
@@ -163,6 +187,7 @@ impl Cluster {
         let mut cluster = Cluster {
             program,
             ports,
+            dynamodb_ports,
             network,
             clocks: clocks.transpose()?,
             copies: Copies::default(),
@@ -472,6 +497,10 @@ impl Cluster {
         environment.push(("HANSA_CACHE", "16MiB".into()));
         for &(variable, value) in &self.variables {
             environment.push((variable, value.into()));
+        }
+        if let Some(ports) = &self.dynamodb_ports {
+            let address = ports.of(node).client.to_string();
+            environment.push(("HANSA_DYNAMODB_LISTEN", address.into()));
         }
         let next = self.nodes[node].next.then(|| (NEXT_VERSION, "1".into()));
         environment.extend(next);

@@ -6,7 +6,7 @@
 //! | [`plan`] | The cluster and the steps of a run |
 //! | [`scenario`] | Executes a step, and then waits until all properties hold |
 //! | [`scaling`] | Removes and adds nodes during a fault |
-//! | [`faults`] | The steps that the transaction run and the index run share |
+//! | [`faults`] | The steps that the transaction, index and DynamoDB runs share |
 //! | [`checks`] | The properties, as pure functions |
 //! | [`clients`] | Writers, readers and access probes that run in the background |
 //! | [`cli`] | Operator commands, and retries |
@@ -14,6 +14,7 @@
 //! | [`sites`] | The site run, which tests edge sites and their hub |
 //! | [`transactions`] | The transaction run, which tests transactions across keys |
 //! | [`indexes`] | The index run, which tests secondary indexes, unique values and strong scans |
+//! | [`dynamodb`] | The DynamoDB run, which tests the DynamoDB endpoint |
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,6 +30,7 @@ use crate::target::hansa::HansaTarget;
 mod checks;
 mod cli;
 mod clients;
+pub(crate) mod dynamodb;
 mod faults;
 pub(crate) mod indexes;
 mod plan;
@@ -56,7 +58,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The options of a run.
 #[derive(Debug)]
 pub(crate) struct Options {
-    /// Selects the random steps, and the requests of the SDK run, the transaction run and the index run.
+    /// Selects the random steps, and the requests of the SDK, transaction, index and DynamoDB runs.
     pub(crate) seed: u64,
     /// The number of random steps that follow the fixed steps.
     pub(crate) random_steps: usize,

@@ -12,6 +12,7 @@
 //! - [`network`]: delays and breaks the links between nodes.
 //! - [`disk`]: a file system that emulates power cuts and disk faults.
 //! - [`report`]: renders a run as HTML.
+//! - `dynamodb.rs`: a client of the DynamoDB endpoint.
 //! - `features.rs`: step-by-step tests of security, change streams, backups, the SDK and edge sites.
 //! - [`commands`]: the command line.
 
@@ -20,6 +21,7 @@
 pub mod cluster;
 pub mod commands;
 pub mod disk;
+mod dynamodb;
 mod features;
 pub mod network;
 pub mod report;
@@ -30,4 +32,9 @@ pub mod target;
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::features::sites::fleet::{Fleet, Flow, Traffic};
+
+    /// A client of the DynamoDB endpoint.
+    pub mod dynamodb {
+        pub use crate::dynamodb::{Connection, Failure, keyspace, start};
+    }
 }

@@ -83,6 +83,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("sites", Live, Call(sites)),
     gate("transactions", Live, Call(transactions)),
     gate("indexes", Live, Call(indexes)),
+    gate("dynamodb", Live, Call(dynamodb)),
     gate("matrix", Live, Call(matrix)),
     gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
@@ -171,7 +172,7 @@ const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of these gates.
-const ROTATING: [&str; 3] = ["sites", "transactions", "indexes"];
+const ROTATING: [&str; 4] = ["sites", "transactions", "indexes", "dynamodb"];
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
@@ -223,6 +224,16 @@ const INDEXES: &[&str] = &[
     "1",
     "--out",
     "target/jepsen-indexes",
+    "--replace",
+];
+
+/// The fixed steps of the DynamoDB run.
+const DYNAMODB: &[&str] = &[
+    "dynamodb",
+    "--seed",
+    "1",
+    "--out",
+    "target/jepsen-dynamodb",
     "--replace",
 ];
 
@@ -354,6 +365,15 @@ fn transactions(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 fn indexes(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command.args(INDEXES);
+    if scope == Scope::Full {
+        command.args(["--random-steps", "20"]);
+    }
+    succeeds(&mut command)
+}
+
+fn dynamodb(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let mut command = harness(root);
+    command.args(DYNAMODB);
     if scope == Scope::Full {
         command.args(["--random-steps", "20"]);
     }
@@ -504,12 +524,12 @@ mod tests {
     }
 
     #[test]
-    fn each_rotating_gate_runs_for_a_third_of_the_commits_and_before_a_release() {
+    fn each_rotating_gate_runs_for_a_quarter_of_the_commits_and_before_a_release() {
         for gate in GATES {
-            let runs = (0..3).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
+            let runs = (0..4).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
             assert_eq!(
                 runs.count(),
-                if ROTATING.contains(&gate.name) { 1 } else { 3 }
+                if ROTATING.contains(&gate.name) { 1 } else { 4 }
             );
             assert!(!gate.is_rotated_out(Scope::Full));
         }

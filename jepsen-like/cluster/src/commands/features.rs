@@ -1,4 +1,4 @@
-//! `hansa-jepsen features`, `sdk`, `sites`, `transactions` and `indexes`: runs that take a cluster through topology changes and faults.
+//! `hansa-jepsen features`, `sdk`, `sites`, `transactions`, `indexes` and `dynamodb`: runs that take a cluster through a series of faults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::features::transactions::Restores;
 /// The number of threads of the clients in an SDK run. With two, a cancellation can race with a reply.
 const CLIENT_THREADS: usize = 2;
 
-/// Options of `features`, `sdk`, `transactions` and `indexes`.
+/// Options of `features`, `sdk`, `transactions`, `indexes` and `dynamodb`.
 #[derive(Args, Debug)]
 pub struct FeaturesArgs {
     /// Number of random steps to run after the fixed steps.
@@ -156,6 +156,15 @@ pub fn transactions(args: TransactionsArgs) -> anyhow::Result<bool> {
 /// Fails like [`features`], and also if there are random steps and `libfaketime` is not installed.
 pub fn indexes(args: FeaturesArgs) -> anyhow::Result<bool> {
     execute(args, "jepsen-indexes", crate::features::indexes::run)
+}
+
+/// Executes a DynamoDB run and returns whether it passed.
+///
+/// # Errors
+/// Fails like [`features`].
+#[doc(hidden)]
+pub fn dynamodb(args: FeaturesArgs) -> anyhow::Result<bool> {
+    execute(args, "jepsen-dynamodb", crate::features::dynamodb::run)
 }
 
 fn execute(

@@ -33,7 +33,7 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Res
 pub(super) struct Cli {
     program: PathBuf,
     url: String,
-    certs: PathBuf,
+    certs: Option<PathBuf>,
     /// The working directory of the commands.
     folder: PathBuf,
     /// The value of `--timeout`.
@@ -46,7 +46,7 @@ impl Cli {
         Ok(Cli {
             program: cluster.spec().binary()?,
             url: cluster.url(node.context("no node is running")?),
-            certs: cluster.certs_folder(),
+            certs: cluster.spec().secure.then(|| cluster.certs_folder()),
             folder: folder.to_owned(),
             timeout: "20s",
         })
@@ -57,18 +57,14 @@ impl Cli {
         let mut command = Command::new(&self.program);
         command
             .args(arguments.split_whitespace())
-            .args([
-                "--timeout",
-                self.timeout,
-                "--endpoint",
-                self.url.as_str(),
-                "--certs",
-            ])
-            .arg(&self.certs)
+            .args(["--timeout", self.timeout, "--endpoint", self.url.as_str()])
             .current_dir(&self.folder)
             .env_clear()
             .stdin(Stdio::null())
             .kill_on_drop(true);
+        if let Some(certs) = &self.certs {
+            command.arg("--certs").arg(certs);
+        }
         let output = timeout(PATIENCE, command.output())
             .await
             .with_context(|| format!("`hansa {arguments}` did not finish"))?

@@ -1,4 +1,4 @@
-//! The steps that the transaction run and the index run share, and their execution.
+//! The steps that the transaction, index and DynamoDB runs share, and their execution.
 
 use std::time::Duration;
 

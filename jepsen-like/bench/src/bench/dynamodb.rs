@@ -1,0 +1,110 @@
+//! Checks the performance targets of the DynamoDB endpoint. Each part has a file in `dynamodb/`, and gets its own cluster.
+
+mod hot;
+mod latency;
+mod throughput;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use hansa_jepsen_cluster::target::Target as _;
+use hansa_jepsen_cluster::unstable::dynamodb::start;
+use serde::Serialize;
+
+use self::hot::Contest;
+use self::latency::Latency;
+use super::bars::Bar;
+use super::document::{Facts, VERSION};
+use super::peer::Setup;
+use super::turns;
+
+/// A part of the benchmark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Part {
+    /// The latency of uncontended writes, compared with a native strong put.
+    Latency,
+    /// GetItem and PutItem per second on one node, compared with dynalite.
+    Throughput,
+    /// The updates per second of one item, and each region's share.
+    Hot,
+}
+
+/// The parameters of the benchmark.
+pub(crate) struct Plan {
+    pub(crate) parts: Vec<Part>,
+    pub(crate) dynalite: Option<PathBuf>,
+    pub(crate) samples: usize,
+    pub(crate) rounds: usize,
+    pub(crate) clients: usize,
+    pub(crate) time: Duration,
+}
+
+/// The output of `--json`. A part that did not run is empty.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Document {
+    version: u32,
+    facts: Facts,
+    latency: Vec<Latency>,
+    throughput: Option<turns::Document>,
+    hot: Vec<Contest>,
+    pub(crate) bars: Vec<Bar>,
+    /// The errors of the parts that did not finish.
+    pub(crate) failures: Vec<String>,
+}
+
+impl Document {
+    pub(crate) fn text(&self) -> String {
+        let mut text = String::new();
+        text.extend(self.latency.iter().map(Latency::line));
+        text.extend(self.throughput.iter().map(turns::Document::text));
+        text.extend(self.hot.iter().map(Contest::line));
+        text
+    }
+
+    async fn run(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
+        let (mut spec, mut keyspaces) = (setup.spec(), String::new());
+        match part {
+            Part::Latency => keyspaces = latency::keyspaces(&spec),
+            Part::Throughput => spec.layout.regions = 1,
+            Part::Hot => {}
+        }
+        let (target, nodes) = start(spec.clone(), &keyspaces).await?;
+        match part {
+            Part::Latency => {
+                self.latency = latency::measure(&target, &nodes, plan.samples).await?;
+                self.bars.extend(latency::bars(&self.latency));
+            }
+            Part::Throughput => {
+                let rounds = throughput::measure(&target, nodes[0], plan).await?;
+                self.bars.extend(throughput::bars(&rounds));
+                self.throughput = Some(turns::Document::new(self.facts.clone(), rounds));
+            }
+            Part::Hot => {
+                self.hot = hot::measure(&spec, &nodes, plan.time).await?;
+                self.bars.extend(self.hot.iter().flat_map(Contest::bars));
+            }
+        }
+        let problems = target.stop().await;
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(())
+    }
+}
+
+/// Runs the parts one after another. A part that fails does not stop the others.
+pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document {
+    let mut document = Document {
+        version: VERSION,
+        facts,
+        ..Document::default()
+    };
+    for part in &plan.parts {
+        let name = format!("{part:?}").to_lowercase();
+        eprintln!("measuring: {name}");
+        if let Err(error) = document.run(*part, setup, plan).await {
+            document.failures.push(format!("{name}: {error:#}"));
+        }
+    }
+    document
+}

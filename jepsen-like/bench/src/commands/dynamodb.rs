@@ -1,0 +1,80 @@
+//! `hansa-jepsen bench dynamodb`: checks the performance targets of the DynamoDB endpoint.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Args, ValueEnum as _};
+
+use super::bench::{command, run_measurement, say, three_regions};
+use crate::bench::Database;
+use crate::bench::document::Facts;
+use crate::bench::dynamodb::{Part, Plan, measure};
+
+/// Options of `bench dynamodb`.
+#[derive(Args, Clone, Debug)]
+pub struct DynamodbArgs {
+    /// Parts to run, separated by commas (default: all).
+    #[arg(long, value_enum, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Path of the `dynalite` program for the part `throughput` (default: measure only Hansa).
+    #[arg(long)]
+    dynalite: Option<PathBuf>,
+    /// Number of latency samples for each request and region.
+    #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    samples: u16,
+    /// Number of one-second rounds of each load of the part `throughput`.
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    rounds: u16,
+    /// Number of clients in the part `throughput`.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=512))]
+    clients: u16,
+    /// Duration of each load of the part `hot`, in seconds.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=600))]
+    time: u64,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Print the results as one JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
+///
+/// # Errors
+/// When a program is missing, or a part fails. The results of the other parts are printed first.
+pub fn dynamodb(args: &DynamodbArgs) -> Result<bool> {
+    let mut parts = Part::value_variants().to_vec();
+    parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
+    if let Some(path) = &args.dynalite {
+        ensure!(
+            path.is_file(),
+            "--dynalite: {} is not a file",
+            path.display()
+        );
+    }
+    let setup = three_regions(args.bin.clone());
+    Database::Hansa.program(&setup)?;
+    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
+    let plan = Plan {
+        parts,
+        dynalite: args
+            .dynalite
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose()?,
+        samples: args.samples.into(),
+        rounds: args.rounds.into(),
+        clients: args.clients.into(),
+        time: Duration::from_secs(args.time),
+    };
+    let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
+    let are_met = say(args.json, &document, &document.text(), &document.bars)?;
+    ensure!(
+        document.failures.is_empty(),
+        "{}",
+        document.failures.join("\n")
+    );
+    Ok(are_met)
+}
