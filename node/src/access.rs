@@ -18,10 +18,12 @@
 //! 4. `access/principal.rs`: the caller's identity and the authorization decision.
 //! 5. `access/links.rs`: the `download` and `upload` grants of edge sites.
 //! 6. `access/fields.rs`: grants that cover only some fields of a value.
+//! 7. `access/keys.rs`: the access keys of AWS clients.
 
 mod credentials;
 pub(crate) mod fields;
 pub(crate) mod grant;
+pub(crate) mod keys;
 #[cfg(test)]
 mod legacy_tests;
 mod links;
@@ -50,7 +52,7 @@ pub use self::rules::{ANONYMOUS, ROOT, Token};
 pub use crate::legacy::access::{Grant, Need, Rules, User, Verb};
 use crate::limits::CONFIRM_EVERY;
 use crate::settings::LiveNames;
-use crate::store::directory::replace_file;
+use crate::store::directory::replace_file_with_mode;
 
 /// The access rules of one node.
 pub(crate) struct Access {
@@ -198,7 +200,9 @@ impl Access {
             self.known.send_replace(KnownRules::Rules(Arc::new(users)));
         }
         if let Some(users) = self.users().filter(|it| Some(it.rules.version) > *on_disk) {
-            replace_file(&self.path, users.rules.to_json().as_bytes())?;
+            let has_secrets = users.rules.users.values().any(|it| !it.keys.is_empty());
+            let mode = if has_secrets { 0o600 } else { 0o666 };
+            replace_file_with_mode(&self.path, users.rules.to_json().as_bytes(), mode)?;
             *on_disk = Some(users.rules.version);
         }
         Ok(())

@@ -246,6 +246,22 @@ impl Failure {
         Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", message)
     }
 
+    /// For `CURSOR_TOO_OLD`, the Unix time in milliseconds at which the history begins. Other nodes report it only in their message.
+    #[doc(hidden)]
+    pub fn history_start_ms(&self) -> Option<u64> {
+        let (_, rest) = self
+            .message
+            .split_once("(Unix time ")
+            .filter(|_| self.is_cursor_too_old())?;
+        rest.split_once(' ')?.0.parse().ok()
+    }
+
+    /// The items that made a transaction fail.
+    #[doc(hidden)]
+    pub fn failed_items(&self) -> &[v1::FailedItem] {
+        self.details.as_ref().map_or(&[], |it| &it.failed_items)
+    }
+
     /// Whether the reason is `CURSOR_TOO_OLD`.
     pub(crate) fn is_cursor_too_old(&self) -> bool {
         self.reason == "CURSOR_TOO_OLD"
@@ -485,7 +501,8 @@ impl Failure {
     }
 
     /// Removes the row's current contents from a failed condition, and returns them.
-    pub(crate) fn take_current(&mut self) -> Option<v1::BatchRow> {
+    #[doc(hidden)]
+    pub fn take_current(&mut self) -> Option<v1::BatchRow> {
         Arc::make_mut(self.details.as_mut()?).current.take()
     }
 

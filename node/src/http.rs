@@ -17,10 +17,11 @@
 //! Without certificates, every caller has all permissions. All paths except `/metrics` and `/healthz` are then served
 //! only to the local machine, unless the setting `console` says otherwise. `http/guard.rs` blocks requests that other
 //! websites make through the user's browser. `http/probes.rs` reserves connections for `/metrics` and `/healthz`.
-//! `http/body.rs` rejects bodies that are too large.
+//! `http/body.rs` rejects bodies that are too large. `http/endpoint.rs` serves the separate port of the DynamoDB API.
 
 mod body;
 mod console;
+pub(crate) mod endpoint;
 mod events;
 mod gateway;
 mod guard;

@@ -24,7 +24,7 @@
 //!    thread adds the resulting writes, messages and reply to the open *group* (`driver/group.rs`), which collects the
 //!    results of many events for one disk sync.
 //! 6. A commit thread (`driver/pipeline.rs`) applies the group as one atomic batch and syncs it. `store/checked.rs`
-//!    adds checksums and optional encryption, and `store/fjall.rs` writes to the default storage engine.
+//!    adds checksums and optional encryption, and `store/lsm.rs` writes to the default storage engine.
 //! 7. The commit thread then *releases* the group: it passes the messages to `peers.rs` and sends the reply to the
 //!    waiting task, which returns it to the client.
 //!
@@ -36,7 +36,8 @@
 //! - Only the driver thread passes events to the core.
 //! - A reply or message that depends on a write leaves the node only after that write is durable ([`driver`]).
 //! - A node serves nothing until it has checked its data directory for damaged metadata and lost data ([`open`]).
-//! - Every client request for data passes through `Edge::serve`, whatever its transport.
+//! - Every client request for data passes through `Edge::serve`, whatever its transport. The DynamoDB endpoint applies the same
+//!   rules through `service/request/endpoint.rs`.
 //! - Dependencies run one way: `server`, then `grpc`, `http` and `peers`, then `service`, `wire`, `driver` and `store`.
 //!   `cargo xtask tidy` enforces the layers.
 //!
@@ -133,6 +134,16 @@ mod wire;
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::access::grant::{Grant, Need, Verb};
+    pub use crate::access::keys::AccessKey;
     pub use crate::access::rules::{Rules, User};
     pub use crate::settings::node::Settings;
+
+    /// The interface for the DynamoDB endpoint.
+    pub mod endpoint {
+        pub use crate::failure::Failure;
+        pub use crate::http::endpoint::{Endpoint, Rejection, StartEndpoint};
+        pub use crate::service::request::endpoint::{
+            Admitted, Client, KeyspaceFacts, LocalNode, LoggedPage, LoggedValue, TransactionRow,
+        };
+    }
 }

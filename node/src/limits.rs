@@ -145,6 +145,15 @@ pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 /// times as much memory, and each runtime thread can parse one body at a time.
 pub const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
 
+/// The largest body of a request to the DynamoDB endpoint, as in DynamoDB.
+pub(crate) const ENDPOINT_BODY_BYTES_MAX: usize = 16 << 20;
+
+/// The most bytes in the bodies of all requests that the endpoint is reading or serving.
+pub(crate) const ENDPOINT_BODIES_BYTES_MAX: usize = 128 << 20;
+
+/// The time in which such a body must arrive, so that a stalled client does not keep its share of those bytes.
+pub(crate) const ENDPOINT_BODY_WITHIN: Duration = Duration::from_secs(60);
+
 /// The most bytes of a rejected HTTP body that the node reads and discards, so that the client can receive the error.
 pub(crate) const HTTP_DRAIN_BYTES_MAX: usize = 128 << 20;
 

@@ -63,6 +63,7 @@ use crate::driver::{
     self, Driver, DriverHandle, DriverParts, NextStart, Observer, PeerSender, Stuck,
 };
 use crate::greeting::{Formats, Greeting};
+use crate::http::endpoint::StartEndpoint;
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
 #[doc(hidden)]
@@ -154,12 +155,28 @@ fn start_error(what: &'static str) -> impl FnOnce(io::Error) -> ServeError {
     move |source| ServeError::Start { what, source }
 }
 
+fn bind(
+    what: &'static str,
+    field: &'static str,
+    address: SocketAddr,
+) -> Result<TcpListener, ServeError> {
+    TcpListener::bind(address)
+        .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
+        .map_err(|source| ServeError::Listen {
+            what,
+            field,
+            address,
+            source,
+        })
+}
+
 /// The bound sockets of a node. Their addresses are known, but no connection is served yet.
 #[derive(Debug)]
 pub struct Listeners {
     clients: TcpListener,
     peers: TcpListener,
     metrics: Option<TcpListener>,
+    dynamodb: Option<(TcpListener, StartEndpoint)>,
 }
 
 impl Listeners {
@@ -169,16 +186,6 @@ impl Listeners {
     /// [`ServeError::Listen`], naming the address and the setting.
     #[doc(hidden)]
     pub fn open(settings: &Settings) -> Result<Listeners, ServeError> {
-        let bind = |what, field, address| {
-            TcpListener::bind(address)
-                .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
-                .map_err(|source| ServeError::Listen {
-                    what,
-                    field,
-                    address,
-                    source,
-                })
-        };
         Ok(Listeners {
             clients: bind("clients", "listen", settings.listen)?,
             peers: bind("peers", "peer_listen", settings.peer_listen)?,
@@ -186,7 +193,24 @@ impl Listeners {
                 .metrics_listen
                 .map(|address| bind("metrics", "metrics_listen", address))
                 .transpose()?,
+            dynamodb: None,
         })
+    }
+
+    /// Also binds `dynamodb_listen`, if it is set.
+    ///
+    /// # Errors
+    /// [`ServeError::Listen`].
+    #[doc(hidden)]
+    pub fn open_dynamodb(
+        &mut self,
+        settings: &Settings,
+        start: StartEndpoint,
+    ) -> Result<(), ServeError> {
+        if let Some(address) = settings.dynamodb_listen {
+            self.dynamodb = Some((bind("the DynamoDB API", "dynamodb_listen", address)?, start));
+        }
+        Ok(())
     }
 
     /// Duplicates the sockets. They stay open until both copies are dropped.
@@ -196,6 +220,10 @@ impl Listeners {
             clients: self.clients.try_clone()?,
             peers: self.peers.try_clone()?,
             metrics: metrics.transpose()?,
+            dynamodb: match &self.dynamodb {
+                Some((listener, start)) => Some((listener.try_clone()?, *start)),
+                None => None,
+            },
         })
     }
 

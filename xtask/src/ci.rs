@@ -135,7 +135,7 @@ mod tests {
         );
         assert_eq!(
             selected("ci --live").unwrap(),
-            "end-to-end run features sdk sites transactions indexes matrix"
+            "end-to-end run features sdk sites transactions indexes dynamodb matrix"
         );
     }
 
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(selected("ci --only tidy fmt").unwrap(), "fmt tidy");
         assert_eq!(
             selected("ci --live --skip end-to-end").unwrap(),
-            "run features sdk sites transactions indexes matrix"
+            "run features sdk sites transactions indexes dynamodb matrix"
         );
         for line in ["ci --only", "ci --only sink", "ci --skip x", "ci x", "fix"] {
             assert_eq!(selected(line), None, "{line}");

@@ -33,13 +33,14 @@ use crate::tool::output;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The published crates, in dependency order.
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 9] = [
     "hansa-proto",
     "hansa-certs",
     "hansa-client",
     "hansa-consistency",
     "hansa-backup",
     "hansa-node",
+    "hansa-dynamodb",
     "hansa-linkproxy",
     "hansa",
 ];

@@ -28,6 +28,7 @@ use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, WatchArgs};
 use crate::commands::data::conflicts::ConflictsCommand;
 use crate::commands::data::consumer::ConsumerCommand;
+use crate::commands::data::dynamodb::DynamodbCommand;
 use crate::commands::data::index::args::IndexCommand;
 use crate::commands::data::kv::args::{KvCommand, KvOptions};
 use crate::commands::local::config::ConfigCommand;
@@ -142,6 +143,11 @@ Examples:
         #[command(subcommand)]
         command: IndexCommand,
     },
+    /// Set up the DynamoDB API, and import exports from DynamoDB
+    #[command(
+        after_help = "Examples:\n  hansa dynamodb init\n  hansa dynamodb import Orders export/"
+    )]
+    Dynamodb(ClusterCommandArgs<DynamodbCommand>),
     /// Print the current rows of a keyspace, then follow its changes
     #[command(
         after_help = "Examples:\n  hansa watch profiles\n  hansa watch profiles ada -o jsonl"
@@ -351,6 +357,7 @@ impl Command {
             | Command::Audit(ClusterCommandArgs { printing, .. })
             | Command::Keys(ClusterCommandArgs { printing, .. })
             | Command::Consumer(ClusterCommandArgs { printing, .. })
+            | Command::Dynamodb(ClusterCommandArgs { printing, .. })
             | Command::Site(ClusterCommandArgs { printing, .. })
             | Command::Audience(ClusterCommandArgs { printing, .. })
             | Command::Erase(EraseArgs { printing, .. })
@@ -395,6 +402,7 @@ impl Command {
             | Command::Audit(ClusterCommandArgs { reach, .. })
             | Command::Keys(ClusterCommandArgs { reach, .. })
             | Command::Consumer(ClusterCommandArgs { reach, .. })
+            | Command::Dynamodb(ClusterCommandArgs { reach, .. })
             | Command::Site(ClusterCommandArgs { reach, .. })
             | Command::Audience(ClusterCommandArgs { reach, .. })
             | Command::Erase(EraseArgs { reach, .. })

@@ -49,7 +49,7 @@ use crate::commands::cluster::{admin, keyspace, node, region, repair, site, topo
 use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, StreamOptions, WatchArgs};
 use crate::commands::data::kv::args::KvOptions;
-use crate::commands::data::{audience, backup, changes, conflicts, consumer, index, kv};
+use crate::commands::data::{audience, backup, changes, conflicts, consumer, dynamodb, index, kv};
 use crate::commands::local::{config, demo, salvage, serve, wan};
 use crate::commands::observe::{check, debug, latency, status, top, tune};
 use crate::commands::security::residency::ResidencyCommand;
@@ -151,6 +151,7 @@ async fn dispatch(command: Command) -> Result<Code, Failure> {
         Command::Wan(args) => wan::run(args).await,
         Command::Kv { options, command } => kv::run(&options, command).await,
         Command::Index { options, command } => index::run(&options, command).await,
+        Command::Dynamodb(args) => dynamodb::run(&args).await,
         Command::Watch(args) => changes::watch(&args).await,
         Command::Changes(args) => changes::changes(&args).await,
         Command::Consumer(args) => consumer::run(args).await,

@@ -39,7 +39,7 @@ pub(crate) struct Credentials {
     certified: Option<Arc<[String]>>,
     /// Whether the connection is plaintext from another machine, so that others may have read it.
     pub(super) is_remote_plaintext: bool,
-    /// The SHA-256 of the token.
+    /// The SHA-256 of the token, or the ID of the access key whose signature was verified. The two differ in length.
     pub(super) token: Option<Arc<str>>,
 }
 
@@ -81,6 +81,14 @@ impl Credentials {
             self.who = Who::Nobody;
         }
         self
+    }
+
+    /// Adds an access key. The caller must have verified the request's signature.
+    pub(crate) fn signed_with(self, key_id: &str) -> Credentials {
+        Credentials {
+            token: Some(key_id.into()),
+            ..self
+        }
     }
 
     /// The credentials of a plaintext connection.

@@ -54,6 +54,8 @@ pub enum Verb {
     Audit,
     /// Read and change the access rules. A user with this permission can grant itself any other.
     Access,
+    /// Create, change and delete DynamoDB tables.
+    Tables,
     /// As an edge site, copy rows from this cluster.
     Download,
     /// As an edge site, send local writes to this cluster.

@@ -138,8 +138,23 @@ impl Rules {
             rules.roles.values().flatten().any(|it| it.fields.is_some())
                 || rules.users.values().any(|it| it.purpose.is_some())
         };
-        if writes_format_4 || has_links(current) || minimizes(current) {
+        let uses_tables = |rules: &Rules| {
+            rules
+                .roles
+                .values()
+                .flatten()
+                .any(|it| it.may.contains(&Verb::Tables))
+                || rules.users.values().any(|it| !it.keys.is_empty())
+        };
+        if writes_format_4 || has_links(current) || minimizes(current) || uses_tables(current) {
             return None;
+        }
+        if uses_tables(self) {
+            return Some(
+                "access keys and the permission `tables` require stored format 4, which the \
+                 cluster does not write yet; nothing was changed. Upgrade and start all nodes, \
+                 remove any `format_max` setting, and try again",
+            );
         }
         if has_links(self) {
             return Some(

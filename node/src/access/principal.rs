@@ -53,7 +53,7 @@ pub(super) struct Users {
     pub(super) site_names: Vec<String>,
     accounts: Vec<Account>,
     by_label: HashMap<String, usize>,
-    /// Maps the SHA-256 of a token to the index of its account and the token's expiry time.
+    /// Maps the SHA-256 of a token, or the ID of an access key, to the index of its account and its expiry time.
     by_token: HashMap<String, (usize, u64)>,
 }
 
@@ -83,6 +83,7 @@ impl Users {
                     .iter()
                     .map(|it| (it.sha256.clone(), (at, it.until))),
             );
+            by_token.extend(user.keys.iter().map(|it| (it.id.clone(), (at, it.until))));
             accounts.push(Account {
                 name: name.as_str().into(),
                 user: user.clone(),
@@ -177,6 +178,31 @@ pub(crate) struct Principal {
 }
 
 impl Access {
+    /// The secret of an access key that may be used now on this connection.
+    pub(crate) fn secret_of(
+        &self,
+        id: &str,
+        connection: &Credentials,
+        now: Now,
+    ) -> Result<String, Denial> {
+        let users = self.users().ok_or(Denial::Unknown)?;
+        let keys = users
+            .by_token
+            .get(id)
+            .map(|(at, _)| &users.accounts[*at].user.keys);
+        let advice = match keys.and_then(|keys| keys.iter().find(|it| it.id == id)) {
+            _ if connection.is_remote_plaintext => {
+                "a signed request from another machine requires TLS; connect with https"
+            }
+            Some(key) if now.wall_ms / 1000 < key.until => return Ok(key.secret.clone()),
+            Some(_) => "the access key has expired; create a new key with `hansa access key`",
+            None => {
+                "this node does not know the access key, or the key was revoked; create a new key with `hansa access key`"
+            }
+        };
+        Err(Denial::Unauthenticated(advice))
+    }
+
     /// Identifies the caller with these credentials under the current rules.
     pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Principal {
         let names = self.names.get();
@@ -331,6 +357,14 @@ impl Principal {
         let covering = grants.filter(|it| it.covers(&self.name, names, self.region, need));
         let least = covering.map(|it| it.at_least.unwrap_or(OVERLAP_LEAST));
         least.min().unwrap_or(u32::MAX)
+    }
+
+    /// The reason why all requests of the caller are rejected, if there is one.
+    pub(crate) fn denial(&self) -> Option<&Denial> {
+        match &self.rights {
+            Rights::Refused(denial) => Some(denial),
+            _ => None,
+        }
     }
 
     /// Whether the caller is rejected only because this node does not know the rules.

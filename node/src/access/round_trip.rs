@@ -84,6 +84,7 @@ fn user(random: &mut StdRng) -> User {
         offline: optional(random, text),
         purpose: optional(random, text),
         tokens: several(random, token),
+        keys: Vec::new(),
     }
 }
 

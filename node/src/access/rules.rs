@@ -13,6 +13,7 @@ use hansa_consistency::key::RegionId;
 use serde::{Deserialize, Serialize};
 
 use super::grant::{Grant, Need, Verb};
+use super::keys::AccessKey;
 use super::{fields, links};
 use crate::cipher::{fresh_secret, sha256};
 use crate::limits::{
@@ -66,6 +67,9 @@ pub struct User {
     /// The user's tokens. They cannot be set in `access.toml`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<Token>,
+    /// The user's access keys. They cannot be set in `access.toml`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<AccessKey>,
 }
 
 /// The stored form of a token. The token has 32 random bytes, so a fast hash is enough.
@@ -129,11 +133,15 @@ impl Rules {
                     "remove this field and create tokens with `hansa access token`",
                 ));
             }
-            user.tokens = self
-                .users
-                .get(name)
-                .map(|it| it.tokens.clone())
-                .unwrap_or_default();
+            if !user.keys.is_empty() {
+                problems.push(Problem::new(
+                    format!("users.{name}.keys"),
+                    "access keys cannot be set in the file",
+                    "remove this field and create keys with `hansa access key`",
+                ));
+            }
+            let known = self.users.get(name).cloned().unwrap_or_default();
+            (user.tokens, user.keys) = (known.tokens, known.keys);
         }
         problems.extend(next.problems_added_to(self, names));
         let located = |it: Problem| Problem {
@@ -217,7 +225,7 @@ impl Rules {
         regions.any(|region| self.can_be_changed_without_certificate(names, region, now))
     }
 
-    /// Whether these rules remove at least one token from the `current` rules and change nothing else except the version.
+    /// Whether these rules remove at least one token or key from the `current` rules and change nothing else except the version.
     pub(crate) fn only_revokes_tokens_of(&self, current: &Rules) -> bool {
         let mut expected = Rules {
             version: self.version,
@@ -227,6 +235,8 @@ impl Rules {
             let kept = self.users.get(name);
             user.tokens
                 .retain(|token| kept.is_some_and(|it| it.tokens.contains(token)));
+            user.keys
+                .retain(|key| kept.is_some_and(|it| it.keys.contains(key)));
         }
         expected == *self && self.users != current.users
     }
@@ -461,6 +471,7 @@ impl RuleProblems<'_> {
             );
         }
         self.bound(&field(".tokens"), user.tokens.len(), "tokens", TOKENS_MAX);
+        self.bound(&field(".keys"), user.keys.len(), "access keys", TOKENS_MAX);
         if !user
             .tokens
             .iter()

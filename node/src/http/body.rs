@@ -63,7 +63,7 @@ fn declared_bytes(request: &Request) -> u64 {
     request.body().size_hint().lower()
 }
 
-async fn drain(mut chunks: BodyDataStream) {
+pub(super) async fn drain(mut chunks: BodyDataStream) {
     let read_rest = async move {
         let mut bytes = 0;
         while bytes <= HTTP_DRAIN_BYTES_MAX

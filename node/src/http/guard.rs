@@ -107,9 +107,9 @@ fn preflight(request: &HeaderMap) -> Response {
     (StatusCode::NO_CONTENT, headers).into_response()
 }
 
-fn refusal(
+/// Checks the host name and the origin of a request.
+pub(super) fn origin_refusal(
     allowed: &HttpSettings,
-    method: &Method,
     uri: &Uri,
     headers: &HeaderMap,
 ) -> Option<(StatusCode, &'static str)> {
@@ -150,8 +150,23 @@ fn refusal(
             return Some((StatusCode::FORBIDDEN, why));
         }
     }
+    None
+}
+
+fn refusal(
+    allowed: &HttpSettings,
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Option<(StatusCode, &'static str)> {
+    if let Some(refusal) = origin_refusal(allowed, uri, headers) {
+        return Some(refusal);
+    }
     let is_json = || {
-        let kind = text(CONTENT_TYPE).unwrap_or_default();
+        let kind = headers
+            .get(CONTENT_TYPE)
+            .and_then(|it| it.to_str().ok())
+            .unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim();
         kind.eq_ignore_ascii_case("application/json")
     };

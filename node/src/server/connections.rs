@@ -136,6 +136,14 @@ impl Bounded {
         })
     }
 
+    /// Makes this listener share the connection slots of `other`.
+    pub(super) fn sharing_slots_of(self, other: &Bounded) -> Bounded {
+        Bounded {
+            room: Arc::clone(&other.room),
+            ..self
+        }
+    }
+
     /// Moves some of the listener's connection slots to its reserve.
     pub(super) fn with_reserve(self) -> Bounded {
         let places = self.room.available_permits().div_ceil(RESERVE_DIVISOR);

@@ -34,6 +34,7 @@ use crate::limits::{
 };
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
+use crate::service::request::endpoint::LocalNode;
 use crate::settings::HttpSettings;
 use crate::unstable::Settings;
 
@@ -181,6 +182,15 @@ impl Rpc {
         let for_metrics =
             for_metrics.map(|listener| bounded(listener, "metrics", room.metrics, Shown::IfAny));
         let for_metrics = for_metrics.transpose()?;
+        if let Some((listener, start)) = listeners.dynamodb {
+            let listener =
+                bounded(listener, "clients", 0, Shown::IfAny)?.sharing_slots_of(&for_clients);
+            let routes = {
+                let _on = self.handle.enter();
+                http::endpoint::routes(start, LocalNode(Arc::clone(edge)), allowed)
+            };
+            self.serve_http(listener, routes, "DynamoDB");
+        }
         self.answer(for_peers, peers, PEER_TRANSPORT);
         self.answer(for_clients, clients, CLIENT_TRANSPORT);
         let mut keeping = JoinSet::new();
@@ -229,12 +239,19 @@ impl Rpc {
     fn show(&mut self, listener: Bounded, metrics: Arc<Metrics>, pages: Router, edge: Arc<Edge>) {
         let gate = from_fn_with_state(Arc::clone(&edge), http::metrics_gate);
         let pages = metrics::pages(metrics, edge).route_layer(gate).merge(pages);
-        let pages = pages.layer(from_fn(probes::connection));
-        let pages = pages.into_make_service_with_connect_info::<Accepted>();
-        let server = axum::serve(listener, pages).with_graceful_shutdown(self.stopping());
-        let logged = async {
+        self.serve_http(
+            listener,
+            pages.layer(from_fn(probes::connection)),
+            "metrics",
+        );
+    }
+
+    fn serve_http(&mut self, listener: Bounded, routes: Router, name: &'static str) {
+        let routes = routes.into_make_service_with_connect_info::<Accepted>();
+        let server = axum::serve(listener, routes).with_graceful_shutdown(self.stopping());
+        let logged = async move {
             if let Err(error) = server.await {
-                tracing::error!(%error, "the metrics listener failed");
+                tracing::error!(%error, "the {name} listener failed");
             }
         };
         self.servers.spawn_on(logged, &self.handle);

@@ -14,8 +14,10 @@
 //! 4. `indexes/verify.rs`: comparing entries with rows on all nodes.
 //! 5. `indexes/unique.rs`: unique indexes.
 //! 6. `indexes/outdated.rs`: nodes whose catalog may be outdated.
+//! 7. `indexes/endpoint.rs`: the indexes of DynamoDB tables.
 
 mod catalog;
+mod endpoint;
 mod outdated;
 mod progress;
 mod unique;

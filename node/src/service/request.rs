@@ -22,10 +22,12 @@
 //! 10. `request/long.rs`: calls that are authorized again before their reply.
 //! 11. `request/batch.rs`: the items of a batch write, which are also authorized one by one.
 //! 12. `request/outdated.rs`: unknown keyspaces on a node whose topology may be outdated.
+//! 13. `request/endpoint.rs`: the same steps for the DynamoDB endpoint.
 
 mod batch;
 pub(crate) mod closing;
 mod current;
+pub(crate) mod endpoint;
 pub(crate) mod gate;
 mod long;
 mod needs;

@@ -20,6 +20,9 @@ listen = "127.0.0.1:7101"
 peer_listen = "127.0.0.1:7201"
 metrics_listen = "127.0.0.1:9464"
 
+# Listen address for the DynamoDB API, such as "127.0.0.1:8001", or "off". Also run `hansa dynamodb init` once.
+dynamodb_listen = "off"
+
 # Whether to serve the web console (/ui) and the HTTP gateway (/v1) on metrics_listen: "on", "off" or "local".
 # "local" serves them only if metrics_listen is a loopback address.
 # Without certificates, anyone who can reach them can read and write all data.

@@ -14,7 +14,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 33] = [
+pub const FIELDS: [Field; 34] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -53,6 +53,12 @@ pub const FIELDS: [Field; 33] = [
         environment: "HANSA_METRICS_LISTEN",
         default: Some("127.0.0.1:9464"),
         help: "Address (`ip:port`) of the HTTP server for `/metrics` and `/healthz`, or `off`.",
+    },
+    Field {
+        name: "dynamodb_listen",
+        environment: "HANSA_DYNAMODB_LISTEN",
+        default: Some("off"),
+        help: "Address (`ip:port`) on which the node serves the DynamoDB API, or `off`.",
     },
     Field {
         name: "console",

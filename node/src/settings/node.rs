@@ -29,6 +29,8 @@ pub struct Settings {
     pub peer_listen: SocketAddr,
     /// The address for metrics, or `None` to disable them.
     pub metrics_listen: Option<SocketAddr>,
+    /// The address of the DynamoDB API, if the node serves it.
+    pub dynamodb_listen: Option<SocketAddr>,
     /// Whether the console and the HTTP gateway are also served on `metrics_listen`.
     pub console: Console,
     /// The directory with this node's certificates, or `None` to disable TLS.
@@ -320,7 +322,10 @@ impl Settings {
         let pages = self
             .metrics_listen
             .filter(|it| self.console.is_served_on(it.ip()));
-        let mut all = [self.listen, self.peer_listen].into_iter().chain(pages);
+        let mut all = [self.listen, self.peer_listen]
+            .into_iter()
+            .chain(pages)
+            .chain(self.dynamodb_listen);
         all.find(|it| !it.ip().is_loopback())
     }
 
@@ -337,6 +342,7 @@ impl Settings {
             ("listen", Some(self.listen)),
             ("peer_listen", Some(self.peer_listen)),
             ("metrics_listen", self.metrics_listen),
+            ("dynamodb_listen", self.dynamodb_listen),
         ];
         let mut problems = Vec::new();
         for (at, (name, address)) in listeners.iter().enumerate() {
@@ -393,6 +399,10 @@ pub(super) fn build(partial: &Partial, file: TopologySpec) -> Result<Settings, S
         metrics_listen: match metrics {
             "off" => None,
             _ => Some(partial.parse("metrics_listen", "use ip:port or off")?),
+        },
+        dynamodb_listen: match partial.text("dynamodb_listen")? {
+            "off" => None,
+            _ => Some(partial.parse("dynamodb_listen", "use ip:port or off")?),
         },
         console: partial.parse("console", "use local, on or off")?,
         certs: match partial.text("certs")? {

@@ -58,6 +58,7 @@ struct NodeFile {
     listen: Option<String>,
     peer_listen: Option<String>,
     metrics_listen: Option<String>,
+    dynamodb_listen: Option<String>,
     console: Option<String>,
     allowed_hosts: Option<Vec<String>>,
     allowed_origins: Option<Vec<String>>,
@@ -164,6 +165,7 @@ impl Partial {
         take("listen", file.listen);
         take("peer_listen", file.peer_listen);
         take("metrics_listen", file.metrics_listen);
+        take("dynamodb_listen", file.dynamodb_listen);
         take("console", file.console);
         let list = |entries: Vec<String>| entries.join(",");
         take("allowed_hosts", file.allowed_hosts.map(list));

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The size of the port range that a demo uses.
-const PORTS: u16 = 300;
+const PORTS: u16 = 220;
 
 /// A webhook secret of 24 zero bytes.
 pub(crate) const SECRET: &str = "whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";

@@ -62,8 +62,8 @@ pub(crate) const CRATES: &[CrateRule] = &[
         ],
         outside: Outside::AnyBut(&["clap"]),
     },
-    CrateRule {
-        name: "hansa-client",
+    CrateRule { name: "hansa-dynamodb", ours: &["hansa-consistency", "hansa-node", "hansa-proto"], outside: Outside::AnyBut(&["crdts", "fjall", "sled", "clap"]), },
+CrateRule { name: "hansa-client",
         ours: &["hansa-proto", "hansa-certs"],
         outside: Outside::AnyBut(&["crdts", "fjall", "sled", "clap"]),
     },
@@ -72,9 +72,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
         ours: &[
             "hansa-backup",
             "hansa-certs",
-            "hansa-client",
-            "hansa-node",
-            "hansa-linkproxy",
+            "hansa-client", "hansa-dynamodb", "hansa-node", "hansa-linkproxy",
         ],
         outside: Outside::AnyBut(&["crdts", "fjall", "sled"]),
     },

@@ -17,6 +17,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "consumer",
             "conflicts",
             "audience",
+            "dynamodb",
         ],
     ),
     (

@@ -13,12 +13,14 @@
 //! 6. `backup/`: creating, verifying and restoring backups.
 //! 7. `index/`: secondary indexes, which find rows by fields of their values.
 //! 8. `fields.rs`: the option `--fields`, which reads and streams share.
+//! 9. `dynamodb/`: setting up the DynamoDB API, and importing DynamoDB's exports.
 
 pub(crate) mod audience;
 pub(crate) mod backup;
 pub(crate) mod changes;
 pub(crate) mod conflicts;
 pub(crate) mod consumer;
+pub(crate) mod dynamodb;
 mod fields;
 pub(crate) mod index;
 pub(crate) mod kv;

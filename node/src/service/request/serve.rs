@@ -448,7 +448,7 @@ impl Edge {
 
     /// Delays a strong request until a node that has just started can reach a quorum, so that the request is not rejected. The wait
     /// takes at most half of the request's time, and counts against its deadline.
-    async fn wait_for_quorum_after_startup(
+    pub(super) async fn wait_for_quorum_after_startup(
         &self,
         options: &mut Option<v1::RequestOptions>,
         within: &mut TransportTimeout,
@@ -566,7 +566,7 @@ fn word(level: v1::Level) -> &'static str {
 }
 
 /// The command and keyspace that label a request in the metrics.
-fn about(body: &RequestBody) -> (&'static str, &str) {
+pub(super) fn about(body: &RequestBody) -> (&'static str, &str) {
     match body {
         RequestBody::Get(r) => ("get", &r.keyspace),
         RequestBody::Put(r) => ("put", &r.keyspace),

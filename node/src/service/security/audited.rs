@@ -91,8 +91,22 @@ impl Edge {
         about: String,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
+        self.recorded_as(principal, did, keyspace, about, work, outcome)
+            .await?
+    }
+
+    /// Like [`Edge::recorded`], for work with any result. Fails only if the log cannot be written.
+    pub(in crate::service) async fn recorded_as<T>(
+        self: &Arc<Edge>,
+        principal: &Principal,
+        did: &'static str,
+        keyspace: Option<KeyspaceId>,
+        about: String,
+        work: impl Future<Output = T>,
+        outcome: fn(&T) -> &'static str,
+    ) -> Result<T, Failure> {
         let Some(audit) = &self.security.audit else {
-            return work.await;
+            return Ok(work.await);
         };
         let line = |outcome| {
             vec![Event {
@@ -111,7 +125,7 @@ impl Edge {
                 failure.applied = Applied::Maybe;
                 failure
             })?;
-        result
+        Ok(result)
     }
 
     async fn write_audit(self: &Arc<Edge>, events: Vec<Event>) -> Result<(), Failure> {

@@ -56,7 +56,7 @@ impl Document for Rules {
 fn reply(rules: &Rules) -> v1::AccessReply {
     v1::AccessReply {
         version: rules.version,
-        rules: rules.to_json(),
+        rules: rules.clone().without_secrets().to_json(),
     }
 }
 
@@ -135,13 +135,18 @@ impl Edge {
                 );
                 return Err(Failure::rejected(Reason::ConditionFailed, message));
             }
+            let why = "an access key is invalid or repeated; create keys with `hansa access key`";
+            let next = next
+                .clone()
+                .with_secrets_of(&newest)
+                .ok_or_else(|| wrong(why.to_owned()))?;
             self.check_rules_change(&newest, &next)?;
-            Ok(next.clone())
+            Ok(next)
         };
         let about = format!(
             "version {}, sha256 {}",
             next.version,
-            sha256(next.to_json().as_bytes())
+            sha256(reply(&next).rules.as_bytes())
         );
         let changed = self.recorded(
             principal,

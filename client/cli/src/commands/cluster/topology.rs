@@ -24,7 +24,7 @@
 mod apply;
 pub(crate) mod args;
 mod effects;
-pub(super) mod keyspaces;
+pub(crate) mod keyspaces;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -26,6 +26,7 @@
 //! * `ready.rs`: waits until the cluster is ready.
 //! * `dataset.rs`: loads the sample data.
 //! * `sites.rs`: the edge sites of `--sites`.
+//! * `dynamodb.rs`: the DynamoDB API.
 //!
 //! The default mode starts in `live.rs` and uses these files:
 //!
@@ -42,6 +43,7 @@ mod bench;
 mod board;
 mod cluster;
 mod dataset;
+mod dynamodb;
 mod files;
 mod history;
 mod launcher;
@@ -69,6 +71,7 @@ use self::cluster::Cluster;
 use self::ports::BASE_DEFAULT;
 use self::schedule::ScheduledCut;
 use self::shape::{CutTarget, NODES_PER_REGION_MAX, Rtt, SITES_MAX};
+use crate::commands::data::dynamodb::change_settings;
 use crate::terminal::exit::{Code, Failure};
 
 pub(crate) use self::lifeline::parent_gone;
@@ -95,6 +98,7 @@ Ports (with the default --port-base):
   7201 and up  metrics and web console, one port per node
   7251 and up  metrics and web console, one port per edge site
   7301 and up  peer connections and simulated WAN links
+  8001 and up  DynamoDB API, one port per node
 
 Exit codes:
   0  the demo was stopped with Ctrl-C, or all checks passed
@@ -247,6 +251,11 @@ async fn play(cluster: &mut Cluster, args: &DemoArgs) -> anyhow::Result<Code> {
     }
     if let Err(error) = dataset::create_index(&cluster.clients[0]).await {
         eprintln!("warning: cannot create the sample index `by-country`: {error}");
+    }
+    if args.secure
+        && let Err(error) = change_settings(&cluster.clients[0], None, true).await
+    {
+        eprintln!("warning: cannot allow DynamoDB indexes with sort keys: {error}");
     }
     live::run(cluster, &args.cut).await.map(|()| Code::Ok)
 }

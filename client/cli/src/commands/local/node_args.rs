@@ -28,6 +28,9 @@ pub(crate) struct NodeArgs {
     /// Address to serve metrics and health checks on, or off [env: HANSA_METRICS_LISTEN] [default: 127.0.0.1:9464]
     #[arg(long, value_name = "IP:PORT|off")]
     metrics_listen: Option<String>,
+    /// Address to serve the DynamoDB API on, or off [env: HANSA_DYNAMODB_LISTEN] [default: off]
+    #[arg(long, value_name = "IP:PORT|off")]
+    dynamodb_listen: Option<String>,
     /// Serve the web console (/ui) and the HTTP gateway on the metrics address: on, off, or local to serve them only if
     /// that address is a loopback address [env: HANSA_CONSOLE] [default: local]
     #[arg(long, value_name = "WHERE")]
@@ -139,6 +142,7 @@ impl NodeArgs {
             ("listen", &self.listen),
             ("peer_listen", &self.peer_listen),
             ("metrics_listen", &self.metrics_listen),
+            ("dynamodb_listen", &self.dynamodb_listen),
             ("console", &self.console),
             ("allowed_hosts", &self.allowed_hosts),
             ("allowed_origins", &self.allowed_origins),

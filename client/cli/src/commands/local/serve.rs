@@ -85,7 +85,11 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
         }
     }
     settings.rebuild = args.rebuild;
-    let listeners = Listeners::open(&settings).map_err(|error| Failure::Node(error.to_string()))?;
+    let mut listeners =
+        Listeners::open(&settings).map_err(|error| Failure::Node(error.to_string()))?;
+    listeners
+        .open_dynamodb(&settings, hansa_dynamodb::start)
+        .map_err(|error| Failure::Node(error.to_string()))?;
     let bound = listeners.client_address().unwrap_or(settings.listen);
     settings
         .prepare_site(bound)

@@ -27,7 +27,7 @@ use std::time::UNIX_EPOCH;
 use hansa_client::{Admin, Error, ErrorKind};
 use hansa_node::access::Token;
 use hansa_node::audit::timestamp;
-use hansa_node::unstable::Rules;
+use hansa_node::unstable::{AccessKey, Rules, User};
 use serde_json::json;
 
 use self::args::AccessCommand;
@@ -75,6 +75,16 @@ pub(crate) async fn run(args: &ClusterCommandArgs<AccessCommand>) -> Result<Code
             revoke: Some(id),
             ..
         } => found.revoke(output, name, id).await,
+        AccessCommand::Key {
+            name,
+            days,
+            revoke: None,
+        } => found.issue_key(output, name, *days).await,
+        AccessCommand::Key {
+            name,
+            revoke: Some(id),
+            ..
+        } => found.revoke_key(output, name, id).await,
         AccessCommand::Report => {
             report::run(output, &found.rules, &found.cluster, &found.nodes).await
         }
@@ -231,11 +241,11 @@ impl ClusterRules {
         pending.end(output.either(&json, &text))
     }
 
-    /// Changes a user's tokens, and removes the expired ones.
-    async fn change_tokens(
+    /// Changes a user's tokens or access keys, and removes the expired ones.
+    async fn change_credentials(
         &mut self,
         name: &str,
-        change: impl Fn(&mut Vec<Token>),
+        change: impl Fn(&mut User),
     ) -> Result<PendingNodes, Failure> {
         let before = self.before().await;
         for round in 1.. {
@@ -245,9 +255,10 @@ impl ClusterRules {
                      access.toml and run `hansa access apply` first"
                 ))
             };
-            let tokens = &mut self.rules.users.get_mut(name).ok_or_else(unknown)?.tokens;
-            tokens.retain(|it| it.until > now());
-            change(tokens);
+            let user = self.rules.users.get_mut(name).ok_or_else(unknown)?;
+            user.tokens.retain(|it| it.until > now());
+            user.keys.retain(|it| it.until > now());
+            change(user);
             match self.teller.set_access(self.rules.to_json()).await {
                 Ok(_) => break,
                 Err(error) if error.kind() == ErrorKind::Conflict && round < ROUNDS_MAX => {
@@ -262,10 +273,45 @@ impl ClusterRules {
     async fn issue(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
         let (token, text) = Token::fresh(name, now() + u64::from(days) * 86_400);
         let pending = self
-            .change_tokens(name, |all| all.push(token.clone()))
+            .change_credentials(name, |user| user.tokens.push(token.clone()))
             .await?;
         let json = json!({"id": token.id, "token": text, "until": timestamp(token.until), "pending": pending.0});
         pending.end(output.either(&json, &format!("{text}\n")))
+    }
+
+    async fn issue_key(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
+        let key = AccessKey::fresh(now() + u64::from(days) * 86_400);
+        let pending = self
+            .change_credentials(name, |user| user.keys.push(key.clone()))
+            .await?;
+        let json = json!({"id": key.id, "secret": key.secret, "until": timestamp(key.until), "pending": pending.0});
+        pending.end(output.either(
+            &json,
+            &format!(
+                "AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n",
+                key.id, key.secret
+            ),
+        ))
+    }
+
+    async fn revoke_key(&mut self, output: Output, name: &str, id: &str) -> Result<Code, Failure> {
+        if !self
+            .rules
+            .users
+            .get(name)
+            .is_some_and(|user| user.keys.iter().any(|it| it.id == id))
+        {
+            return Err(Failure::local(format!(
+                "user `{name}` does not have an access key with that ID; `hansa access show` lists the IDs"
+            )));
+        }
+        let pending = self
+            .change_credentials(name, |user| user.keys.retain(|it| it.id != id))
+            .await?;
+        pending.end(output.either(
+            &json!({"id": id, "pending": pending.0}),
+            &format!("revoked {id}\n"),
+        ))
     }
 
     async fn revoke(&mut self, output: Output, name: &str, id: &str) -> Result<Code, Failure> {
@@ -289,7 +335,7 @@ impl ClusterRules {
         };
         let had_administrator = has_administrator(&self.rules);
         let pending = self
-            .change_tokens(name, |all| all.retain(|it| it.id != id))
+            .change_credentials(name, |user| user.tokens.retain(|it| it.id != id))
             .await?;
         if had_administrator && !has_administrator(&self.rules) {
             eprintln!("{LAST_ADMINISTRATOR_REVOKED}");

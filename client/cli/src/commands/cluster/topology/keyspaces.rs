@@ -168,6 +168,41 @@ impl CreateKeyspaceArgs {
     }
 }
 
+/// Creates `strong_only` register keyspaces in one change, each with its number of shards. An existing keyspace must have the given settings.
+pub(crate) async fn ensure_strong_registers(
+    reach: &ConnectionOptions,
+    keyspaces: &[(&str, Option<u16>)],
+    replicas: Option<u16>,
+    output: Output,
+) -> Result<Code, Failure> {
+    let waiting = WaitOptions {
+        wait: Duration::from_secs(30),
+        no_wait: false,
+    };
+    commit(reach, waiting, output, |current| {
+        let mut all = KeyspaceChange::default();
+        for (name, shards) in keyspaces {
+            let args = CreateKeyspaceArgs {
+                name: (*name).to_owned(),
+                value_type: "register".to_owned(),
+                ttl: None,
+                default_level: None,
+                mixing: Some("strong_only".to_owned()),
+                regions: None,
+                replicas,
+                shards: *shards,
+                set: Vec::new(),
+                waiting,
+            };
+            let change = args.change(current)?;
+            all.set.extend(change.set);
+            all.note = change.note.or(all.note);
+        }
+        Ok(all)
+    })
+    .await
+}
+
 impl DropKeyspaceArgs {
     pub(crate) async fn run(
         &self,

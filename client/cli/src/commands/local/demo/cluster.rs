@@ -49,6 +49,11 @@ impl Cluster {
         let ports = Ports::new(args.port_base, shape.nodes(), links::count(&shape))?;
         let ports = ports.with_sites(args.sites)?;
         ports.check_free()?;
+        let ports = if args.smoke || args.bench_strong {
+            ports
+        } else {
+            ports.with_dynamodb()
+        };
         let (sites_option, site_keyspaces) = match args.sites {
             0 => (String::new(), &[][..]),
             count => (format!(" --sites {count}"), &sites::KEYSPACES[..]),

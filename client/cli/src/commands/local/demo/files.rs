@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use tempfile::TempDir;
 
-use super::DemoArgs;
 use super::links::PlannedLink;
 use super::ports::Ports;
 use super::secure::{self, CERTS};
 use super::shape::{REGIONS, Shape};
+use super::{DemoArgs, dynamodb};
 
 /// The keyspaces of the sample data, and their types.
 const KEYSPACES: [(&str, &str); 4] = [
@@ -174,6 +174,10 @@ impl Files {
             topology += &keyspace(shape, name, value_type);
             let _ = writeln!(topology, "shards = {EMPTY_KEYSPACE_SHARDS}");
         }
+        for (name, shards) in dynamodb::KEYSPACES {
+            topology += &keyspace(shape, name, "register");
+            let _ = writeln!(topology, "shards = {shards}\nmixing = \"strong_only\"");
+        }
         write(self.path.join("topology.toml"), topology)?;
         for node in 0..shape.nodes() {
             let text = settings(shape, ports, plan, args, node);
@@ -242,6 +246,9 @@ fn settings(
     let name = shape.node_name(node);
     let (client, peer, metrics) = (ports.client(node), ports.peer(node), ports.metrics(node));
     let engine = &args.engine;
+    let dynamodb = ports
+        .dynamodb(node)
+        .map_or("off".to_owned(), |it| it.to_string());
     let (certs, keys) = match args.secure {
         true => (
             CERTS,
@@ -253,7 +260,7 @@ fn settings(
         "# Written by `hansa demo`.\nnode = \"{name}\"\ntopology = \"topology.toml\"\n\
          data_dir = \"{name}\"\nlisten = \"{client}\"\npeer_listen = \"{peer}\"\n\
          metrics_listen = \"{metrics}\"\nengine = \"{engine}\"\ncache = \"{CACHE}\"\n\
-         certs = \"{certs}\"\nkeys = \"{keys}\"\n\n[dial]\n"
+         certs = \"{certs}\"\nkeys = \"{keys}\"\ndynamodb_listen = \"{dynamodb}\"\n\n[dial]\n"
     );
     for link in plan.iter().filter(|link| link.from == node) {
         let _ = writeln!(text, "{} = \"{}\"", shape.node_name(link.to), link.listen);

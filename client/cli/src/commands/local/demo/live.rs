@@ -23,9 +23,9 @@ use super::ready::Nodes;
 use super::schedule::ScheduledCut;
 use super::secure;
 use super::shape::{REGIONS, Shape};
-use super::sites;
 use super::table::{LEGEND, Lag, Screen, View};
 use super::workload::Workload;
+use super::{dynamodb, sites};
 use crate::terminal::hint::{invocation, quoted};
 
 /// The time between two redraws.
@@ -187,6 +187,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
         ),
     };
     let sites = sites::hints(&hansa, ports, &admin);
+    let dynamodb = dynamodb::hints(&hansa, shape, ports, certs);
     let certs = certs.map_or_else(String::new, |folder| {
         let folder = quoted(&folder.to_string_lossy());
         format!("  export HANSA_CERTS={folder}\n")
@@ -206,7 +207,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
   {hansa} kv put profiles alice Kyoto --level eventual --region ap-northeast --stay
   {hansa} admin heal ap-northeast{admin}
   {hansa} status
-{console}{sites}Press Ctrl-C to stop the demo.
+{console}{sites}{dynamodb}Press Ctrl-C to stop the demo.
 
 ",
         REGIONS.join(", "),

@@ -11,6 +11,7 @@
 //! | Metrics, one per node | 7201.. | 101.. |
 //! | Metrics, one per edge site | 7251.. | 151.. |
 //! | Peers, one per node, then one per link, then one per edge site's link | 7301.. | 201.. |
+//! | DynamoDB API, one per node | 8001.. | 901.. |
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
@@ -32,6 +33,7 @@ const CLIENTS: u16 = 1;
 const METRICS: u16 = 101;
 const PEERS: u16 = 201;
 const SITES: u16 = 50;
+const DYNAMODB: u16 = 901;
 
 /// The port assignment of a demo.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +42,7 @@ pub(crate) struct Ports {
     nodes: u16,
     links: u16,
     sites: u16,
+    has_dynamodb: bool,
 }
 
 impl Ports {
@@ -63,6 +66,7 @@ impl Ports {
             nodes,
             links,
             sites: 0,
+            has_dynamodb: false,
         })
     }
 
@@ -74,6 +78,25 @@ impl Ports {
         let links = usize::from(self.links) + usize::from(sites);
         Ports::new(self.base, usize::from(self.nodes), links)?;
         Ok(Ports { sites, ..self })
+    }
+
+    /// Adds the ports of the DynamoDB API if all of them are free. Earlier versions did not need them, so the demo also runs without them.
+    pub(crate) fn with_dynamodb(self) -> Ports {
+        let is_free = |node| {
+            self.base
+                .checked_add(DYNAMODB + node)
+                .is_some_and(|port| TcpListener::bind(local(port)).is_ok())
+        };
+        Ports {
+            has_dynamodb: (0..self.nodes).all(is_free),
+            ..self
+        }
+    }
+
+    /// Where a node serves the DynamoDB API.
+    pub(crate) fn dynamodb(self, node: usize) -> Option<SocketAddr> {
+        self.has_dynamodb
+            .then(|| local(self.base + DYNAMODB + node as u16))
     }
 
     /// The number of edge sites.

@@ -33,6 +33,8 @@ const RULES: &str = r#"
 roles.shop = [{ may = ["read", "write"], keyspace = "carts", prefix = "eu/" }]
 roles.auditor = [{ may = ["audit", "metrics"] }]
 roles.monitoring = [{ may = ["metrics"] }]
+roles.dynamodb = [{ may = ["read", "write", "tables"], keyspace = "dynamodb" }]
+users.dynamodb.roles = ["dynamodb"]
 users.shop.roles = ["shop"]
 users.auditor.roles = ["auditor"]
 users.anonymous.roles = ["monitoring"]

@@ -19,6 +19,7 @@ use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
 use super::DemoArgs;
+use super::dynamodb;
 use super::files::Files;
 use super::launcher::Launcher;
 use super::ports::Ports;
@@ -158,6 +159,9 @@ fn with_roles(mut rules: Json) -> Json {
             {"may": ["status", "metrics", "operate", "audit", "access"]},
         ]);
         rules["users"]["anonymous"] = json!({"roles": ["admin"]});
+        rules["roles"][dynamodb::USER] =
+            json!([{"may": ["read", "write", "tables"], "keyspace": "dynamodb"}]);
+        rules["users"][dynamodb::USER] = json!({"roles": [dynamodb::USER]});
     }
     if rules["roles"][ROLE].is_null() {
         rules["roles"][ROLE] = json!([

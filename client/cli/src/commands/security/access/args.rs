@@ -20,7 +20,7 @@ Example:
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AccessCommand {
-    /// Print the current rules in access.toml format, with token IDs in comments
+    /// Print the current rules in access.toml format, with the IDs of tokens and keys in comments
     #[command(after_help = "Example:\n  hansa access show > access.toml")]
     Show,
     /// Show the changes that applying a rules file would make
@@ -31,7 +31,7 @@ pub(crate) enum AccessCommand {
     },
     /// Replace the access rules with those in a file
     #[command(after_help = "\
-Users that remain in the rules keep their tokens. The command returns once every reachable node enforces the new \
+Users that remain in the rules keep their tokens and keys. The command returns once every reachable node enforces the new \
 rules. If some nodes do not enforce them yet, it lists those nodes and exits with code 6.
 
 Example:
@@ -65,6 +65,23 @@ Examples:
         #[arg(long, value_name = "ID", conflicts_with = "days")]
         revoke: Option<String>,
     },
+    /// Create or revoke an access key, with which AWS clients sign requests to the DynamoDB API
+    #[command(after_help = "\
+The command prints the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The secret is printed only once.
+
+Examples:
+  hansa access key checkout --days 90
+  hansa access key checkout --revoke HANSA5D41402ABC4B2A7")]
+    Key {
+        /// Name of a user defined in the access rules
+        name: String,
+        /// Number of days for which the key is valid
+        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+        /// Revoke the key with this ID instead of creating a key; `hansa access show` lists the IDs
+        #[arg(long, value_name = "ID", conflicts_with = "days")]
+        revoke: Option<String>,
+    },
     /// Check whether a user has a permission and which role grants it; exits with code 1 if denied
     #[command(after_help = "Example:\n  hansa access test checkout put carts eu/17 --from us-east")]
     Test(TestArgs),
@@ -77,7 +94,7 @@ Examples:
 pub(crate) struct TestArgs {
     /// Name of the user
     pub(crate) name: String,
-    /// Permission to check: get, scan, put, update, delete, status, metrics, operate, backup, erase, audit, access, download or upload
+    /// Permission to check: get, scan, put, update, delete, status, metrics, operate, backup, erase, audit, access, tables, download or upload
     pub(crate) verb: Verb,
     /// Name of the keyspace
     pub(crate) keyspace: Option<String>,

@@ -11,6 +11,7 @@ use crate::terminal::exit::Failure;
 fn without_tokens(user: &User) -> User {
     User {
         tokens: Vec::new(),
+        keys: Vec::new(),
         ..user.clone()
     }
 }
@@ -31,6 +32,11 @@ fn lines(rules: &Rules) -> BTreeSet<String> {
             user.tokens
                 .iter()
                 .map(|it| format!("token {} of {name}", it.id)),
+        );
+        lines.extend(
+            user.keys
+                .iter()
+                .map(|it| format!("key {} of {name}", it.id)),
         );
     }
     lines
@@ -59,6 +65,13 @@ pub(super) fn as_file(rules: &Rules) -> Result<String, Failure> {
     };
     let mut bare = rules.clone();
     for (name, user) in &mut bare.users {
+        text.extend(user.keys.drain(..).map(|it| {
+            format!(
+                "# Access key {} of user {name} expires at {}.\n",
+                it.id,
+                timestamp(it.until)
+            )
+        }));
         text.extend(user.tokens.drain(..).map(|it| {
             format!(
                 "# Token {} of user {name} expires at {}.\n",

@@ -1,0 +1,137 @@
+//! `hansa dynamodb`: sets up the DynamoDB API, and imports DynamoDB's exports. See `docs/build/dynamodb.md`.
+//!
+//! `dynamodb/export.rs` reads an export, and `dynamodb/import.rs` writes its items.
+
+mod export;
+mod import;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use hansa_client::{Client, Consistency, Expect};
+use hansa_dynamodb::admin::{CATALOG_KEYSPACE, DEFAULT_KEYSPACE, Settings, settings_key};
+
+use crate::commands::cluster::topology::keyspaces::ensure_strong_registers;
+use crate::connect::client_in;
+use crate::connect::nodes::ReachableNodes;
+use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
+use crate::terminal::exit::{Code, Failure};
+use crate::terminal::output::Output;
+
+/// The catalog has few partition keys.
+pub(crate) const CATALOG_SHARDS: u16 = 1;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum DynamodbCommand {
+    /// Create the keyspaces of the DynamoDB API, and change its settings
+    #[command(after_help = "\
+The command creates the keyspaces dynamodb-catalog and dynamodb if they do not exist, and is safe to repeat. Each node \
+serves the API on the address in its setting dynamodb_listen.
+
+Examples:
+  hansa dynamodb init --replicas 3
+  hansa dynamodb init --default tables-eu")]
+    Init(InitArgs),
+    /// Load a full export in DynamoDB's JSON format into an existing table
+    #[command(after_help = "\
+Create the table first, without a stream. An item that already exists is kept. The cluster stores the progress, so run \
+the same command again to resume after an interruption.
+
+Example:
+  hansa dynamodb import Orders export/")]
+    Import {
+        /// Name of the table
+        table: String,
+        /// Directory that contains manifest-files.json and data/, or AWSDynamoDB/ with one export
+        directory: PathBuf,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct InitArgs {
+    /// Number of replicas in each region, for the keyspaces that the command creates [default: 1]
+    #[arg(long, value_name = "N")]
+    replicas: Option<u16>,
+    /// Number of shards of the keyspace dynamodb; cannot be changed later [default: 64]
+    #[arg(long, value_name = "N")]
+    shards: Option<u16>,
+    /// Existing keyspace for new tables that do not have the tag hansa:keyspace [default: unchanged, at first dynamodb]
+    #[arg(long, value_name = "KEYSPACE")]
+    default: Option<String>,
+    /// Allow indexes with a sort key although encryption at rest does not cover that key
+    #[arg(long)]
+    plain_index_keys: bool,
+}
+
+pub(crate) async fn run(args: &ClusterCommandArgs<DynamodbCommand>) -> Result<Code, Failure> {
+    let output = Output::new(args.printing.format);
+    match &args.command {
+        DynamodbCommand::Init(options) => init(&args.reach, options, output).await,
+        DynamodbCommand::Import { table, directory } => {
+            import::run(&args.reach, table, directory, output).await
+        }
+    }
+}
+
+async fn init(reach: &ConnectionOptions, args: &InitArgs, output: Output) -> Result<Code, Failure> {
+    let (_, cluster) = ReachableNodes::find(reach).await?;
+    let find = |name: &str| cluster.keyspaces.iter().find(|it| it.name == name);
+    if let Some(name) = args.default.as_ref().filter(|it| *it != DEFAULT_KEYSPACE)
+        && !find(name).is_some_and(|it| {
+            it.r#type == "register"
+                && it.mixing == "strong_only"
+                && it.ttl_ms == 0
+                && name != CATALOG_KEYSPACE
+        })
+    {
+        return Err(Failure::local(format!(
+            "keyspace {name:?} does not exist or cannot hold tables; create one with `hansa keyspace create NAME --type register --mixing strong_only`"
+        )));
+    }
+    let keyspaces = [
+        (
+            CATALOG_KEYSPACE,
+            find(CATALOG_KEYSPACE).is_none().then_some(CATALOG_SHARDS),
+        ),
+        (DEFAULT_KEYSPACE, args.shards),
+    ];
+    let code = ensure_strong_registers(reach, &keyspaces, args.replicas, output).await?;
+    if args.default.is_some() || args.plain_index_keys {
+        let client = client_in(reach, None, false).await?;
+        let stored = change_settings(&client, args.default.clone(), args.plain_index_keys).await;
+        stored.map_err(|it| Failure::Partly(Box::new(it)))?;
+        output.remark("stored the settings for new tables and indexes");
+    }
+    Ok(code)
+}
+
+/// Changes the settings that are given, and keeps the others.
+pub(crate) async fn change_settings(
+    client: &Client,
+    default: Option<String>,
+    plain_index_keys: bool,
+) -> Result<(), Failure> {
+    let unreadable = |error| {
+        Failure::local(format!(
+            "cannot convert the settings of the DynamoDB API: {error}; use the cluster's version of `hansa`"
+        ))
+    };
+    let stored = client
+        .get(CATALOG_KEYSPACE, settings_key())
+        .level(Consistency::Strong)
+        .await?;
+    let (mut settings, expect) = match stored.bytes() {
+        Some(json) => (
+            serde_json::from_slice(json).map_err(unreadable)?,
+            Expect::Etag(stored.found.etag.clone()),
+        ),
+        None => (Settings::default(), Expect::Absent),
+    };
+    settings.default_keyspace = default.or(settings.default_keyspace);
+    settings.plain_index_keys |= plain_index_keys;
+    let json = serde_json::to_vec(&settings).map_err(unreadable)?;
+    client
+        .cas(CATALOG_KEYSPACE, settings_key(), expect, Some(json.into()))
+        .await?;
+    Ok(())
+}

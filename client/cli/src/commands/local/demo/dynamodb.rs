@@ -1,0 +1,50 @@
+//! The demo's DynamoDB API: its keyspaces, and the commands to try.
+
+use std::path::Path;
+
+use hansa_dynamodb::admin::{CATALOG_KEYSPACE, DEFAULT_KEYSPACE};
+
+use super::ports::Ports;
+use super::shape::{REGIONS, Shape};
+use crate::commands::data::dynamodb::CATALOG_SHARDS;
+use crate::terminal::hint::quoted;
+
+/// The names and the shards of the keyspaces.
+pub(super) const KEYSPACES: [(&str, u16); 2] =
+    [(CATALOG_KEYSPACE, CATALOG_SHARDS), (DEFAULT_KEYSPACE, 8)];
+
+/// The user for whom a demo with access rules suggests creating an access key.
+pub(super) const USER: &str = "dynamodb";
+
+/// The commands write in the first region and read in the second. `certs` is the directory of a secure demo's certificates.
+pub(super) fn hints(hansa: &str, shape: &Shape, ports: Ports, certs: Option<&Path>) -> String {
+    let [Some(first), Some(second)] =
+        [0, 1].map(|region| ports.dynamodb(shape.nodes_of(region).next()?))
+    else {
+        return "The DynamoDB API is off, because its ports are not available; choose other ports with --port-base.\n".to_owned();
+    };
+    let keys = match certs.is_some() || ports.sites() > 0 {
+        true => format!("$({hansa} access key {USER})"),
+        false => "AWS_ACCESS_KEY_ID=demo AWS_SECRET_ACCESS_KEY=demo".to_owned(),
+    };
+    let (scheme, bundle) = match certs {
+        Some(certs) => (
+            "https",
+            format!(
+                " AWS_CA_BUNDLE={}",
+                quoted(&certs.join("ca.crt").to_string_lossy())
+            ),
+        ),
+        None => ("http", String::new()),
+    };
+    format!(
+        "\
+Each node also serves the DynamoDB API. With the AWS CLI, write in {} and read in {}:
+  export {keys} AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true{bundle}
+  aws dynamodb create-table --endpoint-url {scheme}://{first} --table-name Orders --billing-mode PAY_PER_REQUEST --key-schema AttributeName=id,KeyType=HASH --attribute-definitions AttributeName=id,AttributeType=S
+  aws dynamodb put-item --endpoint-url {scheme}://{first} --table-name Orders --item '{{\"id\":{{\"S\":\"1\"}}}}'
+  aws dynamodb scan --endpoint-url {scheme}://{second} --table-name Orders --consistent-read
+",
+        REGIONS[0], REGIONS[1]
+    )
+}

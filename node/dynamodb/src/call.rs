@@ -1,0 +1,223 @@
+//! The context of one request, and its response.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_node::unstable::Verb;
+use hansa_node::unstable::endpoint::{Admitted, Client, LocalNode};
+use hansa_proto::v1::{Level, ReplyHeader, RequestOptions};
+use serde::Serialize;
+
+use crate::catalog::Catalog;
+use crate::constraints::table_name;
+use crate::error::{Error, Result, outcome};
+use crate::native::{Native, at, lock};
+use crate::table::Table;
+use crate::write::Queues;
+
+/// The account in ARNs.
+pub(crate) const ACCOUNT: &str = "111122223333";
+
+/// The state that all requests share.
+pub(crate) struct Service {
+    pub(crate) node: LocalNode,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) queues: Arc<Queues>,
+}
+
+pub(crate) struct Call<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) client: Client,
+    pub(crate) native: Native,
+    /// The AWS region for which the client has signed. ARNs repeat it, so they are the same on every node.
+    pub(crate) region: &'a str,
+    pub(crate) host: &'a str,
+    /// The level and the session of the reads that do not have `ConsistentRead`.
+    pub(crate) reads: RequestOptions,
+    /// The level and the session token of each native operation on items.
+    pub(crate) served: Mutex<Vec<(Level, Bytes)>>,
+}
+
+pub(crate) fn level_name(level: Level) -> &'static str {
+    match level {
+        Level::Strong => "strong",
+        Level::Session => "session",
+        Level::Bounded => "bounded",
+        Level::Stable => "stable",
+        _ => "eventual",
+    }
+}
+
+/// Records the outcome of an admitted item, and returns it.
+pub(crate) fn end<T>(admitted: Admitted, result: Result<T>) -> Result<T> {
+    admitted.end(outcome(&result));
+    result
+}
+
+impl Call<'_> {
+    /// Looks up a table for a request on items. `name` is the parameter `TableName`.
+    pub(crate) async fn table(
+        &self,
+        name: Option<&str>,
+        is_consistent: bool,
+    ) -> Result<Arc<Table>> {
+        let table = self
+            .service
+            .catalog
+            .table(&self.native, table_name(name)?, is_consistent)
+            .await?;
+        self.check_visible(&table).map(|()| table)
+    }
+
+    /// Looks up a table in any state.
+    pub(crate) async fn definition(&self, name: Option<&str>) -> Result<Arc<Table>> {
+        let table = self
+            .service
+            .catalog
+            .describe(&self.native, table_name(name)?)
+            .await?;
+        self.check_visible(&table).map(|()| table)
+    }
+
+    pub(crate) fn is_visible(&self, table: &Table) -> bool {
+        self.service.node.is_visible(
+            &self.client,
+            &table.keyspace,
+            table.granted_prefix().as_bytes(),
+        )
+    }
+
+    /// Rejects a client without any permission for the table, before a validation error can reveal its schema.
+    fn check_visible(&self, table: &Table) -> Result<()> {
+        match self.is_visible(table) {
+            true => Ok(()),
+            false => self
+                .admit(table, "get", Level::Eventual, &[Verb::Get])
+                .map(drop),
+        }
+    }
+
+    /// Authorizes and rate-limits one item. `command` is the native command under which it is counted.
+    pub(crate) fn admit(
+        &self,
+        table: &Table,
+        command: &'static str,
+        level: Level,
+        verbs: &[Verb],
+    ) -> Result<Admitted> {
+        let prefix = table.granted_prefix();
+        Ok(self.service.node.admit(
+            &self.client,
+            command,
+            level_name(level),
+            &table.keyspace,
+            prefix.as_bytes(),
+            verbs,
+        )?)
+    }
+
+    /// Authorizes and audits a change of a table's definition.
+    pub(crate) async fn administer(
+        &self,
+        action: &'static str,
+        table: &Table,
+        change: BoxFuture<'_, Result<Table>>,
+    ) -> Result<Table> {
+        let mut result = Err(Error::timed_out());
+        let work = async {
+            result = change.await;
+            outcome(&result)
+        };
+        self.service
+            .node
+            .administer(
+                &self.client,
+                action,
+                &table.keyspace,
+                &table.granted_prefix(),
+                work.boxed(),
+            )
+            .await?;
+        result
+    }
+
+    /// Authorizes, audits and stores a change of an existing table. Returns the new definition.
+    pub(crate) async fn edit(
+        &self,
+        action: &'static str,
+        table: &Table,
+        change: &(dyn Fn(&mut Table) -> Result<()> + Sync),
+    ) -> Result<Table> {
+        self.administer(
+            action,
+            table,
+            self.service
+                .catalog
+                .edit(&self.native, table, change)
+                .boxed(),
+        )
+        .await
+    }
+
+    pub(crate) fn read_options(&self, is_consistent: bool) -> RequestOptions {
+        match is_consistent {
+            true => at(Level::Strong),
+            false => self.reads.clone(),
+        }
+    }
+
+    pub(crate) fn note(&self, header: &ReplyHeader) {
+        lock(&self.served).push((header.level(), header.session_token.clone()));
+    }
+
+    pub(crate) fn arn(&self, table: &Table) -> String {
+        format!(
+            "arn:aws:dynamodb:{}:{ACCOUNT}:table/{}",
+            self.region, table.name
+        )
+    }
+}
+
+/// The JSON object of a response. It is written directly, so that items are not copied into a tree first.
+#[derive(Default)]
+pub(crate) struct Response(Vec<u8>);
+
+impl Response {
+    pub(crate) fn of(name: &str, value: impl Serialize) -> Response {
+        Response::default().with(name, Some(value))
+    }
+
+    /// Adds a member, unless its value is `None`.
+    pub(crate) fn with(self, name: &str, value: Option<impl Serialize>) -> Response {
+        let Some(value) = value else { return self };
+        let mut response = self.with_json(name, &[]);
+        // Values with string keys can always be written to memory.
+        let _ = serde_json::to_writer(&mut response.0, &value);
+        response
+    }
+
+    /// Adds a member whose value is valid JSON. `name` needs no escapes.
+    pub(crate) fn with_json(mut self, name: &str, json: &[u8]) -> Response {
+        let opening: &[u8] = if self.0.is_empty() { b"{\"" } else { b",\"" };
+        self.0.reserve(name.len() + json.len() + 5);
+        [opening, name.as_bytes(), b"\":", json]
+            .into_iter()
+            .for_each(|it| self.0.extend_from_slice(it));
+        self
+    }
+
+    pub(crate) fn finish(mut self) -> Vec<u8> {
+        self.0
+            .extend_from_slice(if self.0.is_empty() { b"{}" } else { b"}" });
+        self.0
+    }
+}
+
+/// Removes the `null` members of an object, because DynamoDB omits them.
+pub(crate) fn without_nulls(mut object: serde_json::Value) -> serde_json::Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|_, it| !it.is_null());
+    }
+    object
+}

@@ -1,0 +1,159 @@
+//! Completes the changes that take several steps. A definition states what remains to be done, and every step is idempotent, so any node
+//! can continue after a failure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use tokio::time::sleep;
+
+use super::Catalog;
+use super::rows::{self, Kind};
+use crate::error::{Error, Result};
+use crate::limits::REQUEST_WITHIN;
+use crate::native::{Native, lock};
+use crate::table::{Index, Status, Table};
+
+/// The pauses while an index is being built, and after an error.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// A deleted table whose rows and native indexes may remain.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DeletedTable {
+    pub(crate) table: Table,
+    pub(crate) deleted_ms: u64,
+}
+
+impl Catalog {
+    /// Starts to complete the table's changes in the background, unless there are none or this node is already completing them.
+    pub(crate) fn complete(self: &Arc<Catalog>, table: &Table) {
+        let has_work = table.is_changing() || !self.missing_indexes(table).is_empty();
+        if !has_work || !lock(&self.completing).insert(table.generation.clone()) {
+            return;
+        }
+        let (catalog, name, generation) = (
+            Arc::clone(self),
+            table.name.clone(),
+            table.generation.clone(),
+        );
+        tokio::spawn(async move {
+            let mut reported = None;
+            loop {
+                match catalog.step(&name, &generation).await {
+                    Ok(true) => break,
+                    Ok(false) => sleep(POLL_EVERY).await,
+                    Err(Error {
+                        message, reason, ..
+                    }) => {
+                        if reported.replace(reason) != Some(reason) {
+                            tracing::warn!(
+                                table = name,
+                                error = message,
+                                "cannot complete the change of a DynamoDB table; retrying"
+                            );
+                        }
+                        sleep(RETRY_AFTER).await;
+                    }
+                }
+            }
+            lock(&catalog.completing).remove(&generation);
+        });
+    }
+
+    /// Like [`Self::complete`], but also waits.
+    pub(crate) async fn await_completion(self: &Arc<Catalog>, table: &Table) {
+        // A task that is about to end may not have seen this change, so start again after it.
+        let is_running = lock(&self.completing).contains(&table.generation);
+        for _ in 0..=usize::from(is_running) {
+            self.complete(table);
+            while table.is_changing() && lock(&self.completing).contains(&table.generation) {
+                sleep(POLL_EVERY / 10).await;
+            }
+        }
+    }
+
+    /// The indexes that have no native index, because they are new, or because their table was restored.
+    fn missing_indexes<'a>(&self, table: &'a Table) -> Vec<&'a Index> {
+        let is_missing = |it: &&Index| {
+            self.node
+                .index_names(&table.keyspace, &it.native_name)
+                .is_ok_and(|it| it.is_empty())
+        };
+        table.live_indexes().filter(is_missing).collect()
+    }
+
+    /// Does all steps that are possible now. Returns whether nothing remains.
+    async fn step(&self, name: &str, generation: &str) -> Result<bool> {
+        let (table, version) = self.read(&Native::new(&self.node), name).await?;
+        let Some(table) = table.filter(|it| it.generation == generation) else {
+            return Ok(true);
+        };
+        if matches!(table.status, Status::Updating | Status::Deleting) {
+            self.announce().await?;
+        }
+        let mut next = Table::clone(&table);
+        if table.status == Status::Deleting {
+            let (native, deleted) = (
+                Native::new(&self.node),
+                DeletedTable {
+                    table: next,
+                    deleted_ms: self.node.now_ms(),
+                },
+            );
+            rows::write(&native, Kind::Deleted, generation, &deleted, Duration::ZERO).await?;
+            return self.replace(&native, name, &version, None).await;
+        }
+        self.advance_indexes(&mut next).await?;
+        for stream in next.streams.iter_mut().filter(|it| !it.is_enabled) {
+            // Writes that began before the announcement can still commit.
+            stream
+                .closed_ms
+                .get_or_insert(self.node.now_ms() + REQUEST_WITHIN.as_millis() as u64);
+        }
+        if next.status == Status::Updating
+            || next.indexes.iter().all(|it| it.status == Status::Active)
+        {
+            next.status = Status::Active;
+        }
+        let is_stored = next == *table
+            || self
+                .replace(&Native::new(&self.node), name, &version, Some(&next))
+                .await?;
+        Ok(is_stored && !next.is_changing())
+    }
+
+    async fn advance_indexes(&self, table: &mut Table) -> Result<()> {
+        // The operator's consent to unencrypted sort keys was checked when the index was defined.
+        let created: Vec<_> = self
+            .missing_indexes(table)
+            .into_iter()
+            .map(|it| table.native_index(it, true))
+            .collect();
+        let dropped: Vec<_> = table
+            .indexes
+            .extract_if(.., |it| it.status == Status::Deleting)
+            .map(|it| it.native_name)
+            .collect();
+        if !created.is_empty() || !dropped.is_empty() {
+            self.node
+                .change_indexes(&table.keyspace, &created, &dropped, REQUEST_WITHIN)
+                .await?;
+        }
+        for index in table
+            .indexes
+            .iter_mut()
+            .filter(|it| it.status == Status::Creating)
+        {
+            if self
+                .node
+                .is_index_ready(&table.keyspace, &index.native_name, REQUEST_WITHIN)
+                .await?
+            {
+                index.status = Status::Active;
+            }
+        }
+        Ok(())
+    }
+}

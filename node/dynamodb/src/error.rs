@@ -1,0 +1,220 @@
+//! DynamoDB's errors, and their translation from the node's errors.
+
+use std::fmt::Display;
+
+use hansa_consistency::request::Applied;
+use hansa_node::unstable::endpoint::Failure;
+use serde_json::{Value as Json, json};
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// The longest message. Messages quote the client's input, which can be much longer.
+const MESSAGE_BYTES_MAX: usize = 8192;
+
+/// An error as a DynamoDB client receives it.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Error {
+    /// The name of the exception.
+    pub(crate) kind: &'static str,
+    pub(crate) message: String,
+    /// The nearest native reason, for the metrics and the audit log.
+    pub(crate) reason: &'static str,
+    /// Whether a key has the wrong attributes or types. In a transaction, this is the reason of one item instead of the request's error.
+    pub(crate) is_schema_mismatch: bool,
+    /// A further member of the response.
+    detail: Option<Box<(&'static str, Json)>>,
+}
+
+pub(crate) const VALIDATION: &str = "ValidationException";
+pub(crate) const CONDITION_FAILED: &str = "ConditionalCheckFailedException";
+pub(crate) const NOT_FOUND: &str = "ResourceNotFoundException";
+pub(crate) const IN_USE: &str = "ResourceInUseException";
+pub(crate) const LIMIT_EXCEEDED: &str = "LimitExceededException";
+pub(crate) const ACCESS_DENIED: &str = "AccessDeniedException";
+pub(crate) const SERIALIZATION: &str = "SerializationException";
+const THROTTLING: &str = "ThrottlingException";
+const UNAVAILABLE: &str = "ServiceUnavailable";
+const CONFLICT: &str = "ReplicatedWriteConflictException";
+const INTERNAL: &str = "InternalServerError";
+
+/// A `ValidationException`.
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
+    Error::new(VALIDATION, message)
+}
+
+/// A `ValidationException` with DynamoDB's usual prefix.
+pub(crate) fn invalid_parameter(problem: impl Display) -> Error {
+    invalid(format!(
+        "One or more parameter values were invalid: {problem}"
+    ))
+}
+
+/// Returns an error unless a condition holds. The error is built only when it is needed.
+macro_rules! ensure {
+    ($condition:expr, $error:expr $(,)?) => {
+        match $condition {
+            true => {}
+            false => return Err($error),
+        }
+    };
+}
+pub(crate) use ensure;
+
+/// Returns `ok`, or the native reason of the error.
+pub(crate) fn outcome<T>(result: &Result<T>) -> &'static str {
+    result.as_ref().map_or_else(|it| it.reason, |_| "ok")
+}
+
+impl Error {
+    pub(crate) fn new(kind: &'static str, message: impl Into<String>) -> Error {
+        let mut message = message.into();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Error {
+            kind,
+            message,
+            reason: "INVALID",
+            is_schema_mismatch: false,
+            detail: None,
+        }
+    }
+
+    pub(crate) fn because(self, reason: &'static str) -> Error {
+        Error { reason, ..self }
+    }
+
+    pub(crate) fn of_schema(self) -> Error {
+        Error {
+            is_schema_mismatch: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn with(self, member: &'static str, value: Json) -> Error {
+        Error {
+            detail: Some(Box::new((member, value))),
+            ..self
+        }
+    }
+
+    pub(crate) fn internal(message: impl Display) -> Error {
+        Error::new(INTERNAL, message.to_string()).because("INTERNAL")
+    }
+
+    pub(crate) fn throttled(message: &str) -> Error {
+        Error::new(THROTTLING, message).because("OVERLOADED")
+    }
+
+    /// A request that ran out of time before it had changed anything.
+    pub(crate) fn timed_out() -> Error {
+        Error::new(
+            UNAVAILABLE,
+            "The request timed out, and nothing was changed; try again",
+        )
+        .because("DEADLINE_EXCEEDED")
+    }
+
+    pub(crate) fn not_found() -> Error {
+        Error::new(NOT_FOUND, "Requested resource not found")
+    }
+
+    pub(crate) fn table_not_found(name: &str) -> Error {
+        Error::new(
+            NOT_FOUND,
+            format!("Requested resource not found: Table: {name} not found"),
+        )
+    }
+
+    /// Whether the same request may succeed later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        [THROTTLING, UNAVAILABLE, CONFLICT].contains(&self.kind) || self.may_have_applied()
+    }
+
+    pub(crate) fn may_have_applied(&self) -> bool {
+        self.kind == INTERNAL
+    }
+
+    pub(crate) fn status(&self) -> u16 {
+        match self.kind {
+            INTERNAL => 500,
+            UNAVAILABLE => 503,
+            CONFLICT => 409,
+            "RequestEntityTooLarge" => 413,
+            _ => 400,
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> Json {
+        let namespace = match self.kind {
+            VALIDATION => "com.amazon.coral.validate",
+            THROTTLING | UNAVAILABLE => "com.amazon.coral.availability",
+            SERIALIZATION
+            | ACCESS_DENIED
+            | "UnknownOperationException"
+            | "UnrecognizedClientException"
+            | "MissingAuthenticationTokenException"
+            | "IncompleteSignatureException"
+            | "InvalidSignatureException" => "com.amazon.coral.service",
+            _ => "com.amazonaws.dynamodb.v20120810",
+        };
+        let member = match self.kind {
+            SERIALIZATION
+            | "TransactionCanceledException"
+            | "IdempotentParameterMismatchException" => "Message",
+            _ => "message",
+        };
+        self.add_detail(
+            json!({"__type": format!("{namespace}#{}", self.kind), member: self.message}),
+        )
+    }
+
+    /// This error as the reason why one item has canceled a transaction.
+    pub(crate) fn to_cancellation_reason(&self) -> Json {
+        let code = match self.kind {
+            CONDITION_FAILED => "ConditionalCheckFailed",
+            CONFLICT => "TransactionConflict",
+            _ => "ValidationError",
+        };
+        self.add_detail(json!({"Code": code, "Message": self.message}))
+    }
+
+    pub(crate) fn transaction_conflict() -> Error {
+        Error::new(CONFLICT, "Transaction is ongoing for the item").because("CONTENDED")
+    }
+
+    fn add_detail(&self, mut object: Json) -> Json {
+        if let Some(detail) = &self.detail {
+            object[detail.0] = detail.1.clone();
+        }
+        object
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        let (kind, consequence) = match failure.reason {
+            _ if failure.applied == Applied::Maybe => {
+                (INTERNAL, "; the request may have been applied")
+            }
+            "OVERLOADED" | "RATE_LIMITED" => (THROTTLING, ""),
+            "CONTENDED" => (CONFLICT, ""),
+            "UNAUTHENTICATED" => ("UnrecognizedClientException", ""),
+            "ACCESS_DENIED" | "RESIDENCY" => (ACCESS_DENIED, ""),
+            "UNKNOWN_KEYSPACE" => (NOT_FOUND, ""),
+            "CURSOR_TOO_OLD" => ("TrimmedDataAccessException", ""),
+            "CHANGE_REFUSED" => (LIMIT_EXCEEDED, ""),
+            "INVALID"
+            | "WRONG_TYPE"
+            | "NOT_UNIQUE"
+            | "LEVEL_NOT_SUPPORTED"
+            | "CURSOR_INVALID"
+            | "SESSION_LOST" => (VALIDATION, ""),
+            reason if reason.starts_with("SESSION_TOKEN") => (VALIDATION, ""),
+            _ => (UNAVAILABLE, "; nothing was applied"),
+        };
+        Error::new(
+            kind,
+            format!("{} ({}{consequence})", failure.message, failure.reason),
+        )
+        .because(failure.reason)
+    }
+}

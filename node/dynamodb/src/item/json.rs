@@ -1,0 +1,206 @@
+//! DynamoDB's JSON form of attribute values. Parsing also validates and normalizes them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use base64::Engine as _;
+use base64::display::Base64Display;
+use base64::prelude::BASE64_STANDARD;
+use serde::de::{self, DeserializeOwned, IgnoredAny, MapAccess, Visitor};
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{Item, Scalar, Value, too_deep};
+use crate::error::{Error, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter};
+use crate::limits::{NESTING_MAX, SUBSTITUTIONS_BYTES_MAX};
+
+/// Serde passes errors as text. This prefix marks those that are a `ValidationException`.
+const INVALID_MARK: &str = "\0";
+
+/// Parses a JSON object that can contain attribute values.
+pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
+    ensure!(
+        json.trim_ascii_start().starts_with(b"{"),
+        Error::new(SERIALIZATION, "expected a JSON object")
+    );
+    serde_json::from_slice(json).map_err(translate)
+}
+
+fn translate(error: serde_json::Error) -> Error {
+    let text = error.to_string();
+    match text.strip_prefix(INVALID_MARK) {
+        Some(message) => invalid(message.rsplit_once(" at line ").map_or(message, |it| it.0)),
+        None if text.starts_with("recursion limit") => too_deep(),
+        None => Error::new(SERIALIZATION, text),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(field_identifier, rename_all = "UPPERCASE")]
+enum Tag {
+    S,
+    N,
+    B,
+    Ss,
+    Ns,
+    Bs,
+    L,
+    M,
+    Bool,
+    Null,
+    #[serde(other)]
+    Unknown,
+}
+
+type ScalarParser = fn(String) -> Result<Scalar>;
+
+fn string(text: String) -> Result<Scalar> {
+    Ok(Scalar::String(text))
+}
+
+fn number(text: String) -> Result<Scalar> {
+    text.parse().map(Scalar::Number)
+}
+
+fn binary(text: String) -> Result<Scalar> {
+    let bytes = BASE64_STANDARD.decode(text);
+    bytes.map(Scalar::Binary).map_err(|it| {
+        Error::new(
+            SERIALIZATION,
+            format!("invalid Base64 in a binary value: {it}"),
+        )
+    })
+}
+
+fn set(texts: Vec<String>, element: ScalarParser, if_empty: &str) -> Result<Value> {
+    ensure!(!texts.is_empty(), invalid_parameter(if_empty));
+    let elements: BTreeSet<Scalar> = texts.iter().cloned().map(element).collect::<Result<_>>()?;
+    match elements.first() {
+        _ if elements.len() == texts.len() => Ok(Value::Set(elements)),
+        Some(Scalar::Number(_)) => Err(invalid("Input collection contains duplicates")),
+        _ => Err(invalid_parameter(format!(
+            "Input collection [{}] contains duplicates.",
+            texts[..texts.len().min(100)].join(", ")
+        ))),
+    }
+}
+
+/// Checks a list or a map. No valid request has a larger one.
+fn document(value: Value) -> Result<Value> {
+    ensure!(
+        value.size() <= SUBSTITUTIONS_BYTES_MAX,
+        invalid("Item size has exceeded the maximum allowed size")
+    );
+    ensure!(value.depth() <= NESTING_MAX, too_deep());
+    ensure!(
+        !matches!(&value, Value::Map(map) if map.contains_key("")),
+        invalid_parameter("Empty attribute name")
+    );
+    Ok(value)
+}
+
+struct ValueVisitor;
+
+impl<'de> Visitor<'de> for ValueVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an attribute value, such as {\"S\": \"text\"}")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<Value, A::Error> {
+        let scalar = |text: Option<String>, parser: ScalarParser| {
+            text.map(|it| parser(it).map(Value::Scalar))
+        };
+        let set = |texts: Option<Vec<String>>, parser: ScalarParser, if_empty| {
+            texts.map(|it| set(it, parser, if_empty))
+        };
+        let mut found = None;
+        while let Some(tag) = map.next_key()? {
+            // A member that is `null` counts as absent.
+            let value = match tag {
+                Tag::S => scalar(map.next_value()?, string),
+                Tag::N => scalar(map.next_value()?, number),
+                Tag::B => scalar(map.next_value()?, binary),
+                Tag::Ss => set(map.next_value()?, string, "An string set  may not be empty"),
+                Tag::Ns => set(map.next_value()?, number, "An number set  may not be empty"),
+                Tag::Bs => set(map.next_value()?, binary, "Binary sets should not be empty"),
+                Tag::L => map
+                    .next_value::<Option<Vec<Value>>>()?
+                    .map(Value::List)
+                    .map(document),
+                Tag::M => map
+                    .next_value::<Option<Item>>()?
+                    .map(Value::Map)
+                    .map(document),
+                Tag::Bool => map.next_value::<Option<bool>>()?.map(Value::Bool).map(Ok),
+                Tag::Null => map.next_value::<Option<bool>>()?.map(|is_true| {
+                    ensure!(
+                        is_true,
+                        invalid_parameter("Null attribute value types must have the value of true")
+                    );
+                    Ok(Value::Null)
+                }),
+                Tag::Unknown => map.next_value::<IgnoredAny>().map(|_| None)?,
+            };
+            found = match (found, value) {
+                (Some(_), Some(_)) => Some(Err(invalid(
+                    "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes",
+                ))),
+                (found, value) => found.or(value),
+            };
+        }
+        let empty = || {
+            Err(invalid(
+                "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
+            ))
+        };
+        found.unwrap_or_else(empty).map_err(|error| {
+            let mark = if error.kind == VALIDATION {
+                INVALID_MARK
+            } else {
+                ""
+            };
+            de::Error::custom(format_args!("{mark}{}", error.message))
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Value, D::Error> {
+        deserializer.deserialize_map(ValueVisitor)
+    }
+}
+
+/// Writes the text that the JSON string contains.
+impl fmt::Display for Scalar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Scalar::String(it) => f.write_str(it),
+            Scalar::Number(it) => it.fmt(f),
+            Scalar::Binary(it) => Base64Display::new(it, &BASE64_STANDARD).fmt(f),
+        }
+    }
+}
+
+impl Serialize for Scalar {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(1))?;
+        map.serialize_key(self.type_name())?;
+        match self {
+            Value::Scalar(it) => map.serialize_value(it),
+            Value::Bool(it) => map.serialize_value(it),
+            Value::Null => map.serialize_value(&true),
+            Value::List(it) => map.serialize_value(it),
+            Value::Map(it) => map.serialize_value(it),
+            Value::Set(it) => map.serialize_value(it),
+        }?;
+        map.end()
+    }
+}

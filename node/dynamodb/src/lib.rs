@@ -1,0 +1,44 @@
+//! A DynamoDB-compatible endpoint that runs inside a Hansa node. `docs/build/dynamodb.md` describes it for users, and
+//! `docs/internals/decisions/0050-dynamodb-is-a-layer.md` gives the reasons for its design.
+//!
+//! The endpoint adds no replication protocol. A table is a key prefix in a register keyspace, an item is a register with DynamoDB's JSON, and
+//! every request becomes native reads, compare-and-sets and transactions.
+//!
+//! This crate serves the `hansa` binary, and its Rust interface is not covered by the compatibility promise.
+//!
+//! # Reading order
+//!
+//! Each module depends only on those above it.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `limits.rs`, `error.rs`, `constraints.rs` | DynamoDB's limits and errors |
+//! | `item.rs`, `expression.rs` | Attribute values and expressions |
+//! | `table.rs`, `records.rs` | The stored forms of definitions, items and stream records |
+//! | `native.rs` | The node's operations |
+//! | `catalog.rs` | The definitions of all tables |
+//! | `write.rs` | Committing writes |
+//! | `maintenance.rs` | Time to live, and other background jobs |
+//! | `call.rs`, `operations.rs` | One request, and the handler of each operation |
+//! | `server.rs` | HTTP and signatures |
+//! | `admin.rs` | The interface for `hansa dynamodb` |
+
+#[doc(hidden)]
+pub mod admin;
+mod call;
+mod catalog;
+mod constraints;
+mod error;
+mod expression;
+mod item;
+mod limits;
+mod maintenance;
+mod native;
+mod operations;
+mod records;
+mod server;
+mod table;
+mod write;
+
+#[doc(hidden)]
+pub use self::server::start;

@@ -1,0 +1,43 @@
+//! Limits and timeouts. A limit without a reason is DynamoDB's.
+
+use std::time::Duration;
+
+/// The size of an item by DynamoDB's rules.
+pub(crate) const ITEM_BYTES_MAX: usize = 400 << 10;
+/// The stored form of an item or of its stream records, which must fit in a register.
+pub(crate) const STORED_BYTES_MAX: usize = 1_000_000;
+pub(crate) const PARTITION_KEY_BYTES_MAX: usize = 2048;
+pub(crate) const SORT_KEY_BYTES_MAX: usize = 1024;
+pub(crate) const ATTRIBUTE_NAME_BYTES_MAX: usize = 65_535;
+pub(crate) const NESTING_MAX: usize = 32;
+
+pub(crate) const EXPRESSION_BYTES_MAX: usize = 4096;
+pub(crate) const EXPRESSION_OPERATORS_MAX: usize = 300;
+/// Nested parentheses, negations and function calls. The parser recurses for each.
+pub(crate) const EXPRESSION_DEPTH_MAX: usize = 160;
+pub(crate) const IN_OPERANDS_MAX: usize = 100;
+pub(crate) const PLACEHOLDER_BYTES_MAX: usize = 255;
+/// All expression attribute names and values of a request.
+pub(crate) const SUBSTITUTIONS_BYTES_MAX: usize = 2 << 20;
+
+pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const BATCH_GET_KEYS_MAX: usize = 100;
+pub(crate) const BATCH_GET_BYTES_MAX: usize = 16 << 20;
+pub(crate) const BATCH_WRITES_MAX: usize = 25;
+pub(crate) const TRANSACTION_ITEMS_MAX: usize = 100;
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+pub(crate) const CLIENT_TOKEN_LASTS: Duration = Duration::from_secs(600);
+
+pub(crate) const GLOBAL_INDEXES_MAX: usize = 20;
+pub(crate) const LOCAL_INDEXES_MAX: usize = 5;
+pub(crate) const PROJECTED_ATTRIBUTES_MAX: usize = 100;
+pub(crate) const TAGS_MAX: usize = 50;
+pub(crate) const TABLES_MAX: usize = 2500;
+pub(crate) const STREAM_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// The time limit of a request. It is below the timeouts of the AWS SDKs, so that a client learns whether its write was applied.
+pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+/// The writes to one item that are committed together.
+pub(crate) const COMBINED_WRITES_MAX: usize = 100;
+/// The writes that may wait for one item. More could not be committed within their time limit.
+pub(crate) const QUEUED_WRITES_MAX: usize = 2000;

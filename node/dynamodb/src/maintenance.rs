@@ -1,0 +1,345 @@
+//! Background jobs: deleting expired items, counting items, and removing the rows of deleted tables.
+//!
+//! A job reserves itself with an expiring row, so that usually only one node runs it. Running a job twice is harmless. After its run, the
+//! same row delays the next run.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _, join_all};
+use hansa_node::unstable::endpoint::LocalNode;
+use hansa_proto::v1::pipe_request::Body;
+use hansa_proto::v1::{self, Level};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use crate::catalog::rows::{self, Kind, Statistics, address};
+use crate::catalog::{Catalog, DeletedTable};
+use crate::error::{CONDITION_FAILED, Result};
+use crate::expression::{Condition, Operand, Path};
+use crate::item::{Item, Value, size_of};
+use crate::limits::REQUEST_WITHIN;
+use crate::native::{Native, Page, Swap, Version, at, lock, value_of};
+use crate::table::{Address, Status, Table, decode};
+use crate::write::{Change, Mutation, Queues};
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+const JOBS_AT_ONCE: usize = 4;
+const RESERVATION_LASTS: Duration = Duration::from_secs(30);
+
+/// The rows that a job reads at once, which also limits its concurrent deletes.
+const PAGE_ROWS: u32 = 128;
+
+/// The pause after a sweep is this many times as long as its reads took, within these limits. A table without a time to live is swept
+/// only to count its items, with the longest pause.
+const PAUSE_FACTOR: u32 = 50;
+const PAUSE_MIN: Duration = Duration::from_secs(3);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// The rows of a deleted table are removed again after this time, to catch writes that were in flight or came from an isolated region.
+const PURGE_AGAIN_AFTER: Duration = Duration::from_secs(600);
+
+/// As in DynamoDB, an expiry time that is more than five years old is ignored.
+const EXPIRY_AGE_MAX_S: u64 = 5 * 365 * 86_400;
+
+pub(crate) struct Maintenance {
+    node: LocalNode,
+    catalog: Arc<Catalog>,
+    queues: Arc<Queues>,
+    /// The names of the jobs that are running or waiting on this node.
+    started: Mutex<BTreeSet<String>>,
+    turns: Semaphore,
+}
+
+impl Maintenance {
+    /// Runs until the future is dropped.
+    pub(crate) async fn run(node: LocalNode, catalog: Arc<Catalog>, queues: Arc<Queues>) {
+        let this = Arc::new(Maintenance {
+            node,
+            catalog,
+            queues,
+            started: Mutex::default(),
+            turns: Semaphore::new(JOBS_AT_ONCE),
+        });
+        loop {
+            sleep(LOOK_EVERY).await;
+            if this.node.check_serving().is_ok()
+                && this.catalog.check_initialized().is_ok()
+                && let Err(error) = this.start_due_jobs().await
+            {
+                tracing::debug!(
+                    error = error.message,
+                    "cannot look for due jobs of DynamoDB tables; retrying"
+                );
+            }
+        }
+    }
+
+    async fn start_due_jobs(self: &Arc<Self>) -> Result<()> {
+        let (native, region) = (Native::new(&self.node), self.node.region());
+        let reserved =
+            BTreeSet::from_iter(rows::list::<String>(&native, Kind::Job, Level::Eventual).await?);
+        let is_local = |table: &Table| {
+            self.node
+                .keyspace(&table.keyspace)
+                .map(|it| it.voters.contains(&region))
+                .ok()
+        };
+        for table in self.catalog.known_tables() {
+            self.catalog.complete(&table);
+            let job = format!(
+                "{}/{}",
+                if table.ttl_attribute.is_some() {
+                    "expire"
+                } else {
+                    "count"
+                },
+                table.generation
+            );
+            if table.status == Status::Active
+                && !reserved.contains(&job)
+                && is_local(&table) == Some(true)
+            {
+                self.start(job, Arc::clone(self).sweep(table).boxed());
+            }
+        }
+        for deleted in rows::list::<DeletedTable>(&native, Kind::Deleted, Level::Eventual).await? {
+            let job = format!("purge/{}", deleted.table.generation);
+            if !reserved.contains(&job) && is_local(&deleted.table) != Some(false) {
+                self.start(job, Arc::clone(self).purge(deleted).boxed());
+            }
+        }
+        Ok(())
+    }
+
+    /// `work` returns the pause before the job's next run.
+    fn start(self: &Arc<Self>, job: String, work: BoxFuture<'static, Result<Duration>>) {
+        if !lock(&self.started).insert(job.clone()) {
+            return;
+        }
+        let this = Arc::clone(self);
+        tokio::spawn(async move {
+            let _turn = this.turns.acquire().await;
+            match this.run_reserved(&job, work).await {
+                Ok(()) => {}
+                Err(error) if error.is_temporary() => tracing::debug!(
+                    job,
+                    error = error.message,
+                    "a job of a DynamoDB table must be repeated"
+                ),
+                Err(error) => tracing::warn!(
+                    job,
+                    error = error.message,
+                    "a job of a DynamoDB table failed; retrying"
+                ),
+            }
+            lock(&this.started).remove(&job);
+        });
+    }
+
+    async fn run_reserved(
+        &self,
+        job: &str,
+        mut work: BoxFuture<'_, Result<Duration>>,
+    ) -> Result<()> {
+        let (row, value) = (address(Kind::Job, job), Some(rows::encode(&job)?));
+        if let Swap::Stale(_) = Native::new(&self.node)
+            .swap(&row, &Version::default(), value.clone(), RESERVATION_LASTS)
+            .await?
+        {
+            return Ok(());
+        }
+        loop {
+            let pause = tokio::time::timeout(RESERVATION_LASTS / 3, &mut work)
+                .await
+                .ok()
+                .transpose()?;
+            let written = Native::new(&self.node)
+                .set(&row, value.clone(), pause.unwrap_or(RESERVATION_LASTS))
+                .await;
+            if pause.is_some() {
+                return written.map(drop);
+            }
+        }
+    }
+
+    /// Reads a page, and then rests for as long as that took, which leaves most of the node to its clients.
+    async fn page(&self, table: &Table, prefix: String, token: Bytes) -> Result<(Page, Duration)> {
+        let scan = Body::Scan(v1::ScanRequest {
+            keyspace: table.keyspace.clone(),
+            key_prefix: prefix.into(),
+            ..Default::default()
+        });
+        let began = Instant::now();
+        self.node.check_serving()?;
+        let page = Native::new(&self.node)
+            .page(&scan, token, PAGE_ROWS, at(Level::Eventual))
+            .await?;
+        let took = began.elapsed();
+        sleep(took).await;
+        Ok((page, took))
+    }
+
+    /// Deletes a table's expired items, and counts the others.
+    async fn sweep(self: Arc<Self>, table: Arc<Table>) -> Result<Duration> {
+        let (mut statistics, mut token, mut reading) =
+            (Statistics::new(), Bytes::new(), Duration::ZERO);
+        loop {
+            let (page, took) = self.page(&table, table.item_prefix(), token).await?;
+            let condition = self.expiry_condition(&table);
+            let items = page.rows.iter().filter_map(|it| decode(value_of(it)).ok());
+            let (expired, kept): (Vec<Item>, Vec<Item>) =
+                items.partition(|item| condition.as_ref().is_some_and(|it| it.holds(item)));
+            kept.iter()
+                .for_each(|it| count(&mut statistics, &table, it));
+            if !expired.is_empty() {
+                self.expire(&table, &expired).await?;
+            }
+            (token, reading) = (page.next, reading + took);
+            if token.is_empty() {
+                break;
+            }
+        }
+        let native = Native::new(&self.node);
+        let stored = rows::read::<Statistics>(
+            &native,
+            Kind::Statistics,
+            &table.generation,
+            Level::Eventual,
+        )
+        .await?;
+        if stored.unwrap_or_default() != statistics {
+            rows::write(
+                &native,
+                Kind::Statistics,
+                &table.generation,
+                &statistics,
+                Duration::ZERO,
+            )
+            .await?;
+        }
+        // A new table is counted more often, so that its description does not show zero items for an hour.
+        let age = Duration::from_millis(self.node.now_ms().saturating_sub(table.created_ms));
+        let least = if table.ttl_attribute.is_some() {
+            PAUSE_MIN
+        } else {
+            age + PAUSE_MIN
+        };
+        Ok((reading * PAUSE_FACTOR).max(least).min(PAUSE_MAX))
+    }
+
+    fn expiry_condition(&self, table: &Table) -> Option<Condition> {
+        let now = self.node.now_ms() / 1000;
+        let [oldest, newest] = [now.saturating_sub(EXPIRY_AGE_MAX_S), now]
+            .map(|it| Operand::Value(Arc::new(Value::number(it.into()))));
+        Some(Condition::Between(
+            Operand::Path(Path::of(table.ttl_attribute.as_ref()?)),
+            oldest,
+            newest,
+        ))
+    }
+
+    /// Deletes items if they are still expired under the table's current definition.
+    async fn expire(&self, swept: &Table, items: &[Item]) -> Result<()> {
+        let native = Native::new(&self.node);
+        let table = self
+            .catalog
+            .read(&native, &swept.name)
+            .await?
+            .0
+            .filter(|it| it.generation == swept.generation);
+        let Some((condition, table)) = table.and_then(|it| Some((self.expiry_condition(&it)?, it)))
+        else {
+            return Ok(());
+        };
+        let mut deletes = Vec::new();
+        for item in items {
+            let mutation = Mutation::new(
+                Arc::clone(&table),
+                table.keys.key_of(item),
+                Change::Expire,
+                Some(condition.clone()),
+            )?;
+            deletes.push(self.queues.write(&native, Arc::new(mutation)));
+        }
+        let mut errors = join_all(deletes).await.into_iter().filter_map(Result::err);
+        errors
+            .find(|it| it.kind != CONDITION_FAILED)
+            .map_or(Ok(()), Err)
+    }
+
+    async fn purge(
+        self: Arc<Self>,
+        DeletedTable { table, deleted_ms }: DeletedTable,
+    ) -> Result<Duration> {
+        let is_last_run = self.node.now_ms() >= deleted_ms + PURGE_AGAIN_AFTER.as_millis() as u64;
+        match self.remove_data(&table).await {
+            Err(error) if error.reason == "UNKNOWN_KEYSPACE" => {}
+            removed => removed?,
+        }
+        if is_last_run {
+            for kind in [Kind::Statistics, Kind::Deleted] {
+                Native::new(&self.node)
+                    .set(&address(kind, &table.generation), None, Duration::ZERO)
+                    .await?;
+            }
+        }
+        Ok(PURGE_AGAIN_AFTER)
+    }
+
+    async fn remove_data(&self, table: &Table) -> Result<()> {
+        let mut token = Bytes::new();
+        loop {
+            let (page, _) = self.page(table, table.row_prefix(), token).await?;
+            let native = Native::new(&self.node);
+            // A restore may have brought the table back.
+            let (current, _) = self.catalog.read(&native, &table.name).await?;
+            if current.is_some_and(|it| {
+                it.generation == table.generation && it.status != Status::Deleting
+            }) {
+                return Ok(());
+            }
+            let rows: Vec<_> = page
+                .rows
+                .into_iter()
+                .map(|it| Address {
+                    keyspace: table.keyspace.clone(),
+                    key: it.key,
+                    sort: it.sort,
+                })
+                .collect();
+            let deletes: Vec<_> = rows
+                .iter()
+                .map(|it| native.set(it, None, Duration::ZERO))
+                .collect();
+            join_all(deletes)
+                .await
+                .into_iter()
+                .try_for_each(|it| it.map(drop))?;
+            let indexes = self
+                .node
+                .index_names(&table.keyspace, &table.index_prefix())?;
+            if !indexes.is_empty() {
+                self.node
+                    .change_indexes(&table.keyspace, &[], &indexes, REQUEST_WITHIN)
+                    .await?;
+            }
+            token = page.next;
+            if token.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn count(statistics: &mut Statistics, table: &Table, item: &Item) {
+    let entries = table
+        .live_indexes()
+        .map(|it| (it.name.as_str(), table.index_entry_size(it, item)));
+    for (name, size) in entries.chain([("", size_of(item))]).filter(|it| it.1 > 0) {
+        let [items, bytes] = statistics.entry(name.to_owned()).or_default();
+        (*items, *bytes) = (*items + 1, *bytes + size as u64);
+    }
+}

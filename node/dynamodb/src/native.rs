@@ -1,0 +1,331 @@
+//! Typed native operations that share one client and one deadline.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hansa_consistency::unstable::transaction::{Observed, Verdict};
+use hansa_node::unstable::endpoint::{Client, Failure, LocalNode, TransactionRow};
+use hansa_proto::v1::compare_and_set_request::Expect;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body;
+use hansa_proto::v1::{self, Level};
+
+use crate::error::{Error, Result, ensure};
+use crate::limits::REQUEST_WITHIN;
+use crate::table::Address;
+
+/// The attempts of a write whose outcome is unknown, and the pause between them.
+const ATTEMPTS_MAX: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The largest native page.
+pub(crate) const PAGE_ROWS_MAX: u32 = 1000;
+
+/// The sessions of request IDs that no write is using, each with its next number. They are reused, because a row remembers each session
+/// that has written it.
+static IDLE_SESSIONS: Mutex<Vec<(u64, u32)>> = Mutex::new(Vec::new());
+
+/// Ignores poisoning. No lock of this crate is held across a step that could leave its data invalid.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Clone)]
+pub(crate) struct Native {
+    pub(crate) node: LocalNode,
+    /// `None` for the endpoint's own work.
+    pub(crate) client: Option<Client>,
+    pub(crate) deadline: Instant,
+}
+
+/// One version of a row. The default is an absent row.
+#[derive(Clone, Default)]
+pub(crate) struct Version {
+    pub(crate) value: Option<Bytes>,
+    pub(crate) etag: Bytes,
+    pub(crate) header: v1::ReplyHeader,
+}
+
+pub(crate) enum Swap {
+    Done(v1::ReplyHeader),
+    /// The row has another version, which is given if it could be read.
+    Stale(Option<Version>),
+}
+
+/// A page of a scan or of an index query.
+pub(crate) struct Page {
+    pub(crate) rows: Vec<v1::ScanRow>,
+    /// Empty on the last page.
+    pub(crate) next: Bytes,
+    pub(crate) header: v1::ReplyHeader,
+}
+
+pub(crate) fn value_of(row: &v1::ScanRow) -> &[u8] {
+    match &row.content {
+        Some(v1::scan_row::Content::Value(value)) => value,
+        _ => &[],
+    }
+}
+
+pub(crate) fn at(level: Level) -> v1::RequestOptions {
+    v1::RequestOptions {
+        level: level.into(),
+        ..v1::RequestOptions::default()
+    }
+}
+
+fn unexpected() -> Error {
+    Error::internal("internal error: the node returned an unexpected kind of reply")
+}
+
+impl Native {
+    /// Starts the time limit of one step of the endpoint's own work.
+    pub(crate) fn new(node: &LocalNode) -> Native {
+        Native {
+            node: node.clone(),
+            client: None,
+            deadline: Instant::now() + REQUEST_WITHIN,
+        }
+    }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    pub(crate) fn limited_to(&self, time: Duration) -> Native {
+        Native {
+            deadline: self.deadline.min(Instant::now() + time),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn timed(&self, options: v1::RequestOptions) -> Result<Option<v1::RequestOptions>> {
+        let deadline_ms = self.time_left().as_millis() as u32;
+        ensure!(deadline_ms > 0, Error::timed_out());
+        Ok(Some(v1::RequestOptions {
+            deadline_ms,
+            ..options
+        }))
+    }
+
+    pub(crate) async fn get(
+        &self,
+        address: &Address,
+        options: v1::RequestOptions,
+    ) -> Result<Version> {
+        let Address {
+            keyspace,
+            key,
+            sort,
+        } = address.clone();
+        let request = v1::GetRequest {
+            keyspace,
+            key,
+            sort,
+            options: self.timed(options)?,
+            ..Default::default()
+        };
+        let Reply::Get(reply) = self
+            .node
+            .call(self.client.as_ref(), Body::Get(request))
+            .await?
+        else {
+            return Err(unexpected());
+        };
+        let value = match reply.content {
+            Some(v1::get_reply::Content::Value(value)) if reply.found => Some(value),
+            _ => None,
+        };
+        Ok(Version {
+            value,
+            etag: reply.etag,
+            header: reply.header.unwrap_or_default(),
+        })
+    }
+
+    /// Reads a page of `query`, which is a scan or an index query.
+    pub(crate) async fn page(
+        &self,
+        query: &Body,
+        token: Bytes,
+        size: u32,
+        options: v1::RequestOptions,
+    ) -> Result<Page> {
+        let (mut query, position) = (query.clone(), (token, size, self.timed(options)?));
+        match &mut query {
+            Body::Scan(it) => (it.page_token, it.page_size, it.options) = position,
+            Body::QueryIndex(it) => (it.page_token, it.page_size, it.options) = position,
+            _ => return Err(unexpected()),
+        }
+        let (rows, next, header) = match self.node.call(self.client.as_ref(), query).await? {
+            Reply::Scan(it) => (it.rows, it.next_page_token, it.header),
+            Reply::QueryIndex(it) => (it.rows, it.next_page_token, it.header),
+            _ => return Err(unexpected()),
+        };
+        Ok(Page {
+            rows,
+            next,
+            header: header.unwrap_or_default(),
+        })
+    }
+
+    /// Writes or deletes a row without a condition. A `ttl` of zero means none.
+    pub(crate) async fn set(
+        &self,
+        address: &Address,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> Result<v1::ReplyHeader> {
+        let request = |options| {
+            let Address {
+                keyspace,
+                key,
+                sort,
+            } = address.clone();
+            match value.clone() {
+                Some(value) => Body::Put(v1::PutRequest {
+                    keyspace,
+                    key,
+                    sort,
+                    value,
+                    options,
+                    ttl_ms: ttl.as_millis() as u64,
+                    ..Default::default()
+                }),
+                None => Body::Delete(v1::DeleteRequest {
+                    keyspace,
+                    key,
+                    sort,
+                    options,
+                    ..Default::default()
+                }),
+            }
+        };
+        match self.write(&request).await? {
+            Swap::Done(header) => Ok(header),
+            Swap::Stale(_) => Err(unexpected()),
+        }
+    }
+
+    /// Writes or deletes a row if it still has the version `old`.
+    pub(crate) async fn swap(
+        &self,
+        address: &Address,
+        old: &Version,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> Result<Swap> {
+        let request = |options| {
+            let Address {
+                keyspace,
+                key,
+                sort,
+            } = address.clone();
+            let expect = Some(match old.value {
+                Some(_) => Expect::ExpectEtag(old.etag.clone()),
+                None => Expect::ExpectAbsent(true),
+            });
+            let (value, ttl_ms) = (value.clone(), ttl.as_millis() as u64);
+            Body::CompareAndSet(v1::CompareAndSetRequest {
+                keyspace,
+                key,
+                sort,
+                expect,
+                value,
+                options,
+                ttl_ms,
+                field: None,
+            })
+        };
+        self.write(&request).await
+    }
+
+    /// Sends a strong write, and repeats it under the same request ID while its outcome is unknown.
+    async fn write(
+        &self,
+        request: &(dyn Fn(Option<v1::RequestOptions>) -> Body + Sync),
+    ) -> Result<Swap> {
+        let (session, seq) = lock(&IDLE_SESSIONS)
+            .pop()
+            .unwrap_or_else(|| (rand::random::<u64>().max(1), 1));
+        let mut id = v1::RequestId {
+            session,
+            seq,
+            issued_hlc: self.node.issued_hlc(),
+            ..Default::default()
+        };
+        let mut doubt: Option<Error> = None;
+        while id.attempt < ATTEMPTS_MAX
+            && let Ok(options) = self.timed(v1::RequestOptions {
+                request_id: Some(id.clone()),
+                ..at(Level::Strong)
+            })
+        {
+            match outcome_of(self.node.call(self.client.as_ref(), request(options)).await) {
+                // The rejection of a retry says nothing about the first attempt.
+                Err(error) if error.may_have_applied() || doubt.is_some() => {
+                    doubt = doubt.or(Some(error))
+                }
+                known => {
+                    lock(&IDLE_SESSIONS).extend(seq.checked_add(1).map(|next| (session, next)));
+                    return known;
+                }
+            }
+            (id.attempt, id.first_node, id.first_level) =
+                (id.attempt + 1, self.node.name(), Level::Strong.into());
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Err(doubt.unwrap_or_else(Error::timed_out))
+    }
+
+    /// Runs a transaction on rows, each with whether it may be written. Returns the values on which the transaction took effect.
+    pub(crate) async fn transact(
+        &self,
+        rows: Vec<(Address, bool)>,
+        bytes: usize,
+        evaluate: impl FnMut(&[Observed]) -> Verdict + Send + 'static,
+    ) -> std::result::Result<(Vec<Observed>, v1::ReplyHeader), Failure> {
+        let rows = rows
+            .into_iter()
+            .map(|(it, may_write)| TransactionRow::new(&it.keyspace, it.key, it.sort, may_write));
+        self.node
+            .transact(
+                self.client.as_ref(),
+                rows.collect(),
+                bytes,
+                self.time_left(),
+                Box::new(evaluate),
+            )
+            .await
+    }
+}
+
+fn outcome_of(result: std::result::Result<Reply, Failure>) -> Result<Swap> {
+    let header = match result {
+        Ok(Reply::Put(it)) => it.header,
+        Ok(Reply::Delete(it)) => it.header,
+        Ok(Reply::CompareAndSet(it)) => it.header,
+        Ok(_) => return Err(unexpected()),
+        Err(mut failure) if failure.reason == "CONDITION_FAILED" => {
+            let header = v1::ReplyHeader {
+                level: Level::Strong.into(),
+                session_token: Bytes::copy_from_slice(&failure.session_token),
+                ..Default::default()
+            };
+            return Ok(Swap::Stale(failure.take_current().map(|row| {
+                let value = match row.content {
+                    Some(v1::batch_row::Content::Value(value)) if row.found => Some(value),
+                    _ => None,
+                };
+                Version {
+                    value,
+                    etag: row.etag,
+                    header,
+                }
+            })));
+        }
+        Err(failure) => return Err(failure.into()),
+    };
+    Ok(Swap::Done(header.unwrap_or_default()))
+}

@@ -1,0 +1,117 @@
+//! The handler of each operation. A handler checks its request in DynamoDB's order: single parameters, then expressions, and then the
+//! rules that depend on the table. It admits every item before it writes any.
+
+mod batches;
+mod capacity;
+mod get;
+mod query;
+mod streams;
+mod tables;
+mod transactions;
+mod writes;
+
+use futures_util::future::{BoxFuture, FutureExt as _};
+use serde::de::DeserializeOwned;
+
+use self::tables::{create, describe, tags, update};
+use crate::call::{Call, Response};
+use crate::error::{Error, Result};
+use crate::item;
+
+/// A larger body is parsed while another thread takes over the runtime's tasks.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+type Handler = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    match body.len() <= INLINE_BYTES_MAX {
+        true => item::parse(body),
+        false => tokio::task::block_in_place(|| item::parse(body)),
+    }
+}
+
+macro_rules! handle {
+    ($function:path $(, $argument:expr)?) => {
+        |call, body| async move { $function(call, parse(body)? $(, $argument)?).await }.boxed()
+    };
+}
+
+/// Looks up the value of the header `X-Amz-Target`.
+pub(crate) fn handler(target: &str) -> Result<Handler> {
+    let operation = match target.split_once('.') {
+        Some(("DynamoDB_20120810" | "DynamoDBStreams_20120810", operation)) => operation,
+        _ => "",
+    };
+    Ok(match operation {
+        "GetItem" => handle!(get::get_item),
+        "PutItem" => handle!(writes::write_item, writes::Kind::Put),
+        "UpdateItem" => handle!(writes::write_item, writes::Kind::Update),
+        "DeleteItem" => handle!(writes::write_item, writes::Kind::Delete),
+        "Query" => handle!(query::query),
+        "Scan" => handle!(query::scan),
+        "BatchGetItem" => handle!(batches::get),
+        "BatchWriteItem" => handle!(batches::write),
+        "TransactGetItems" => handle!(transactions::get),
+        "TransactWriteItems" => handle!(transactions::write),
+        "CreateTable" => handle!(create::create_table),
+        "UpdateTable" => handle!(update::update_table),
+        "DeleteTable" => handle!(update::delete_table),
+        "UpdateTimeToLive" => handle!(update::update_time_to_live),
+        "DescribeTable" => handle!(describe::table),
+        "ListTables" => handle!(describe::list_tables),
+        "DescribeTimeToLive" => handle!(describe::time_to_live),
+        "DescribeContinuousBackups" => handle!(describe::continuous_backups),
+        "DescribeEndpoints" => handle!(describe::endpoints),
+        "DescribeLimits" => handle!(describe::limits),
+        "TagResource" => handle!(tags::add),
+        "UntagResource" => handle!(tags::remove),
+        "ListTagsOfResource" => handle!(tags::list),
+        "ListStreams" => handle!(streams::list),
+        "DescribeStream" => handle!(streams::describe),
+        "GetShardIterator" => handle!(streams::read::shard_iterator),
+        "GetRecords" => handle!(streams::read::get_records),
+        other => return Err(unsupported(other)),
+    })
+}
+
+fn unsupported(operation: &str) -> Error {
+    const ALTERNATIVES: [(&str, &str); 11] = [
+        (
+            "Execute",
+            "PartiQL; use GetItem, Query, UpdateItem and the other operations on items",
+        ),
+        (
+            "Continuous",
+            "managing backups through this API; run continuous backups with `hansa-sink`",
+        ),
+        ("Export", "exports to S3; use Scan or `hansa backup create`"),
+        (
+            "PointInTime",
+            "restores through this API; use `hansa-sink restore`",
+        ),
+        ("Backup", "backups through this API; use `hansa backup`"),
+        ("Import", "imports from S3; use `hansa dynamodb import`"),
+        (
+            "Kinesis",
+            "Kinesis; read the table's stream, or use `hansa-sink`",
+        ),
+        ("Policy", "resource policies; use `hansa access`"),
+        (
+            "Insights",
+            "Contributor Insights; use `hansa keyspace hot-keys`",
+        ),
+        (
+            "GlobalTable",
+            "the global tables of version 2017.11.29; every table is already in all regions of its keyspace",
+        ),
+        (
+            "AutoScaling",
+            "auto scaling, because it does not enforce capacity settings",
+        ),
+    ];
+    let message = match ALTERNATIVES.iter().find(|it| operation.contains(it.0)) {
+        Some((_, feature)) => format!("Hansa does not support {feature}"),
+        None => "Unknown operation; send a POST request with a header such as X-Amz-Target: DynamoDB_20120810.GetItem".to_owned(),
+    };
+    Error::new("UnknownOperationException", message)
+}

@@ -1,0 +1,104 @@
+//! `GetItem`, and the parts of it that batches and transactions share.
+
+use bytes::Bytes;
+use hansa_node::unstable::Verb;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::capacity::Consumed;
+use crate::call::{Call, Response, end};
+use crate::constraints::{Constraints, table_name};
+use crate::error::Result;
+use crate::expression::{Names, Placeholders, Projection, check_styles, legacy};
+use crate::item::{self, Item, size_of};
+use crate::table::{Address, Table, decode};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct GetRequest {
+    pub(super) table_name: Option<String>,
+    pub(super) key: Option<Item>,
+    /// Replaces `table_name` and `key` in a batch.
+    pub(super) keys: Option<Vec<Item>>,
+    pub(super) consistent_read: Option<bool>,
+    pub(super) attributes_to_get: Option<Vec<String>>,
+    pub(super) projection_expression: Option<String>,
+    pub(super) expression_attribute_names: Option<Names>,
+    return_consumed_capacity: Option<String>,
+}
+
+impl GetRequest {
+    pub(super) fn is_consistent(&self) -> bool {
+        self.consistent_read == Some(true)
+    }
+
+    pub(super) fn projection(&self) -> Result<Option<Projection>> {
+        let expressions = [("ProjectionExpression", self.projection_expression.is_some())];
+        check_styles(
+            &[("AttributesToGet", self.attributes_to_get.is_some())],
+            &expressions,
+        )?;
+        let mut placeholders =
+            Placeholders::new(self.expression_attribute_names.clone(), None, &expressions)?;
+        let projection = match &self.projection_expression {
+            Some(text) => Some(Projection::parse(text, &mut placeholders)?),
+            None => legacy::projection(self.attributes_to_get.clone())?,
+        };
+        placeholders.check_all_used().map(|()| projection)
+    }
+}
+
+/// Decodes a stored item. Returns the selected attributes, and the size of all attributes.
+pub(super) fn select(
+    stored: Option<&Bytes>,
+    projection: Option<&Projection>,
+) -> Result<(Option<Item>, usize)> {
+    let Some(item) = stored.map(|it| decode(it)).transpose()? else {
+        return Ok((None, 0));
+    };
+    let size = size_of(&item);
+    Ok((
+        Some(projection.map(|it| it.apply(&item)).unwrap_or(item)),
+        size,
+    ))
+}
+
+pub(super) async fn read(
+    call: &Call<'_>,
+    table: &Table,
+    address: &Address,
+    is_consistent: bool,
+) -> Result<Option<Bytes>> {
+    let options = call.read_options(is_consistent);
+    let admitted = call.admit(table, "get", options.level(), &[Verb::Get])?;
+    let version = end(admitted, call.native.get(address, options).await)?;
+    call.note(&version.header);
+    Ok(version.value)
+}
+
+pub(super) async fn get_item(call: &Call<'_>, request: GetRequest) -> Result<Response> {
+    let (name, mut check) = (
+        table_name(request.table_name.as_deref())?,
+        Constraints::default(),
+    );
+    let mut consumed = Consumed::new(&mut check, &request.return_consumed_capacity);
+    check.required("key", &request.key);
+    check.finish()?;
+    let (projection, is_consistent) = (request.projection()?, request.is_consistent());
+    let table = call.table(Some(name), is_consistent).await?;
+    let address = table.address_of_key(&request.key.unwrap_or_default())?;
+    let stored = read(call, &table, &address, is_consistent).await?;
+    if projection.is_none()
+        && !consumed.is_wanted
+        && let Some(json) = stored
+            .as_ref()
+            .filter(|it| item::parse::<IgnoredAny>(it).is_ok())
+    {
+        return Ok(Response::default().with_json("Item", json));
+    }
+    let (item, size) = select(stored.as_ref(), projection.as_ref())?;
+    consumed.read(&table, None, size, is_consistent);
+    Ok(Response::default()
+        .with("Item", item)
+        .with("ConsumedCapacity", consumed.single()))
+}

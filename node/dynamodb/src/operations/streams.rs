@@ -1,0 +1,164 @@
+//! DynamoDB Streams. A stream's shards are fixed slices of its keyspace's shards. This file lists and describes streams,
+//! `streams/position.rs` defines sequence numbers and iterators, and `streams/read.rs` reads records.
+
+mod position;
+pub(super) mod read;
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use self::position::Sequence;
+use super::tables::describe::{key_schema, seconds, stream_arn, stream_label};
+use crate::call::{Call, Response, without_nulls};
+use crate::constraints::{Constraints, resource_of};
+use crate::error::{Error, NOT_FOUND, Result, invalid};
+use crate::table::{Status, Stream, Table};
+
+const SHARDS_MAX: u32 = 4;
+
+/// A record can be older than its stream by the difference between the clocks of two nodes.
+const CLOCK_MARGIN_MS: u64 = 1000;
+
+/// The parameters of all operations on streams.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct StreamRequest {
+    table_name: Option<String>,
+    stream_arn: Option<String>,
+    exclusive_start_stream_arn: Option<String>,
+    exclusive_start_shard_id: Option<String>,
+    shard_filter: Option<serde::de::IgnoredAny>,
+    shard_id: Option<String>,
+    shard_iterator_type: Option<String>,
+    sequence_number: Option<String>,
+    shard_iterator: Option<String>,
+    limit: Option<i64>,
+}
+
+/// Splits the ARN of a stream into the table's name and the stream's label.
+fn parse_arn(arn: &str) -> Result<(&str, &str)> {
+    resource_of(arn)
+        .and_then(|it| it.split_once("/stream/"))
+        .ok_or_else(|| invalid("Invalid StreamArn"))
+}
+
+async fn find(
+    call: &Call<'_>,
+    request: &StreamRequest,
+    mut check: Constraints,
+) -> Result<(Arc<Table>, Stream)> {
+    check.required_text("streamArn", &request.stream_arn, 37..=1024);
+    check.finish()?;
+    let arn = request.stream_arn.as_deref().unwrap_or_default();
+    let missing = || {
+        Error::new(
+            NOT_FOUND,
+            format!("Requested resource not found: Stream: {arn} not found"),
+        )
+    };
+    let (name, label) = parse_arn(arn)?;
+    let table = call
+        .definition(Some(name))
+        .await
+        .map_err(|it| if it.kind == NOT_FOUND { missing() } else { it })?;
+    let stream = table
+        .streams
+        .iter()
+        .find(|it| stream_label(it) == label)
+        .cloned()
+        .ok_or_else(missing)?;
+    Ok((table, stream))
+}
+
+fn shard_ids(call: &Call<'_>, table: &Table, stream: &Stream) -> Result<Vec<String>> {
+    let count = call
+        .service
+        .node
+        .keyspace(&table.keyspace)?
+        .shards
+        .min(SHARDS_MAX);
+    Ok((0..count)
+        .map(|slice| format!("shardId-{:020}-{slice:08x}", stream.created_ms))
+        .collect())
+}
+
+fn first_sequence(stream: &Stream) -> Sequence {
+    Sequence::at(stream.created_ms.saturating_sub(CLOCK_MARGIN_MS))
+}
+
+pub(super) async fn list(call: &Call<'_>, request: StreamRequest) -> Result<Response> {
+    let mut check = Constraints::default();
+    check.number("limit", request.limit, 1..=100);
+    check.finish()?;
+    let start = request
+        .exclusive_start_stream_arn
+        .as_deref()
+        .map(parse_arn)
+        .transpose()?;
+    let tables = match request.table_name.as_deref() {
+        Some(name) => vec![Arc::unwrap_or_clone(call.definition(Some(name)).await?)],
+        None => call.service.catalog.list(&call.native).await?,
+    };
+    let all = tables
+        .iter()
+        .filter(|it| call.is_visible(it))
+        .flat_map(|table| table.streams.iter().map(move |it| (table, it)));
+    let mut rest = all.filter(|(table, stream)| {
+        Some((table.name.as_str(), stream_label(stream).as_str())) > start
+    });
+    let page = rest.by_ref().take(request.limit.unwrap_or(100) as usize);
+    let page: Vec<Json> = page.map(|(table, it)| json!({"StreamArn": stream_arn(call, table, it), "TableName": table.name, "StreamLabel": stream_label(it)})).collect();
+    Ok(Response::of("Streams", &page).with(
+        "LastEvaluatedStreamArn",
+        rest.next().and(page.last()).map(|it| &it["StreamArn"]),
+    ))
+}
+
+pub(super) async fn describe(call: &Call<'_>, request: StreamRequest) -> Result<Response> {
+    let mut check = Constraints::default();
+    check.number("limit", request.limit, 1..=100);
+    check.text(
+        "exclusiveStartShardId",
+        &request.exclusive_start_shard_id,
+        28..=65,
+    );
+    let (table, stream) = find(call, &request, check).await?;
+    // The only filter selects the children of a shard, and shards never split.
+    let is_listed = |id: &String| {
+        request.shard_filter.is_none() && Some(id) > request.exclusive_start_shard_id.as_ref()
+    };
+    let mut rest = shard_ids(call, &table, &stream)?
+        .into_iter()
+        .filter(is_listed);
+    let ids: Vec<String> = rest
+        .by_ref()
+        .take(request.limit.unwrap_or(100) as usize)
+        .collect();
+    let range = without_nulls(json!({
+        "StartingSequenceNumber": first_sequence(&stream).to_string(),
+        "EndingSequenceNumber": stream.closed_ms.map(|it| Sequence::at(it).to_string()),
+    }));
+    let status = match (stream.is_enabled, stream.closed_ms) {
+        (true, _) if table.status == Status::Active => "ENABLED",
+        (true, _) => "ENABLING",
+        (false, None) => "DISABLING",
+        (false, Some(_)) => "DISABLED",
+    };
+    let description = json!({
+        "StreamArn": request.stream_arn,
+        "StreamLabel": stream_label(&stream),
+        "StreamStatus": status,
+        "StreamViewType": stream.view,
+        "CreationRequestDateTime": seconds(stream.created_ms),
+        "TableName": table.name,
+        "KeySchema": key_schema(&table.keys),
+        "Shards": Json::from_iter(ids.iter().map(|it| json!({"ShardId": it, "SequenceNumberRange": range}))),
+        "LastEvaluatedShardId": rest.next().and(ids.last()),
+    });
+    Ok(Response::of(
+        "StreamDescription",
+        without_nulls(description),
+    ))
+}

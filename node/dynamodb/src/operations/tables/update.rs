@@ -1,0 +1,311 @@
+//! `UpdateTable`, `UpdateTimeToLive` and `DeleteTable`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::create::settings;
+use super::describe::{self, Named, required_name};
+use super::request::{Action, IndexRequest, TableRequest, Throughput, text};
+use super::schema::{self, Attributes};
+use crate::call::{Call, Response};
+use crate::constraints::Constraints;
+use crate::error::{
+    Error, IN_USE, LIMIT_EXCEEDED, NOT_FOUND, Result, ensure, invalid, invalid_parameter,
+};
+use crate::limits::GLOBAL_INDEXES_MAX;
+use crate::table::{Status, Table};
+
+/// A table that is still being created after this time can be deleted, in case its indexes cannot be built.
+const STUCK_AFTER_MS: u64 = 60_000;
+
+fn check_usable(table: &Table) -> Result<()> {
+    let state = match table.status {
+        Status::Creating => "created",
+        Status::Deleting => "deleted",
+        Status::Active | Status::Updating => return Ok(()),
+    };
+    Err(Error::new(
+        IN_USE,
+        format!(
+            "Attempt to change a resource which is still in use: Table is being {state}: {}",
+            table.name
+        ),
+    ))
+}
+
+pub(in crate::operations) async fn update_table(
+    call: &Call<'_>,
+    request: TableRequest,
+) -> Result<Response> {
+    let name = required_name(&request.table_name)?;
+    request.check(false)?;
+    let actions = request
+        .global_secondary_index_updates
+        .as_deref()
+        .unwrap_or_default();
+    let throughput = &request.throughput;
+    let changes_more = !actions.is_empty()
+        || throughput.on_demand.is_some()
+        || throughput.warm.is_some()
+        || request.stream_specification.is_some()
+        || request.replica_updates.is_some()
+        || request.table_class.is_some()
+        || request.deletion_protection_enabled.is_some()
+        || request.encryption.is_some();
+    ensure!(
+        changes_more || throughput.provisioned.is_some() || request.billing_mode.is_some(),
+        invalid(
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required"
+        )
+    );
+    let (attributes, table, settings) = (
+        Attributes::of(&request)?,
+        call.definition(Some(name)).await?,
+        settings(call).await?,
+    );
+    let change = |table: &mut Table| {
+        check_usable(table)?;
+        let before = table.clone();
+        let is_provisioned = request
+            .billing_mode
+            .as_ref()
+            .map_or(table.capacity.provisioned.is_some(), |it| {
+                it == "PROVISIONED"
+            });
+        schema::apply_settings(table, &request, is_provisioned, call.service.node.now_ms())?;
+        ensure!(
+            request.stream_specification.is_none() || table.streams != before.streams,
+            invalid(format!(
+                "Table already has no stream to disable: TableName: {name}"
+            ))
+        );
+        if let Some([read, write]) = table
+            .capacity
+            .provisioned
+            .filter(|_| !changes_more && table.capacity == before.capacity)
+        {
+            return Err(invalid(format!(
+                "The provisioned throughput for the table will not change. The requested value equals the current value. Current ReadCapacityUnits provisioned for the table: {read}. Requested ReadCapacityUnits: {read}. Current WriteCapacityUnits provisioned for the table: {write}. Requested WriteCapacityUnits: {write}. Refer to the Amazon DynamoDB Developer Guide for current limits and how to request higher limits."
+            )));
+        }
+        update_indexes(table, actions, &attributes)?;
+        schema::check_billing(table)?;
+        schema::check_native_indexes(call, table, &settings)?;
+        update_replicas(call, table, &request)?;
+        if table.streams != before.streams || actions.iter().any(|it| it.update.is_none()) {
+            table.status = Status::Updating;
+        }
+        Ok(())
+    };
+    describe::changed(call, call.edit("update_table", &table, &change).await?).await
+}
+
+fn update_indexes(
+    table: &mut Table,
+    actions: &[Action<IndexRequest>],
+    attributes: &Attributes,
+) -> Result<()> {
+    for known in table.key_attributes() {
+        let is_redefined = attributes
+            .0
+            .iter()
+            .any(|it| it.name == known.name && it != known);
+        ensure!(
+            !is_redefined,
+            invalid_parameter(format!(
+                "Attributes cannot be redefined: {} has the type {}",
+                known.name, known.type_name
+            ))
+        );
+    }
+    let (mut named, mut created_or_deleted) = (BTreeSet::new(), 0);
+    for action in actions {
+        let ((Some(request), None, None)
+        | (None, Some(request), None)
+        | (None, None, Some(request))) = (&action.create, &action.update, &action.delete)
+        else {
+            return Err(invalid_parameter(
+                "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null",
+            ));
+        };
+        let name = text(&request.index_name);
+        ensure!(
+            named.insert(name),
+            invalid_parameter(format!(
+                "Only one global secondary index update per index is allowed simultaneously. Index: {name}"
+            ))
+        );
+        created_or_deleted += usize::from(action.update.is_none());
+        ensure!(
+            created_or_deleted <= 1,
+            Error::new(
+                LIMIT_EXCEEDED,
+                "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table"
+            )
+        );
+        match table.indexes.iter_mut().find(|it| it.name == name) {
+            Some(_) if action.create.is_some() => {
+                return Err(invalid(
+                    "Attempting to create an index which already exists",
+                ));
+            }
+            None if action.create.is_some() => {
+                schema::add_index(table, request, attributes, false)?
+            }
+            Some(index) if !index.is_local && action.delete.is_some() => {
+                index.status = Status::Deleting
+            }
+            Some(index) if !index.is_local => {
+                ensure!(
+                    request.throughput != Throughput::default(),
+                    invalid_parameter(format!("The update of index {name} has no throughput"))
+                );
+                index.capacity.apply(&request.throughput);
+            }
+            _ => {
+                return Err(Error::new(
+                    NOT_FOUND,
+                    format!("Requested resource not found: Index: {name} not found"),
+                ));
+            }
+        }
+    }
+    ensure!(
+        table.live_indexes().filter(|it| !it.is_local).count() <= GLOBAL_INDEXES_MAX,
+        Error::new(
+            LIMIT_EXCEEDED,
+            format!(
+                "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of {GLOBAL_INDEXES_MAX}"
+            )
+        )
+    );
+    Ok(())
+}
+
+/// Records replicas. The keyspace decides where a table is stored, so this only checks that it agrees with the request.
+fn update_replicas(call: &Call<'_>, table: &mut Table, request: &TableRequest) -> Result<()> {
+    for action in request.replica_updates.iter().flatten() {
+        let (keyspace, facts) = (
+            &table.keyspace,
+            call.service.node.keyspace(&table.keyspace)?,
+        );
+        match (&action.create, &action.update, &action.delete) {
+            (Some(replica), None, None) => {
+                let region = text(&replica.region_name).to_owned();
+                ensure!(
+                    request.multi_region_consistency.as_deref() == Some("STRONG"),
+                    invalid(
+                        "Hansa's tables are strongly consistent across regions; set MultiRegionConsistency to STRONG"
+                    )
+                );
+                ensure!(
+                    facts.voters.contains(&region),
+                    invalid(format!(
+                        "Region `{region}` does not vote for keyspace `{keyspace}`; use one of {}, or add the region with `hansa topology apply`",
+                        facts.voters.join(", ")
+                    ))
+                );
+                ensure!(
+                    !table.replicas.contains(&region),
+                    invalid(format!(
+                        "The table already has a replica in region {region}"
+                    ))
+                );
+                table.replicas.push(region);
+            }
+            (None, None, Some(replica)) => {
+                let region = text(&replica.region_name);
+                let at = table.replicas.iter().position(|it| it == region);
+                table.replicas.remove(at.ok_or_else(|| {
+                    invalid(format!("The table has no replica in region {region}"))
+                })?);
+            }
+            _ => {
+                return Err(invalid(
+                    "A replica update must have either Create or Delete, because Hansa's replicas have no settings of their own",
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(in crate::operations) async fn delete_table(
+    call: &Call<'_>,
+    request: Named,
+) -> Result<Response> {
+    let table = call
+        .definition(Some(required_name(&request.table_name)?))
+        .await?;
+    let change = |table: &mut Table| {
+        ensure!(
+            !table.is_protected,
+            invalid(
+                "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first."
+            )
+        );
+        if table.status == Status::Creating
+            && call.service.node.now_ms() < table.created_ms + STUCK_AFTER_MS
+        {
+            check_usable(table)?;
+        }
+        table.status = Status::Deleting;
+        Ok(())
+    };
+    describe::changed(call, call.edit("delete_table", &table, &change).await?).await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(in crate::operations) struct TimeToLiveRequest {
+    table_name: Option<String>,
+    time_to_live_specification: Option<TimeToLive>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct TimeToLive {
+    enabled: Option<bool>,
+    attribute_name: Option<String>,
+}
+
+pub(in crate::operations) async fn update_time_to_live(
+    call: &Call<'_>,
+    request: TimeToLiveRequest,
+) -> Result<Response> {
+    let (name, mut check) = (required_name(&request.table_name)?, Constraints::default());
+    check.required(
+        "timeToLiveSpecification",
+        &request.time_to_live_specification,
+    );
+    if let Some(given) = &request.time_to_live_specification {
+        check.required("timeToLiveSpecification.enabled", &given.enabled);
+        check.required_text(
+            "timeToLiveSpecification.attributeName",
+            &given.attribute_name,
+            1..=255,
+        );
+    }
+    check.finish()?;
+    let (table, given) = (
+        call.definition(Some(name)).await?,
+        request.time_to_live_specification.unwrap_or_default(),
+    );
+    let change = |table: &mut Table| {
+        check_usable(table)?;
+        table.ttl_attribute = match (&table.ttl_attribute, given.enabled == Some(true)) {
+            (Some(active), _) if active != text(&given.attribute_name) => {
+                return Err(invalid(format!(
+                    "TimeToLive is active on a different AttributeName: current AttributeName is {active}"
+                )));
+            }
+            (Some(_), true) => return Err(invalid("TimeToLive is already enabled")),
+            (None, false) => return Err(invalid("TimeToLive is already disabled")),
+            (_, enables) => given.attribute_name.clone().filter(|_| enables),
+        };
+        Ok(())
+    };
+    call.edit("update_table", &table, &change).await?;
+    Ok(Response::of("TimeToLiveSpecification", given))
+}

@@ -1,0 +1,192 @@
+//! The protocol "AWS JSON 1.0" over HTTP, and Hansa's optional headers.
+
+mod signature;
+
+use std::sync::{Arc, Mutex};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_node::unstable::endpoint::{Endpoint, LocalNode, Rejection};
+use hansa_proto::v1::{Level, RequestOptions};
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+
+use self::signature::Signature;
+use crate::call::{Call, Service, level_name};
+use crate::catalog::Catalog;
+use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid};
+use crate::maintenance::Maintenance;
+use crate::native::{Native, at, lock};
+use crate::operations;
+
+const LEVEL: &str = "x-hansa-level";
+const SESSION: &str = "x-hansa-session";
+const STALENESS: &str = "x-hansa-max-staleness-ms";
+
+/// Creates a node's endpoint, and starts its background tasks on the current runtime.
+pub fn start(node: LocalNode) -> Arc<dyn Endpoint> {
+    let (catalog, queues) = (Catalog::new(node.clone()), Arc::default());
+    tokio::spawn(Arc::clone(&catalog).keep_lease());
+    tokio::spawn(Maintenance::run(
+        node.clone(),
+        Arc::clone(&catalog),
+        Arc::clone(&queues),
+    ));
+    Arc::new(Service {
+        node,
+        catalog,
+        queues,
+    })
+}
+
+/// The value of a header. A value that is not text is returned as empty, so that it is rejected instead of ignored.
+fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    let value = head
+        .headers
+        .get(name)
+        .map(|it| it.to_str().unwrap_or_default());
+    // HTTP/2 has no `Host` header.
+    value.or_else(|| Some(head.uri.authority().filter(|_| name == "host")?.as_str()))
+}
+
+fn add_header(headers: &mut HeaderMap, name: &'static str, ascii: String) {
+    if let Ok(value) = HeaderValue::try_from(ascii) {
+        headers.insert(name, value);
+    }
+}
+
+fn error_of(rejection: Rejection) -> Error {
+    match rejection {
+        Rejection::Forbidden(why) => Error::new(ACCESS_DENIED, why),
+        Rejection::TooLarge(limit) => Error::new(
+            "RequestEntityTooLarge",
+            format!("Request size exceeded {limit} bytes; send fewer items"),
+        ),
+        Rejection::Overloaded => {
+            Error::throttled("Too many large requests are in progress on this node; retry later")
+        }
+        _ => Error::new(
+            SERIALIZATION,
+            "The request body is incomplete, and was not processed; send it again",
+        ),
+    }
+}
+
+impl Endpoint for Service {
+    fn respond(
+        self: Arc<Self>,
+        head: Parts,
+        body: std::result::Result<Vec<u8>, Rejection>,
+    ) -> BoxFuture<'static, Response<Vec<u8>>> {
+        async move {
+            let mut response = Response::default();
+            let served = match body {
+                Ok(body) => self.serve(&head, &body, response.headers_mut()).await,
+                Err(rejection) => Err(error_of(rejection)),
+            };
+            let body = served.unwrap_or_else(|error| {
+                *response.status_mut() = StatusCode::from_u16(error.status())
+                    .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                error.to_json().to_string().into()
+            });
+            let headers = response.headers_mut();
+            headers.insert(
+                CONTENT_TYPE,
+                HeaderValue::from_static("application/x-amz-json-1.0"),
+            );
+            headers.insert("x-amz-crc32", crc32fast::hash(&body).into());
+            add_header(
+                headers,
+                "x-amzn-requestid",
+                format!("{:032X}", rand::random::<u128>()),
+            );
+            response.map(|()| body)
+        }
+        .boxed()
+    }
+}
+
+impl Service {
+    async fn serve(&self, head: &Parts, body: &[u8], headers: &mut HeaderMap) -> Result<Vec<u8>> {
+        let target = header(head, "x-amz-target")
+            .filter(|_| head.method == Method::POST)
+            .unwrap_or_default();
+        let handler = operations::handler(target)?;
+        let signature = Signature::parse(head)?;
+        let verify = |secret: &str| signature.verify(head, body, secret, self.node.now_ms() / 1000);
+        let client = self
+            .node
+            .identify(&head.extensions, signature.key_id, verify)
+            .await?;
+        self.node.check_serving()?;
+        let call = Call {
+            service: self,
+            native: Native {
+                client: Some(client.clone()),
+                ..Native::new(&self.node)
+            },
+            client,
+            region: signature.region,
+            host: header(head, "host").unwrap_or_default(),
+            reads: self.read_options(head)?,
+            served: Mutex::default(),
+        };
+        let response = handler(&call, body).await;
+        self.add_session(&call, headers);
+        Ok(response?.finish())
+    }
+
+    fn read_options(&self, head: &Parts) -> Result<RequestOptions> {
+        let name = header(head, LEVEL).unwrap_or("eventual");
+        let level = [Level::Eventual, Level::Session, Level::Bounded]
+            .into_iter()
+            .find(|it| level_name(*it) == name);
+        let level = level.ok_or_else(|| invalid(format!("The header {LEVEL} must be eventual, session or bounded; for strong, set ConsistentRead")))?;
+        let staleness = header(head, STALENESS).map(|it| it.parse().unwrap_or(0));
+        ensure!(
+            staleness != Some(0) && staleness.is_some() == (level == Level::Bounded),
+            invalid(format!(
+                "The header {STALENESS} must be a positive number at level bounded, and must be absent at other levels"
+            ))
+        );
+        let mut options = RequestOptions {
+            max_staleness_ms: staleness.unwrap_or(0),
+            ..at(level)
+        };
+        if let Some(token) = head.headers.get(SESSION) {
+            let token = BASE64_STANDARD.decode(token).map_err(|_| {
+                invalid(format!(
+                    "The header {SESSION} is not Base64; copy it from a response"
+                ))
+            })?;
+            options.session_token = self.node.join_sessions(&[token.into()])?;
+        }
+        Ok(options)
+    }
+
+    /// Reports the weakest level that was served, and the session token after the request.
+    fn add_session(&self, call: &Call<'_>, headers: &mut HeaderMap) {
+        let (levels, mut tokens): (Vec<Level>, Vec<_>) = lock(&call.served).drain(..).unzip();
+        let Some(level) = levels.into_iter().min_by_key(|it| *it == Level::Strong) else {
+            return;
+        };
+        headers.insert(LEVEL, HeaderValue::from_static(level_name(level)));
+        // Strong operations run without the request's token, because a table has only strong writes.
+        if level == Level::Strong && !call.reads.session_token.is_empty() {
+            tokens.push(call.reads.session_token.clone());
+        }
+        let token = match &tokens[..] {
+            [only] => Ok(only.clone()),
+            several => self.node.join_sessions(several),
+        };
+        match token {
+            Ok(token) => add_header(headers, SESSION, BASE64_STANDARD.encode(token)),
+            Err(failure) => tracing::warn!(
+                error = failure.message,
+                "cannot combine the session tokens of a DynamoDB request"
+            ),
+        }
+    }
+}

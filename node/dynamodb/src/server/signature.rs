@@ -1,0 +1,211 @@
+//! AWS Signature Version 4 in the `Authorization` header, as "Create a signed AWS API request" in the IAM user guide defines it.
+
+use std::borrow::Cow;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use hansa_node::cipher::{hex, sha256};
+use http::request::Parts;
+use time::{Date, Month, OffsetDateTime};
+
+use super::header;
+use crate::error::{Error, Result, ensure};
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const SKEW_MAX_S: i64 = 15 * 60;
+const REGION_BYTES_MAX: usize = 64;
+
+pub(super) struct Signature<'a> {
+    pub(super) key_id: &'a str,
+    pub(super) region: &'a str,
+    /// `DATE/REGION/SERVICE/aws4_request`.
+    scope: &'a str,
+    signed_headers: &'a str,
+    signature: &'a str,
+}
+
+fn incomplete(message: impl Into<String>) -> Error {
+    Error::new("IncompleteSignatureException", message)
+}
+
+fn wrong(message: impl Into<String>) -> Error {
+    Error::new("InvalidSignatureException", message)
+}
+
+/// Parses a time such as `20260131T120000Z`.
+fn unix_time(text: &str) -> Option<i64> {
+    let pair = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
+    let date = Date::from_calendar_date(
+        text.get(..4)?.parse().ok()?,
+        Month::try_from(pair(4)?).ok()?,
+        pair(6)?,
+    )
+    .ok()?;
+    let time = date
+        .with_hms(pair(9)?, pair(11)?, pair(13)?)
+        .ok()?
+        .assume_utc()
+        .unix_timestamp();
+    (basic_format(time) == text).then_some(time)
+}
+
+fn basic_format(unix_time: i64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(unix_time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    format!(
+        "{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z",
+        u8::from(month)
+    )
+}
+
+impl<'a> Signature<'a> {
+    pub(super) fn parse(head: &'a Parts) -> Result<Signature<'a>> {
+        let parameters = header(head, "authorization").and_then(|it| it.strip_prefix(ALGORITHM));
+        let parameters = parameters.ok_or_else(|| {
+            Error::new(
+                "MissingAuthenticationTokenException",
+                "Request is missing Authentication Token",
+            )
+        })?;
+        let parameter = |name: &str| {
+            let value = parameters
+                .split([',', ' '])
+                .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+            value.ok_or_else(|| {
+                incomplete(format!("Authorization header requires '{name}' parameter."))
+            })
+        };
+        let (key_id, scope) = parameter("Credential")?.split_once('/').unwrap_or_default();
+        ensure!(
+            scope.split('/').count() == 4,
+            incomplete(
+                "Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term"
+            )
+        );
+        let region = scope
+            .split('/')
+            .nth(1)
+            .filter(|it| it.len() <= REGION_BYTES_MAX && !it.contains(':'));
+        let region =
+            region.ok_or_else(|| wrong("Credential should be scoped to a valid region."))?;
+        Ok(Signature {
+            key_id,
+            region,
+            scope,
+            signed_headers: parameter("SignedHeaders")?,
+            signature: parameter("Signature")?,
+        })
+    }
+
+    /// `now` is Unix time in seconds.
+    pub(super) fn verify(&self, head: &Parts, body: &[u8], secret: &str, now: u64) -> Result<()> {
+        let date = header(head, "x-amz-date").unwrap_or_default();
+        check_time(date, now as i64)?;
+        ensure!(
+            self.scope.split('/').next() == date.get(..8),
+            wrong(
+                "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP"
+            )
+        );
+        ensure!(
+            self.scope.ends_with("/dynamodb/aws4_request"),
+            wrong("Credential should be scoped to correct service: 'dynamodb'.")
+        );
+        // Without the target, the signature of a `GetItem` would also be valid for a `DeleteItem`.
+        for name in ["host", "x-amz-target"] {
+            ensure!(
+                self.signed_headers.split(';').any(|it| it == name),
+                incomplete(format!(
+                    "'{name}' must be a 'SignedHeader' in the AWS Authorization."
+                ))
+            );
+        }
+        ensure!(
+            self.signed_headers.split(';').is_sorted_by(|a, b| a < b),
+            incomplete("SignedHeaders must be sorted and distinct.")
+        );
+        let text = format!(
+            "{ALGORITHM}\n{date}\n{}\n{}",
+            self.scope,
+            sha256(self.canonical_request(head, body).as_bytes())
+        );
+        let sign = |key: Vec<u8>, part: &str| {
+            hmac::sign(&hmac::Key::new(HMAC_SHA256, &key), part.as_bytes())
+                .as_ref()
+                .to_vec()
+        };
+        let expected = self
+            .scope
+            .split('/')
+            .chain([text.as_str()])
+            .fold(format!("AWS4{secret}").into_bytes(), sign);
+        verify_slices_are_equal(hex(&expected).as_bytes(), self.signature.as_bytes()).map_err(|_| {
+            wrong("The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details.")
+        })
+    }
+
+    fn canonical_request(&self, head: &Parts, body: &[u8]) -> String {
+        let mut query: Vec<_> = head
+            .uri
+            .query()
+            .unwrap_or_default()
+            .split_terminator('&')
+            .map(|it| it.split_once('=').unwrap_or((it, "")))
+            .collect();
+        query.sort_unstable();
+        let query: Vec<String> = query
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        let mut text = format!(
+            "{}\n{}\n{}\n",
+            head.method,
+            head.uri.path().replace('%', "%25"),
+            query.join("&")
+        );
+        for name in self.signed_headers.split(';') {
+            let mut values: Vec<_> = head
+                .headers
+                .get_all(name)
+                .iter()
+                .map(|it| String::from_utf8_lossy(it.as_bytes()))
+                .collect();
+            if values.is_empty() {
+                values.extend(header(head, name).map(Cow::Borrowed));
+            }
+            let values: Vec<String> = values
+                .iter()
+                .map(|it| it.split_ascii_whitespace().collect::<Vec<_>>().join(" "))
+                .collect();
+            text += &format!("{name}:{}\n", values.join(","));
+        }
+        format!("{text}\n{}\n{}", self.signed_headers, sha256(body))
+    }
+}
+
+/// The SDKs recognize these errors, and then correct their clocks.
+fn check_time(date: &str, now: i64) -> Result<()> {
+    let signed_at = unix_time(date).ok_or_else(|| {
+        incomplete(
+            "Authorization header requires an 'X-Amz-Date' header in ISO-8601 'basic format'.",
+        )
+    })?;
+    let (problem, limit, sign) = match signed_at - now {
+        skew if skew < -SKEW_MAX_S => (
+            format!("expired: {date} is now earlier"),
+            now - SKEW_MAX_S,
+            '-',
+        ),
+        skew if skew > SKEW_MAX_S => (
+            format!("not yet current: {date} is still later"),
+            now + SKEW_MAX_S,
+            '+',
+        ),
+        _ => return Ok(()),
+    };
+    Err(wrong(format!(
+        "Signature {problem} than {} ({} {sign} 15 min.)",
+        basic_format(limit),
+        basic_format(now)
+    )))
+}

@@ -1,0 +1,181 @@
+//! Writes. A [`Mutation`] is a pure function of an item. `write/queue.rs` commits the mutations of single items, and
+//! `write/transaction.rs` commits several items together.
+
+mod queue;
+pub(crate) mod transaction;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::json;
+
+pub(crate) use self::queue::Queues;
+use crate::error::{CONDITION_FAILED, Error, Result, ensure, invalid_parameter};
+use crate::expression::{Condition, Update};
+use crate::item::{Item, size_of};
+use crate::records::Record;
+use crate::table::{Address, Table, decode, encode};
+
+pub(crate) enum Change {
+    Put,
+    Update(Update),
+    Delete,
+    /// A delete because of the item's time to live.
+    Expire,
+    /// Only checks the condition.
+    Check,
+}
+
+pub(crate) struct Mutation {
+    pub(crate) table: Arc<Table>,
+    pub(crate) address: Address,
+    /// The new item of a put, and otherwise the key.
+    pub(crate) given: Arc<Item>,
+    pub(crate) change: Change,
+    pub(crate) condition: Option<Condition>,
+    /// Whether the error for a failed condition has the item.
+    pub(crate) reports_item: bool,
+    /// Whether the response depends on the old item.
+    pub(crate) needs_old: bool,
+    /// The stored form of the new item of a put.
+    encoded: Option<Bytes>,
+}
+
+/// An item before and after a mutation.
+#[derive(Clone, Default)]
+pub(crate) struct Images {
+    /// Can be missing unless the mutation has `needs_old`.
+    pub(crate) old: Option<Arc<Item>>,
+    pub(crate) new: Option<Arc<Item>>,
+}
+
+/// The writes that a mutation needs.
+struct Effect {
+    /// The new value of the item's row.
+    value: Option<Bytes>,
+    /// The JSON of the stream record, which is empty if the table has no stream.
+    record: Vec<u8>,
+}
+
+fn image_of(value: Option<&Bytes>) -> Result<Option<Arc<Item>>> {
+    value.map(|it| decode(it).map(Arc::new)).transpose()
+}
+
+impl Mutation {
+    /// Checks everything that does not depend on the stored item.
+    pub(crate) fn new(
+        table: Arc<Table>,
+        given: Item,
+        change: Change,
+        condition: Option<Condition>,
+    ) -> Result<Mutation> {
+        let (address, encoded) = match change {
+            Change::Put => (
+                table.address_of_item(&given)?,
+                Some(table.check_item(&given).and_then(|()| encode(&given))?),
+            ),
+            _ => (table.address_of_key(&given)?, None),
+        };
+        if let Change::Update(update) = &change {
+            for name in update.paths().map(|it| &it.attribute) {
+                ensure!(
+                    !table.keys.has(name),
+                    invalid_parameter(format!(
+                        "Cannot update attribute {name}. This attribute is part of the key"
+                    ))
+                );
+            }
+            update
+                .constants()
+                .try_for_each(|(name, value)| table.check_attribute(name, value))?;
+        }
+        Ok(Mutation {
+            table,
+            address,
+            given: Arc::new(given),
+            change,
+            condition,
+            reports_item: false,
+            needs_old: false,
+            encoded,
+        })
+    }
+
+    /// Whether the mutation can be committed without reading the item.
+    fn is_blind(&self) -> bool {
+        matches!(self.change, Change::Put | Change::Delete)
+            && self.condition.is_none()
+            && !self.needs_old
+            && self.table.enabled_stream().is_none()
+    }
+
+    /// Returns the images, and the writes unless the item is unchanged.
+    fn apply(&self, old: Option<Arc<Item>>) -> Result<(Images, Option<Effect>)> {
+        if self
+            .condition
+            .as_ref()
+            .is_some_and(|it| !it.holds(old.as_deref().unwrap_or(&Item::new())))
+        {
+            let error = Error::new(CONDITION_FAILED, "The conditional request failed")
+                .because("CONDITION_FAILED");
+            return Err(match old.filter(|_| self.reports_item) {
+                Some(item) => error.with("Item", json!(*item)),
+                None => error,
+            });
+        }
+        let new = match &self.change {
+            Change::Put => Some(Arc::clone(&self.given)),
+            Change::Update(update) if old.is_some() || update.creates_item() => {
+                Some(self.updated(update, old.as_ref().unwrap_or(&self.given))?)
+            }
+            Change::Update(_) | Change::Delete | Change::Expire => None,
+            Change::Check => old.clone(),
+        };
+        let images = Images { old, new };
+        if images.old == images.new {
+            return Ok((images, None));
+        }
+        let value = match &self.encoded {
+            Some(encoded) => Some(encoded.clone()),
+            None => images.new.as_deref().map(encode).transpose()?,
+        };
+        let record = self.record(&images)?;
+        Ok((images, Some(Effect { value, record })))
+    }
+
+    fn updated(&self, update: &Update, old: &Item) -> Result<Arc<Item>> {
+        let new = update.apply(old)?;
+        Update::check_size(size_of(&new))?;
+        // Other attributes may violate an index that is newer than the item.
+        let mut changed = new
+            .iter()
+            .filter(|(name, value)| old.get(*name) != Some(value));
+        changed.try_for_each(|(name, value)| self.table.check_attribute(name, value))?;
+        Ok(Arc::new(new))
+    }
+
+    fn record(&self, Images { old, new }: &Images) -> Result<Vec<u8>> {
+        let Some(stream) = self.table.enabled_stream() else {
+            return Ok(Vec::new());
+        };
+        let record = Record {
+            event: Cow::Borrowed(match (old, new) {
+                (None, _) => "INSERT",
+                (_, None) => "REMOVE",
+                _ => "MODIFY",
+            }),
+            keys: Cow::Owned(self.table.keys.key_of(&self.given)),
+            old: old
+                .as_deref()
+                .filter(|_| stream.view.contains("OLD"))
+                .map(Cow::Borrowed),
+            new: new
+                .as_deref()
+                .filter(|_| stream.view.contains("NEW"))
+                .map(Cow::Borrowed),
+            is_expiry: matches!(self.change, Change::Expire),
+        };
+        serde_json::to_vec(&record).map_err(Error::internal)
+    }
+}

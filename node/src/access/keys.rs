@@ -1,0 +1,108 @@
+//! Access keys, with which AWS clients sign their requests.
+//!
+//! Verifying a signature takes the secret itself, so the rules cannot hold only its hash, as they do for a token. Nodes instead remove the
+//! secrets from the rules that they return, and put them back into the rules that a client submits.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+
+use super::rules::Rules;
+use crate::cipher::{fresh_secret, hex};
+
+/// The lengths that AWS uses, which some tools check.
+const ID_CHARS: usize = 20;
+const SECRET_CHARS: usize = 40;
+
+/// A user's access key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AccessKey {
+    /// The public ID.
+    pub id: String,
+    /// The secret, or an empty string in rules that a node has returned.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub secret: String,
+    /// The expiry time in Unix seconds.
+    pub until: u64,
+}
+
+impl fmt::Debug for AccessKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AccessKey")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl AccessKey {
+    /// Generates a key.
+    pub fn fresh(until: u64) -> AccessKey {
+        let mut id = format!("HANSA{}", hex(&fresh_secret()).to_uppercase());
+        let mut secret = BASE64_STANDARD.encode(fresh_secret());
+        id.truncate(ID_CHARS);
+        secret.truncate(SECRET_CHARS);
+        AccessKey { id, secret, until }
+    }
+
+    fn is_valid(&self) -> bool {
+        (self.id.len(), self.secret.len()) == (ID_CHARS, SECRET_CHARS)
+            && self.id.bytes().all(|it| it.is_ascii_alphanumeric())
+    }
+}
+
+impl Rules {
+    pub(crate) fn without_secrets(mut self) -> Rules {
+        let keys = self.users.values_mut().flat_map(|it| &mut it.keys);
+        keys.for_each(|it| it.secret.clear());
+        self
+    }
+
+    /// Fills in the missing secrets from the `current` rules. Returns `None` if a key is invalid or repeated.
+    pub(crate) fn with_secrets_of(mut self, current: &Rules) -> Option<Rules> {
+        let mut ids = std::collections::BTreeSet::new();
+        for (name, user) in &mut self.users {
+            for key in &mut user.keys {
+                if key.secret.is_empty() {
+                    let known = current
+                        .users
+                        .get(name)?
+                        .keys
+                        .iter()
+                        .find(|it| it.id == key.id)?;
+                    key.secret.clone_from(&known.secret);
+                }
+                if !key.is_valid() || !ids.insert(key.id.clone()) {
+                    return None;
+                }
+            }
+        }
+        Some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_hidden_and_return_only_to_their_own_user() {
+        let (key, mut rules) = (AccessKey::fresh(7), Rules::default());
+        rules
+            .users
+            .entry("shop".to_owned())
+            .or_default()
+            .keys
+            .push(key.clone());
+        let mut shown = rules.clone().without_secrets();
+        assert!(!format!("{} {rules:?}", shown.to_json()).contains(&key.secret));
+        assert_eq!(shown.clone().with_secrets_of(&rules).as_ref(), Some(&rules));
+
+        let user = shown.users.remove("shop").unwrap();
+        shown.users.insert("other".to_owned(), user);
+        assert_eq!(shown.with_secrets_of(&rules), None);
+    }
+}

@@ -1,0 +1,132 @@
+//! The HTTP server of `dynamodb_listen`. It applies the limits and the browser checks of the gateway, and passes each request to the
+//! [`Endpoint`] that the program has supplied.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, HttpBody as _};
+use axum::extract::{ConnectInfo, Request};
+use axum::http::header::CONNECTION;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::probes::Accepted;
+use super::{body, guard};
+use crate::limits::{ENDPOINT_BODIES_BYTES_MAX, ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN};
+use crate::service::request::endpoint::LocalNode;
+use crate::settings::HttpSettings;
+
+/// The server of another protocol over HTTP.
+pub trait Endpoint: Send + Sync {
+    /// Answers a request, or reports in the protocol's own form why it was rejected.
+    fn respond(
+        self: Arc<Self>,
+        head: Parts,
+        body: Result<Vec<u8>, Rejection>,
+    ) -> BoxFuture<'static, Response<Vec<u8>>>;
+}
+
+/// Creates an endpoint. It is called on the node's runtime, so the tasks that it spawns end with the node.
+pub type StartEndpoint = fn(LocalNode) -> Arc<dyn Endpoint>;
+
+/// The reason why the body of a request was not read.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// The request may come from another website. Holds the message.
+    Forbidden(&'static str),
+    /// The body exceeds this number of bytes.
+    TooLarge(usize),
+    /// The bodies of other requests use all memory that is set aside for them.
+    Overloaded,
+    /// The body is malformed, or did not arrive in time.
+    Incomplete,
+}
+
+struct Server {
+    endpoint: Arc<dyn Endpoint>,
+    node: LocalNode,
+    allowed: HttpSettings,
+    /// One permit for each byte of the bodies of the requests in progress.
+    memory: Semaphore,
+}
+
+pub(crate) fn routes(start: StartEndpoint, node: LocalNode, allowed: &HttpSettings) -> Router {
+    let server = Arc::new(Server {
+        endpoint: start(node.clone()),
+        node,
+        allowed: allowed.clone(),
+        memory: Semaphore::new(ENDPOINT_BODIES_BYTES_MAX),
+    });
+    Router::new().fallback(move |request: Request| Arc::clone(&server).serve(request))
+}
+
+impl Server {
+    async fn serve(self: Arc<Server>, request: Request) -> Response {
+        let (mut head, body) = request.into_parts();
+        if matches!(head.method, Method::GET | Method::HEAD) {
+            return match self.node.0.levels() {
+                Ok(_) => "healthy: this port serves the DynamoDB API\n".into_response(),
+                Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+            };
+        }
+        if let Some(ConnectInfo::<Accepted>(accepted)) = head.extensions.remove() {
+            head.extensions.insert(ConnectInfo(accepted.shown));
+        }
+        let mut held = None;
+        let read = timeout(ENDPOINT_BODY_WITHIN, self.read(&head, body, &mut held)).await;
+        let body = read.unwrap_or(Err(Rejection::Incomplete));
+        let is_rejected = body.is_err();
+        let mut response = Arc::clone(&self.endpoint).respond(head, body).await;
+        if is_rejected {
+            response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response.map(Body::from)
+    }
+
+    async fn read<'a>(
+        &'a self,
+        head: &Parts,
+        body: Body,
+        held: &mut Option<SemaphorePermit<'a>>,
+    ) -> Result<Vec<u8>, Rejection> {
+        let is_too_large = body.size_hint().lower() > ENDPOINT_BODY_BYTES_MAX as u64;
+        let too_large = Rejection::TooLarge(ENDPOINT_BODY_BYTES_MAX);
+        let forbidden = guard::origin_refusal(&self.allowed, &head.uri, &head.headers)
+            .map(|it| Rejection::Forbidden(it.1));
+        if let Some(rejection) = forbidden.or(is_too_large.then_some(too_large)) {
+            body::discard(Request::from_parts(head.clone(), body)).await;
+            return Err(rejection);
+        }
+        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+        let rejection = loop {
+            let Some(chunk) = chunks.next().await else {
+                return Ok(bytes);
+            };
+            let chunk = chunk.map_err(|_| Rejection::Incomplete)?;
+            if bytes.len() + chunk.len() > ENDPOINT_BODY_BYTES_MAX {
+                break too_large;
+            }
+            match (
+                self.memory.try_acquire_many(chunk.len() as u32),
+                held.as_mut(),
+            ) {
+                (Ok(permit), Some(earlier)) => earlier.merge(permit),
+                (Ok(permit), None) => *held = Some(permit),
+                (Err(_), _) => break Rejection::Overloaded,
+            }
+            bytes.extend_from_slice(&chunk);
+        };
+        drop(bytes);
+        *held = None;
+        body::drain(chunks).await;
+        Err(rejection)
+    }
+}

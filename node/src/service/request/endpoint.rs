@@ -1,0 +1,289 @@
+//! The node as seen by an *endpoint*: the server of another protocol, such as DynamoDB's, that runs in the node's process.
+//!
+//! One request of such a protocol takes several native operations, and some of them are on rows that the client may not access. An
+//! endpoint therefore first *admits* each item of a request as its client, and then runs the operations on the node's own authority.
+//! Admission applies the rules of `serve.rs`: permissions, residency, rate limits, draining, metrics and the audit log.
+//!
+//! This file has admission, and `endpoint/operations.rs` has the operations.
+
+mod operations;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use axum::http::{Extensions, HeaderMap};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::session::{Context, SessionToken};
+use hansa_consistency::topology::{Mixing, ValueType};
+
+pub use self::operations::{LoggedPage, LoggedValue, TransactionRow};
+use super::needs::levels;
+use crate::access::fields::Fields;
+use crate::access::grant::{Need, Verb};
+use crate::access::{Credentials, Denial, Principal};
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::settings::Names;
+use crate::wire;
+
+/// The handle through which an endpoint uses its node.
+#[derive(Clone)]
+pub struct LocalNode(pub(crate) Arc<Edge>);
+
+/// An identified client of an endpoint.
+#[derive(Clone)]
+pub struct Client(Principal);
+
+impl Client {
+    /// The user's name.
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+}
+
+/// The properties of a keyspace that an endpoint depends on.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct KeyspaceFacts {
+    /// Whether the keyspace has registers that only strong writes change, and has no time to live, parts or subject keys.
+    pub has_plain_strong_registers: bool,
+
+    /// The number of shards.
+    pub shards: u32,
+    /// The regions that store the keyspace.
+    pub regions: Vec<String>,
+    /// The regions that vote on its strong writes.
+    pub voters: Vec<String>,
+}
+
+/// An admitted item of a request. Dropping it records its outcome, which is `abandoned` unless [`Admitted::end`] was called.
+pub struct Admitted {
+    edge: Arc<Edge>,
+    principal: Principal,
+    keyspace: Option<KeyspaceId>,
+    command: &'static str,
+    level: &'static str,
+    outcome: &'static str,
+    began: Instant,
+}
+
+impl Admitted {
+    /// Records the outcome: `ok`, or the reason of an error.
+    pub fn end(mut self, outcome: &'static str) {
+        self.outcome = outcome;
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        let edge = &self.edge;
+        edge.requests.serving.fetch_sub(1, Ordering::SeqCst);
+        edge.count(&self.principal, self.command, self.keyspace, self.outcome);
+        if self.outcome != "abandoned" {
+            edge.metrics.operation(
+                self.keyspace,
+                (self.command, self.level),
+                self.outcome,
+                self.began.elapsed(),
+            );
+        }
+    }
+}
+
+impl LocalNode {
+    /// The node's name.
+    pub fn name(&self) -> String {
+        self.0.names().node_name(self.0.node).to_owned()
+    }
+
+    /// The name of the node's region.
+    pub fn region(&self) -> String {
+        self.0.names().region_name(self.0.region()).to_owned()
+    }
+
+    /// The node's hybrid clock as Unix time in milliseconds.
+    pub fn now_ms(&self) -> u64 {
+        crate::service::now(&self.0.driver).ms()
+    }
+
+    /// Validates session tokens, and combines them.
+    pub fn join_sessions(&self, tokens: &[Bytes]) -> Result<Bytes, Failure> {
+        let (cluster, now, mut all) = (
+            self.0.names().cluster(),
+            self.0.driver.now(),
+            Context::new(),
+        );
+        for token in tokens {
+            all.join(&SessionToken::decode(cluster, now, token).map_err(|it| Failure::token(&it))?);
+        }
+        Ok(SessionToken::encode(cluster, &all))
+    }
+
+    /// Fails if the node is stopping, drained, joining or a witness.
+    pub fn check_serving(&self) -> Result<(), Failure> {
+        self.0.check_accepts_clients()?;
+        self.0.check_not_witness(&self.0.names())?;
+        self.0.check_joined()
+    }
+
+    /// Looks up a keyspace.
+    pub fn keyspace(&self, name: &str) -> Result<KeyspaceFacts, Failure> {
+        let names = self.0.names();
+        let id = self.keyspace_id(&names, name)?;
+        let policy = names
+            .topology()
+            .keyspace(id)
+            .ok_or_else(Failure::unknown_keyspace)?;
+        let voters = names.topology().voting_regions(id);
+        Ok(KeyspaceFacts {
+            has_plain_strong_registers: (policy.value_type, policy.mixing, policy.ttl)
+                == (ValueType::Register, Mixing::StrongOnly, None)
+                && names.whole_of(id) == id
+                && names.parts(id).next().is_none()
+                && names.keys_of(id).is_none()
+                && !names.holds_keys(id),
+
+            shards: policy.shards.into(),
+            regions: names.holder_names(id),
+            voters: voters.map(|it| names.region_name(it).to_owned()).collect(),
+        })
+    }
+
+    fn keyspace_id(&self, names: &Names, name: &str) -> Result<KeyspaceId, Failure> {
+        let target = wire::target(names, name);
+        target
+            .map(|it| it.id)
+            .map_err(|it| self.0.confirm_unknown_keyspace(names, it))
+    }
+
+    /// Identifies the client of an HTTP request that names the access key `key_id`. If the cluster has access rules, `verify` gets that
+    /// key's secret, and must check the request's signature. Otherwise the connection alone identifies the client.
+    pub async fn identify<E: From<Failure>>(
+        &self,
+        extensions: &Extensions,
+        key_id: &str,
+        verify: impl FnOnce(&str) -> Result<(), E>,
+    ) -> Result<Client, E> {
+        let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
+        let unsigned = edge.identify(&connection).await;
+        if !edge.has_rules() {
+            let checked = edge.require(&unsigned, "authenticate", Need::to(Verb::Status));
+            return Ok(checked.map(|()| Client(unsigned))?);
+        }
+        let secret = edge
+            .access()
+            .secret_of(key_id, &connection, edge.driver.now());
+        let verified = secret
+            .map_err(|it| Failure::from(it).into())
+            .and_then(|it| verify(&it));
+        verified.inspect_err(|_| edge.count(&unsigned, "authenticate", None, "UNAUTHENTICATED"))?;
+        let signed = edge
+            .access()
+            .identify(&connection.signed_with(key_id), edge.driver.now());
+        if let Some(denial) = signed.denial() {
+            let failure = Failure::from(denial.clone());
+            edge.count(&signed, "authenticate", None, failure.reason);
+            return Err(failure.into());
+        }
+        Ok(Client(signed))
+    }
+
+    /// Admits one item of a request, which needs the permissions `verbs` for the partition key or key prefix `key`. `command` and
+    /// `level` are the names of the equivalent native request.
+    pub fn admit(
+        &self,
+        client: &Client,
+        command: &'static str,
+        level: &'static str,
+        keyspace: &str,
+        key: &[u8],
+        verbs: &[Verb],
+    ) -> Result<Admitted, Failure> {
+        let (edge, names, principal) = (&self.0, self.0.names(), &client.0);
+        let id = self.keyspace_id(&names, keyspace)?;
+        // As in `serve.rs`, count the request before checking whether the node is drained.
+        edge.requests.serving.fetch_add(1, Ordering::SeqCst);
+        let mut admitted = Admitted {
+            edge: Arc::clone(edge),
+            principal: principal.clone(),
+            keyspace: Some(id),
+            command,
+            level,
+            outcome: "abandoned",
+            began: Instant::now(),
+        };
+        let check = || -> Result<(), Failure> {
+            self.check_serving()?;
+            for verb in verbs {
+                let need = Need {
+                    verb: *verb,
+                    rows: Some((id, key)),
+                    level: levels(level, &[]).next().flatten(),
+                };
+                edge.permit(principal, need)?;
+                if principal.has_field_grants()
+                    && !matches!(principal.fields(&names, need), Fields::All)
+                {
+                    let why = format!(
+                        "the grants of user `{}` cover only some fields, but this API needs a grant without `fields`",
+                        principal.name
+                    );
+                    return Err(Denial::NotGranted(why).into());
+                }
+            }
+            Ok(principal.spend(edge.driver.monotonic())?)
+        };
+        check().inspect_err(|it| admitted.outcome = it.reason)?;
+        Ok(admitted)
+    }
+
+    /// Whether the client has any permission for data or tables under this key prefix, and so may see their definition.
+    pub fn is_visible(&self, client: &Client, keyspace: &str, prefix: &[u8]) -> bool {
+        let names = self.0.names();
+        let rows = names.keyspace(keyspace).map(|it| (it.0, prefix));
+        let verbs = [Verb::Get, Verb::Scan, Verb::Put, Verb::Delete, Verb::Tables];
+        verbs.into_iter().any(|verb| {
+            client
+                .0
+                .check(
+                    &names,
+                    Need {
+                        verb,
+                        rows,
+                        level: None,
+                    },
+                )
+                .is_ok()
+        })
+    }
+
+    /// Requires the permission `tables` for a key prefix, and then runs `work` between two lines of the audit log. The prefix appears in
+    /// the log, so it must be a validated name. `work` returns its outcome.
+    pub fn administer<'a>(
+        &'a self,
+        client: &'a Client,
+        action: &'static str,
+        keyspace: &'a str,
+        prefix: &'a str,
+        work: BoxFuture<'a, &'static str>,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        async move {
+            let (edge, names, principal) = (&self.0, self.0.names(), &client.0);
+            self.check_serving()?;
+            // No grant can name a dropped keyspace, so its tables need the permission that dropping it needed.
+            let id = names.keyspace(keyspace).map(|it| it.0);
+            let need = id.map_or(Need::to(Verb::Access), |id| {
+                Need::to(Verb::Tables).of(id, prefix.as_bytes())
+            });
+            edge.require(principal, action, need)?;
+            principal.spend(edge.driver.monotonic())?;
+            edge.recorded_as(principal, action, id, prefix.to_owned(), work, |it| *it)
+                .await
+                .map(drop)
+        }
+        .boxed()
+    }
+}

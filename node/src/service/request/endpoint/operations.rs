@@ -1,0 +1,204 @@
+//! The native operations of an endpoint. They check no permissions, but they do not bring restricted data into another region.
+//!
+//! The futures are boxed, so that the endpoint's crate does not compile the node's handlers again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::request::Found;
+use hansa_consistency::unstable::transaction::{
+    Call, Observed, TRANSACTION_BYTES_MAX, Target, Verdict,
+};
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Client, LocalNode};
+use crate::driver::Caller;
+use crate::failure::Failure;
+use crate::residency::permits;
+use crate::service::request::repeated;
+use crate::service::request::serve::about;
+
+/// An endpoint stores items in a larger form than that in which it limits them, and also reads their previous stream records.
+const READ_BYTES_MAX: usize = 6 * TRANSACTION_BYTES_MAX;
+
+type Evaluate = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;
+
+/// A register that a transaction reads.
+#[derive(Clone, Debug)]
+pub struct TransactionRow {
+    keyspace: String,
+    key: Bytes,
+    sort: Bytes,
+    may_write: bool,
+}
+
+impl TransactionRow {
+    /// Names a row. `may_write` must be true if the transaction can change it.
+    pub fn new(keyspace: &str, key: Bytes, sort: Bytes, may_write: bool) -> TransactionRow {
+        TransactionRow {
+            keyspace: keyspace.to_owned(),
+            key,
+            sort,
+            may_write,
+        }
+    }
+}
+
+/// A value from a change stream.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LoggedValue {
+    /// The value that was written.
+    pub value: Bytes,
+    /// A hash of the row's keys.
+    pub row_hash: u64,
+    /// The Unix time of the write, in milliseconds.
+    pub written_ms: u64,
+    /// The hybrid clock value of the log entry. Pages are sorted by it, and never split equal values.
+    pub logged: u64,
+}
+
+/// The values that one page of a change stream has put.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LoggedPage {
+    /// The values, without those that have expired.
+    pub values: Vec<LoggedValue>,
+    /// The cursor after the page.
+    pub cursor: String,
+    /// The Unix time in milliseconds that the cursor has reached.
+    pub cursor_ms: u64,
+    /// Whether more changes are available immediately.
+    pub more: bool,
+}
+
+fn caller(client: Option<&Client>) -> Caller {
+    client.map_or(Caller::NODE, |it| it.0.caller)
+}
+
+impl LocalNode {
+    /// Looks up a keyspace whose rows this node may handle.
+    fn local_keyspace(&self, name: &str) -> Result<KeyspaceId, Failure> {
+        let names = self.0.names();
+        let id = self.keyspace_id(&names, name)?;
+        match permits(&names, id, self.0.region()) {
+            true => Ok(id),
+            false => Err(Failure::residency(
+                &format!("keyspace `{name}`"),
+                names.holder_names(id),
+            )),
+        }
+    }
+
+    /// The value for `issued_hlc` in a new request ID.
+    pub fn issued_hlc(&self) -> u64 {
+        self.0.hlc().0
+    }
+
+    /// Runs a read, a write, a scan or an index query in a keyspace without parts. The request waits in the queue of `client`.
+    pub fn call(
+        &self,
+        client: Option<&Client>,
+        mut body: Body,
+    ) -> BoxFuture<'_, Result<Reply, Failure>> {
+        let served = async move {
+            let (edge, id) = (&self.0, Some(self.local_keyspace(about(&body).1)?));
+            let options = repeated::options(&mut body);
+            if options
+                .as_ref()
+                .is_some_and(|it| it.level() == v1::Level::Strong)
+            {
+                edge.wait_for_quorum_after_startup(options, &mut None).await;
+            }
+            match body {
+                Body::CompareAndSet(request) => {
+                    edge.compare_and_set_or_read(id, request, None)
+                        .boxed()
+                        .await
+                }
+                Body::QueryIndex(request) => {
+                    let index = Box::new(edge.queried_index(&edge.names(), &request)?);
+                    edge.query_index(request, &index, None, None)
+                        .boxed()
+                        .await
+                        .map(Reply::QueryIndex)
+                }
+                body => edge.call_in(id, body, None, edge.batch_capacity()).await,
+            }
+        };
+        caller(client).scope(served).boxed()
+    }
+
+    /// Runs a transaction. `evaluate` may run several times. Returns the values of the run that committed. `bytes` is the size of the
+    /// request.
+    pub fn transact(
+        &self,
+        client: Option<&Client>,
+        rows: Vec<TransactionRow>,
+        bytes: usize,
+        within: Duration,
+        mut evaluate: Evaluate,
+    ) -> BoxFuture<'_, Result<(Vec<Observed>, v1::ReplyHeader), Failure>> {
+        let served = async move {
+            let (edge, mut targets) = (&self.0, Vec::with_capacity(rows.len()));
+            for it in &rows {
+                self.local_keyspace(&it.keyspace)?;
+                let row = edge
+                    .target(&it.keyspace)?
+                    .row(&it.key, &it.sort, None, None)?;
+                targets.push(Target {
+                    row,
+                    reads: true,
+                    writes: it.may_write,
+                });
+            }
+            let call = Call {
+                read_bytes_max: READ_BYTES_MAX,
+                ..Call::new(targets, edge.after(within))
+            };
+            edge.wait_for_quorum_after_startup(&mut None, &mut Some(within))
+                .await;
+            let committed = edge
+                .run_transaction(call, bytes.min(READ_BYTES_MAX), move |values| {
+                    Ok(evaluate(values))
+                })
+                .await?;
+            let header = edge.header_at(v1::Level::Strong, &committed.reply);
+            Ok((committed.read, header))
+        };
+        caller(client).scope(served).boxed()
+    }
+
+    /// Reads a page of the changes to registers.
+    pub fn logged_values(
+        &self,
+        request: v1::ChangesRequest,
+    ) -> BoxFuture<'_, Result<LoggedPage, Failure>> {
+        async move {
+            self.local_keyspace(&request.keyspace)?;
+            let (served, cursor, _) = self.0.page_of_changes(&request).await?;
+            let page = served.page;
+            let values = page.changes.into_iter().filter_map(|it| match it.found {
+                Found::Value(value) => Some(LoggedValue {
+                    value,
+                    row_hash: xxh3_64(it.row.as_bytes()),
+                    written_ms: it.hlc.ms(),
+                    logged: it.logged.0,
+                }),
+                _ => None,
+            });
+            Ok(LoggedPage {
+                values: values.collect(),
+                cursor,
+                cursor_ms: page.cursor.times.newest().ms(),
+                more: page.more,
+            })
+        }
+        .boxed()
+    }
+}
