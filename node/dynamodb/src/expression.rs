@@ -16,6 +16,8 @@ mod parse_update;
 mod parser;
 mod path;
 mod placeholders;
+#[cfg(test)]
+mod tests;
 mod update;
 
 pub(crate) use self::condition::{Comparator, Condition, Operand};

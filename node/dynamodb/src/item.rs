@@ -2,6 +2,8 @@
 
 mod json;
 mod number;
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

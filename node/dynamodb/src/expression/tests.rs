@@ -1,0 +1,172 @@
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+
+use super::*;
+use crate::error::{Result, VALIDATION};
+use crate::item::{Item, parse};
+use crate::limits::EXPRESSION_DEPTH_MAX;
+
+fn item() -> Item {
+    parse(br#"{"n":{"N":"1"},"s":{"S":"amber"},"l":{"L":[{"N":"0"},{"N":"1"},{"N":"2"}]},"m":{"M":{"a.b":{"NS":["1","2"]}}}}"#).unwrap()
+}
+
+fn placeholders() -> Placeholders {
+    let values = parse(br#"{":1":{"N":"1.0"},":9":{"N":"9"},":s":{"S":"am"},":set":{"NS":["2","1"]},":l":{"L":[]}}"#);
+    let names = [("#dot".to_owned(), "a.b".to_owned())];
+    Placeholders::new(Some(names.into()), values.ok(), &[("", true)]).unwrap()
+}
+
+fn holds(text: &str) -> Result<bool> {
+    Condition::parse("ConditionExpression", text, &mut placeholders()).map(|it| it.holds(&item()))
+}
+
+fn updated(text: &str) -> Result<Item> {
+    Update::parse(text, &mut placeholders())?.apply(&item())
+}
+
+fn projected(text: &str) -> Result<Item> {
+    Projection::parse(text, &mut placeholders()).map(|it| it.apply(&item()))
+}
+
+const FACTS: [(&str, bool); 10] = [
+    ("n = :1", true),
+    ("gone <> :1", true),
+    ("gone < :9", false),
+    ("s > :1", false),
+    ("size(s) BETWEEN :1 and :9", true),
+    ("(n) IN (:9, l[1])", true),
+    ("m.#dot = :set", true),
+    ("contains(l, :9)", false),
+    ("begins_with(s, :s)", true),
+    ("attribute_exists(l[3])", false),
+];
+
+/// A random condition that relies on precedence, and its value.
+fn random_condition(random: &mut StdRng, depth: u32) -> (String, bool) {
+    let (mut text, mut any, mut all) = (String::new(), false, true);
+    for position in 0..random.random_range(2..4) {
+        if position > 0 && random.random() {
+            (text, any, all) = (text + " OR ", any || all, true);
+        } else if position > 0 {
+            text += " AND ";
+        }
+        let (negates, (fact, mut value)) =
+            (random.random::<bool>(), *FACTS.choose(random).unwrap());
+        text += if negates { "NOT " } else { "" };
+        if depth > 0 && random.random() {
+            let inner = random_condition(random, depth - 1);
+            (text, value) = (format!("{text}({})", inner.0), inner.1);
+        } else {
+            text += fact;
+        }
+        all &= value != negates;
+    }
+    (text, any || all)
+}
+
+#[test]
+fn conditions_follow_the_precedence_of_their_operators() {
+    let mut random = StdRng::seed_from_u64(1);
+    for _ in 0..500 {
+        let (text, value) = random_condition(&mut random, 2);
+        assert_eq!(holds(&text), Ok(value), "{text}");
+    }
+}
+
+#[test]
+fn updates_refer_to_the_item_before_the_update() {
+    let new = updated(
+        "REMOVE l[0], l[2], l[3] SET l[7] = :9, l[5] = s, s = n, n = n - :9 DELETE m.#dot :set ADD z :1",
+    );
+    let expected = json!({"l": {"L": [{"N": "1"}, {"S": "amber"}, {"N": "9"}]}, "m": {"M": {}}, "n": {"N": "-8"}, "s": {"N": "1"}, "z": {"N": "1"}});
+    assert_eq!(json!(new.unwrap()), expected);
+}
+
+#[test]
+fn projections_keep_the_order_of_lists_and_omit_empty_parents() {
+    assert_eq!(
+        json!(projected("l[2], l[0], l[9], m.gone, s[0]").unwrap()),
+        json!({"l": {"L": [{"N": "0"}, {"N": "2"}]}})
+    );
+}
+
+#[test]
+fn invalid_expressions_name_their_problem() {
+    for (error, problem) in [
+        (holds("((n = :1))").err(), "redundant parentheses"),
+        (holds("name = :1").err(), "reserved keyword: name"),
+        (holds("name = ").err(), "Syntax error; token: \"<EOF>\""),
+        (holds("n BETWEEN :9 AND :1").err(), "upper bound"),
+        (holds("size(n)").err(), "used this way"),
+        (holds("n < :l").err(), "operand type: L"),
+        (updated("SET l[0] = :1, n = :1 REMOVE l").err(), "overlap"),
+        (updated("SET n = :1 SET s = :1").err(), "only be used once"),
+        (updated("SET gone.x = :1").err(), "invalid for update"),
+        (updated("SET n = s + :1").err(), "incorrect data type"),
+        (updated("ADD l :l").err(), "operand type: LIST"),
+        (projected("l[0], l.a").err(), "conflict"),
+        (
+            projected("l[99999999999999999999]").err(),
+            "allowable range",
+        ),
+    ] {
+        assert!(
+            error
+                .as_ref()
+                .is_some_and(|it| it.message.contains(problem)),
+            "{problem}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn deep_expressions_do_not_exhaust_the_stack() {
+    // Query builders nest each further term, up to the limit on operators.
+    let chain = format!("{}n=:1{}", "(".repeat(149), " AND n=:1)".repeat(149));
+    assert_eq!(holds(&chain), Ok(true));
+    for opening in ["(", "NOT ", "size("] {
+        let error = holds(&opening.repeat(4 * EXPRESSION_DEPTH_MAX)).unwrap_err();
+        assert!(error.message.contains("nesting levels"), "{error:?}");
+    }
+}
+
+/// `HANSA_EXPRESSIONS` raises the number of cases.
+#[test]
+fn damaged_expressions_are_evaluated_or_rejected() {
+    let seeds = [
+        "NOT ( n IN ( :1 , l [ 1 ] ) OR size ( s ) BETWEEN :1 AND :9 ) AND attribute_type ( m . #dot , :s )",
+        "SET n = if_not_exists ( z , :1 ) + n , l = list_append ( l , :l ) ADD m . #dot :set",
+        "REMOVE l [ 0 ] , s SET l [ 1 ] = ( :9 - n ) DELETE m . #dot :set",
+        "contains ( s , :s ) OR n <> :1",
+        "l [ 0 ] , m . #dot",
+    ];
+    let tokens: Vec<&str> = seeds
+        .iter()
+        .flat_map(|it| it.split(' '))
+        .chain(["", "#", ":", "\u{e9}", "\u{1f600}", "\0"])
+        .collect();
+    let (mut random, mut accepted) = (StdRng::seed_from_u64(2), 0);
+    let cases = std::env::var("HANSA_EXPRESSIONS").map_or(3000, |it| it.parse().unwrap());
+    for _ in 0..cases {
+        let mut words: Vec<&str> = seeds.choose(&mut random).unwrap().split(' ').collect();
+        for _ in 0..random.random_range(1..3) {
+            let at = random.random_range(0..words.len());
+            words.splice(
+                at..words.len().min(at + random.random_range(0..3)),
+                [*tokens.choose(&mut random).unwrap()],
+            );
+        }
+        let text = words.join(if random.random_ratio(1, 8) { "" } else { " " });
+        for error in [
+            holds(&text).err(),
+            updated(&text).err(),
+            projected(&text).err(),
+        ] {
+            accepted += usize::from(error.is_none());
+            assert!(error.is_none_or(|it| it.kind == VALIDATION), "{text}");
+        }
+    }
+    assert!(accepted > cases / 100, "{accepted}");
+}

@@ -1,0 +1,138 @@
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+
+fn number(text: &str) -> Number {
+    text.parse().unwrap()
+}
+
+fn random_number(random: &mut StdRng) -> Number {
+    let coefficient = random.random::<i128>() % 10i128.pow(random.random_range(0..=38));
+    let exponent = if random.random() {
+        random.random_range(-130..=87)
+    } else {
+        random.random_range(-2..2)
+    };
+    number(&format!("{coefficient}e{exponent}"))
+}
+
+fn random_value(random: &mut StdRng, depth: u32) -> Value {
+    let count = random.random_range(0..4);
+    let text = |random: &mut StdRng| {
+        (0..=count)
+            .map(|_| random.random::<char>())
+            .collect::<String>()
+            + "\"\\\0"
+    };
+    match random.random_range(0..if depth > 0 { 8 } else { 6 }) {
+        0 => Value::Null,
+        1 => Value::Bool(random.random()),
+        2 => Value::number(random_number(random)),
+        3 => Value::Scalar(Scalar::String(text(random))),
+        4 => Value::Scalar(Scalar::Binary(
+            (0..count).map(|_| random.random()).collect(),
+        )),
+        5 => Value::Set(
+            (0..=count)
+                .map(|_| Scalar::Number(random_number(random)))
+                .collect(),
+        ),
+        6 => Value::List(
+            (0..count)
+                .map(|_| random_value(random, depth - 1))
+                .collect(),
+        ),
+        _ => Value::Map(
+            (0..count)
+                .map(|_| (text(random), random_value(random, depth - 1)))
+                .collect(),
+        ),
+    }
+}
+
+#[test]
+fn numbers_are_normalized() {
+    for (given, normal) in [
+        ("+1.50", "1.5"),
+        ("-0", "0"),
+        ("0e999999999999", "0"),
+        (".5e3", "500"),
+        ("007.", "7"),
+        ("-12E-4", "-0.0012"),
+    ] {
+        assert_eq!(number(given).to_string(), normal);
+    }
+    assert_eq!(Number::from(1200), number("1.2e3"));
+}
+
+#[test]
+fn invalid_numbers_are_rejected_without_arithmetic() {
+    let error = |text: &str| text.parse::<Number>().unwrap_err().message;
+    for text in [
+        "", ".", "e5", "1e", " 1", "1 ", "NaN", "Infinity", "0x10", "1_0", "--1", "1.2.3", "1e+-2",
+    ] {
+        assert!(error(text).contains("cannot be converted"), "{text}");
+    }
+    assert!(error("1e99999999999999999999").contains("overflow"));
+    assert!(error("1e-99999999999999999999").contains("underflow"));
+    assert!(error(&format!("0.{}", "7".repeat(1 << 20))).contains("38 significant"));
+    assert!(number("1e125").plus(&number("1e-130")).is_err());
+    assert!(number("9e125").plus(&number("1e125")).is_err());
+}
+
+#[test]
+fn number_keys_have_a_fixed_encoding_that_sorts_numerically() {
+    let keys = ["0", "12.3", "-12.3"].map(|it| number(it).to_key());
+    assert_eq!(
+        keys,
+        [
+            vec![2],
+            vec![3, 131, 13, 31, 0],
+            vec![1, 124, 242, 224, 255]
+        ]
+    );
+    let mut random = StdRng::seed_from_u64(1);
+    for _ in 0..5000 {
+        let pair = [(); 2].map(|()| random_number(&mut random));
+        let ([a, b], [x, y]) = (pair, pair.map(|it| it.to_string().parse::<f64>().unwrap()));
+        assert_eq!(a.to_key().cmp(&b.to_key()), a.cmp(&b), "{a} {b}");
+        assert!(x == y || (x < y) == (a < b), "{a} {b}");
+        if let Ok(sum) = a.plus(&b) {
+            assert_eq!(sum.plus(&b.negated()), Ok(a));
+        }
+    }
+}
+
+#[test]
+fn values_round_trip_and_damaged_json_is_a_client_error() {
+    let mut random = StdRng::seed_from_u64(2);
+    for _ in 0..3000 {
+        let value = random_value(&mut random, 3);
+        let mut json = serde_json::to_vec(&value).unwrap();
+        assert_eq!(parse(&json), Ok(value));
+        let [to, from] = [(); 2].map(|()| random.random_range(0..json.len()));
+        json[to] = json[from];
+        match parse::<Value>(&json) {
+            Ok(other) => assert_eq!(parse(&serde_json::to_vec(&other).unwrap()), Ok(other)),
+            Err(error) => assert_eq!(error.status(), 400),
+        }
+    }
+}
+
+#[test]
+fn nesting_is_limited() {
+    let nested = |lists: usize| {
+        parse::<Value>(
+            format!(
+                r#"{}{{"N":"1"}}{}"#,
+                r#"{"L":["#.repeat(lists),
+                "]}".repeat(lists)
+            )
+            .as_bytes(),
+        )
+    };
+    assert_eq!(nested(31).unwrap().depth(), 32);
+    assert_eq!(nested(32), Err(too_deep()));
+    assert_eq!(nested(100_000), Err(too_deep()));
+}
