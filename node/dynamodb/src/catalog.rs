@@ -44,6 +44,8 @@ struct LocalCopy {
     reloads: u64,
     /// The end of the lease.
     valid_until: Option<Instant>,
+    /// Whether the last attempt to renew the lease has failed.
+    is_cut_off: bool,
 }
 
 impl Catalog {
@@ -79,7 +81,7 @@ impl Catalog {
         is_consistent: bool,
     ) -> Result<Arc<Table>> {
         let mut doubt = None;
-        if is_consistent && !self.has_lease() {
+        if is_consistent && !self.has_lease() && !self.is_isolated_home(name) {
             self.check_initialized()?;
             doubt = Box::pin(self.await_lease(native)).await.err();
         }
@@ -97,6 +99,16 @@ impl Catalog {
             }
             (_, doubt) => Err(doubt.unwrap_or_else(Error::not_found)),
         }
+    }
+
+    /// Whether a table is used without a lease anyway, so that a request need not wait for another attempt to get one.
+    fn is_isolated_home(&self, name: &str) -> bool {
+        let copy = lock(&self.copy);
+        copy.is_cut_off
+            && copy
+                .tables
+                .get(name)
+                .is_some_and(|it| self.shares_quorum(&it.keyspace) == Ok(false))
     }
 
     /// Whether the same regions vote for a keyspace as for the catalog.

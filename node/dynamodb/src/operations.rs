@@ -15,13 +15,16 @@ use serde::de::DeserializeOwned;
 
 use self::tables::{create, describe, tags, update};
 use crate::call::{Call, Response};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, invalid};
 use crate::item;
 
 /// A larger body is parsed while another thread takes over the runtime's tasks.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 type Handler = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
+
+/// The limit for operations that have no items. Their parsed form can be a hundred times larger than their JSON.
+const DEFINITION_BYTES_MAX: usize = 256 << 10;
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     match body.len() <= INLINE_BYTES_MAX {
@@ -36,8 +39,8 @@ macro_rules! handle {
     };
 }
 
-/// Looks up the value of the header `X-Amz-Target`.
-pub(crate) fn handler(target: &str) -> Result<Handler> {
+/// Looks up the value of the header `X-Amz-Target`, for a body of this size.
+pub(crate) fn handler(target: &str, bytes: usize) -> Result<Handler> {
     let operation = match target.split_once('.') {
         Some(("DynamoDB_20120810" | "DynamoDBStreams_20120810", operation)) => operation,
         _ => "",
@@ -53,6 +56,11 @@ pub(crate) fn handler(target: &str) -> Result<Handler> {
         "BatchWriteItem" => handle!(batches::write),
         "TransactGetItems" => handle!(transactions::get),
         "TransactWriteItems" => handle!(transactions::write),
+        _ if bytes > DEFINITION_BYTES_MAX => {
+            return Err(invalid(format!(
+                "A request without items can have at most {DEFINITION_BYTES_MAX} bytes"
+            )));
+        }
         "CreateTable" => handle!(create::create_table),
         "UpdateTable" => handle!(update::update_table),
         "DeleteTable" => handle!(update::delete_table),

@@ -113,7 +113,7 @@ impl Service {
         let target = header(head, "x-amz-target")
             .filter(|_| head.method == Method::POST)
             .unwrap_or_default();
-        let handler = operations::handler(target)?;
+        let handler = operations::handler(target, body.len())?;
         let signature = Signature::parse(head)?;
         let verify = |secret: &str| signature.verify(head, body, secret, self.node.now_ms() / 1000);
         let client = self

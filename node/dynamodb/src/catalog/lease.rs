@@ -82,7 +82,9 @@ impl Catalog {
             false => Ok(()),
         };
         let began = Instant::now();
-        let (current, _) = version(native, Level::Strong).await?;
+        let read = version(&native.limited_to(LEASE / 2), Level::Strong).await;
+        lock(&self.copy).is_cut_off = read.is_err();
+        let (current, _) = read?;
         let must_reload = renewal
             .loaded
             .is_none_or(|(loaded, at)| loaded != current || at.elapsed() >= RELOAD_EVERY);
@@ -116,7 +118,7 @@ impl Catalog {
     ) -> Result<()> {
         let began = Instant::now();
         rows::write(
-            native,
+            &native.limited_to(LEASE / 2),
             Kind::Node,
             &self.node.name(),
             &version,

@@ -30,8 +30,8 @@ pub(super) struct Batch<T> {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct BatchWrite {
-    put_request: Option<Operand>,
-    delete_request: Option<Operand>,
+    put_request: Option<Box<Operand>>,
+    delete_request: Option<Box<Operand>>,
 }
 
 #[derive(Deserialize)]

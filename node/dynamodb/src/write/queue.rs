@@ -4,7 +4,7 @@
 //! compare-and-set. A group that changes nothing is confirmed by a strong read instead. If other nodes keep changing the item, the queue
 //! switches to transactions, whose claims give each node a turn.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,6 +26,11 @@ const STALE_VERSIONS_MAX: u32 = 2;
 /// A mutation with less time left is rejected, because its outcome and that of its group would probably be unknown.
 const TIME_TO_COMMIT: Duration = Duration::from_secs(2);
 
+/// The pause after a contended commit, during which other nodes have their turn. The queue thus still knows of the contention when its
+/// clients send their next writes.
+const CONTENDED_PAUSE: Duration = Duration::from_millis(20);
+
+type Group = Vec<Arc<Mutation>>;
 type Committed = (Images, ReplyHeader);
 
 struct Waiting {
@@ -36,7 +41,7 @@ struct Waiting {
 
 /// An item has an entry while a task is working on its queue.
 #[derive(Default)]
-pub(crate) struct Queues(Mutex<HashMap<Address, VecDeque<Waiting>>>);
+pub(crate) struct Queues(Mutex<HashMap<Address, Vec<Waiting>>>);
 
 /// The evaluation of the first mutations of a group. It covers at least one.
 #[derive(Default)]
@@ -114,7 +119,7 @@ impl Queues {
             .or_insert_with_key(|address| {
                 // The task outlives a client that disconnects, because other clients depend on it.
                 tokio::spawn(Arc::clone(self).work(address.clone()));
-                VecDeque::new()
+                Vec::new()
             });
         ensure!(
             queue.len() < QUEUED_WRITES_MAX,
@@ -122,41 +127,56 @@ impl Queues {
                 "Too many writes are waiting for this item, so nothing was written; retry later"
             )
         );
-        queue.push_back(waiting);
+        queue.push(waiting);
         Ok(())
     }
 
-    /// Fills up `taken` from an item's queue. Removes the queue and returns false if no mutation is left.
-    fn take(&self, address: &Address, taken: &mut Vec<Waiting>) -> bool {
+    /// Rejects the mutations that cannot be committed in time, and returns the client and the deadline of the first other one.
+    /// Removes the queue if none is left.
+    fn first(&self, address: &Address) -> Option<Native> {
         let mut queues = lock(&self.0);
-        let Some(queue) = queues.get_mut(address) else {
-            return false;
-        };
-        taken.drain(..).rev().for_each(|it| queue.push_front(it));
-        while taken.len() < COMBINED_WRITES_MAX
-            && let Some(next) = queue.pop_front()
-        {
-            match next.reply_to.is_closed() || next.native.time_left() < TIME_TO_COMMIT {
-                true => drop(next.reply_to.send(Err(Error::timed_out()))),
-                false => taken.push(next),
-            }
+        let queue = queues.get_mut(address)?;
+        for late in queue.extract_if(.., |it| {
+            it.reply_to.is_closed() || it.native.time_left() < TIME_TO_COMMIT
+        }) {
+            // Here and below, an error means that the client has stopped waiting.
+            let _ = late.reply_to.send(Err(Error::timed_out()));
         }
-        if taken.is_empty() {
+        let first = queue.first().map(|it| it.native.clone());
+        if first.is_none() {
             queues.remove(address);
         }
-        !taken.is_empty()
+        first
+    }
+
+    /// The mutations at the head of a queue that can be committed together. Until they are answered, later calls can only add to them.
+    fn group(&self, address: &Address) -> Group {
+        let queues = lock(&self.0);
+        let queue = queues.get(address).map_or(&[][..], |it| it);
+        let mutations = queue
+            .iter()
+            .take(COMBINED_WRITES_MAX)
+            .map(|it| Arc::clone(&it.mutation));
+        mutations
+            .take_while(|it| it.table.enabled_stream() == queue[0].mutation.table.enabled_stream())
+            .collect()
     }
 
     async fn work(self: Arc<Queues>, address: Address) {
-        let (mut taken, mut stale_versions) = (Vec::new(), 0);
-        while self.take(&address, &mut taken) {
-            let (native, stream) = (&taken[0].native, taken[0].mutation.table.enabled_stream());
-            let same_stream = taken
-                .iter()
-                .take_while(|it| it.mutation.table.enabled_stream() == stream);
-            let group: Arc<[Arc<Mutation>]> =
-                same_stream.map(|it| Arc::clone(&it.mutation)).collect();
-            let results = match commit(native, &group, &mut stale_versions).await {
+        let mut stale_versions = 0;
+        while let Some(native) = self.first(&address) {
+            let mut group = self.group(&address);
+            let committed = match commit_by_swap(&native, &group, &mut stale_versions)
+                .await
+                .transpose()
+            {
+                Some(committed) => committed,
+                None => {
+                    self.commit_by_transaction(&native, &mut group, &mut stale_versions)
+                        .await
+                }
+            };
+            let results = match committed {
                 Ok((evaluation, header)) => evaluation
                     .results
                     .into_iter()
@@ -164,24 +184,71 @@ impl Queues {
                     .collect(),
                 Err(error) => vec![Err(error); group.len()],
             };
-            for (waiting, result) in taken.drain(..results.len()).zip(results) {
-                // An error means that the client has stopped waiting.
-                let _ = waiting.reply_to.send(result);
+            if let Some(queue) = lock(&self.0).get_mut(&address) {
+                for (waiting, result) in queue.drain(..results.len()).zip(results) {
+                    let _ = waiting.reply_to.send(result);
+                }
+            }
+            if stale_versions >= STALE_VERSIONS_MAX {
+                tokio::time::sleep(CONTENDED_PAUSE).await;
             }
         }
     }
+
+    /// Adds the mutations that arrive while the transaction waits for its turn. Afterward, `group` has all that may have been applied.
+    async fn commit_by_transaction(
+        self: &Arc<Queues>,
+        native: &Native,
+        group: &mut Group,
+        stale_versions: &mut u32,
+    ) -> Result<(Evaluation, ReplyHeader)> {
+        let first = Arc::clone(&group[0]);
+        let rows = [first.address.clone()]
+            .into_iter()
+            .chain(first.table.stream_address(&first.address))
+            .map(|it| (it, true))
+            .collect();
+        let bytes = first.encoded.as_ref().map_or(0, Bytes::len);
+        // Each version of the item has one group, so the version on which the transaction took effect identifies the committed mutations.
+        let by_etag = Arc::new(Mutex::new(HashMap::<Bytes, Group>::new()));
+        let (queues, groups) = (Arc::clone(self), Arc::clone(&by_etag));
+        let verdict = move |values: &[Observed]| {
+            let group = lock(&groups)
+                .entry(values[0].etag.clone())
+                .or_insert_with(|| queues.group(&first.address))
+                .clone();
+            let Evaluation { value, records, .. } = evaluate(&group, values[0].value.as_ref());
+            let records = value.is_some().then_some(Write {
+                value: Some(records),
+                ttl: Some(STREAM_RETENTION),
+            });
+            let writes = [value.map(|value| Write { value, ttl: None }), records];
+            Verdict::Commit(writes.into_iter().take(values.len()).collect())
+        };
+        let committed = native.transact(rows, bytes, verdict).await;
+        let by_etag = std::mem::take(&mut *lock(&by_etag));
+        *stale_versions = by_etag.len() as u32;
+        if let Some(largest) = by_etag.values().max_by_key(|it| it.len()) {
+            group.clone_from(largest);
+        }
+        let (values, header) = committed?;
+        let evaluated = by_etag.get(&values[0].etag).ok_or_else(|| {
+            Error::internal("internal error: a write has committed on an unknown version")
+        })?;
+        Ok((evaluate(evaluated, values[0].value.as_ref()), header))
+    }
 }
 
-async fn commit(
+/// Returns `None` if the group needs a transaction.
+async fn commit_by_swap(
     native: &Native,
-    group: &Arc<[Arc<Mutation>]>,
+    group: &Group,
     stale_versions: &mut u32,
-) -> Result<(Evaluation, ReplyHeader)> {
-    let address = &group[0].address;
-    let stream_row = group[0].table.stream_address(address);
+) -> Result<Option<(Evaluation, ReplyHeader)>> {
+    let (address, has_stream) = (&group[0].address, group[0].table.enabled_stream().is_some());
     // The version from the latest strong read of this call.
     let mut confirmed = None;
-    while stream_row.is_none() && *stale_versions < STALE_VERSIONS_MAX {
+    while !has_stream && *stale_versions < STALE_VERSIONS_MAX {
         let is_confirmed = confirmed.is_some();
         let version = match confirmed.take() {
             Some(version) => version,
@@ -189,7 +256,7 @@ async fn commit(
         };
         let evaluation = evaluate(group, version.value.as_ref());
         confirmed = match evaluation.value.clone() {
-            None if is_confirmed => return Ok((evaluation, version.header)),
+            None if is_confirmed => return Ok(Some((evaluation, version.header))),
             None => Some(native.get(address, at(Level::Strong)).await?),
             Some(value) => match native
                 .swap(address, &version, value, Duration::ZERO)
@@ -197,7 +264,7 @@ async fn commit(
             {
                 Swap::Done(header) => {
                     *stale_versions = 0;
-                    return Ok((evaluation, header));
+                    return Ok(Some((evaluation, header)));
                 }
                 Swap::Stale(current) => {
                     *stale_versions += 1;
@@ -206,23 +273,5 @@ async fn commit(
             },
         };
     }
-    let rows = [address.clone()]
-        .into_iter()
-        .chain(stream_row)
-        .map(|it| (it, true));
-    let (evaluated, bytes) = (
-        Arc::clone(group),
-        group[0].encoded.as_ref().map_or(0, Bytes::len),
-    );
-    let verdict = move |values: &[Observed]| {
-        let Evaluation { value, records, .. } = evaluate(&evaluated, values[0].value.as_ref());
-        let records = value.is_some().then_some(Write {
-            value: Some(records),
-            ttl: Some(STREAM_RETENTION),
-        });
-        let writes = [value.map(|value| Write { value, ttl: None }), records];
-        Verdict::Commit(writes.into_iter().take(values.len()).collect())
-    };
-    let (values, header) = native.transact(rows.collect(), bytes, verdict).await?;
-    Ok((evaluate(group, values[0].value.as_ref()), header))
+    Ok(None)
 }
