@@ -1,0 +1,134 @@
+"""Runs real nodes on free loopback ports, and creates boto3 clients for them."""
+
+import contextlib
+import os
+import socket
+import subprocess
+import time
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
+
+REGIONS = ("eu", "us")
+# The longest wait for any event, in seconds. Only a failing test waits this long.
+PATIENCE = 90
+
+
+def eventually(condition, what):
+    """Polls until the condition returns a true value, and returns that value."""
+    deadline = time.monotonic() + PATIENCE
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.05)
+    return value
+
+
+class Cluster(contextlib.ExitStack):
+    """A cluster with one node per region, after `hansa dynamodb init`."""
+
+    def __init__(self, directory, *, secure=False):
+        super().__init__()
+        assert "HANSA_BINARY" in os.environ, "set HANSA_BINARY to the path of the hansa program"
+        self.binary = Path(os.environ["HANSA_BINARY"]).resolve()
+        self.directory = directory
+        self.secure = secure
+        self.addresses = {}
+        self.processes = []
+        # The developer's own settings and contexts must not reach the nodes or the commands.
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(directory)}
+
+    def __enter__(self):
+        with contextlib.ExitStack() as on_failure:
+            on_failure.push(self)
+            self.write_topology()
+            if self.secure:
+                self.run("certs", "create", "certs")
+            for region in REGIONS:
+                self.start(region)
+            # The command is safe to repeat, whatever the outcome of an attempt was.
+            eventually(lambda: self.attempt("dynamodb", "init", "--shards", "2").returncode == 0, "the keyspaces")
+            on_failure.pop_all()
+        return self
+
+    def address(self, region, service):
+        """Reserves the port with a socket that never listens, so that only the node can use it."""
+        if (region, service) not in self.addresses:
+            holder = self.enter_context(socket.socket())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind(("127.0.0.1", 0))
+            self.addresses[region, service] = f"127.0.0.1:{holder.getsockname()[1]}"
+        return self.addresses[region, service]
+
+    def url(self, region, service="dynamodb"):
+        return f"{'https' if self.secure else 'http'}://{self.address(region, service)}"
+
+    def write_topology(self):
+        text = """
+            cluster_id = "test"
+            epoch = 1
+            [[keyspaces]]
+            name = "tables-eu"
+            type = "register"
+            mixing = "strong_only"
+            shards = 1
+            regions = ["eu"]
+            residency = "restricted"
+        """
+        for region in REGIONS:
+            text += f"""
+                [[regions]]
+                name = "{region}"
+                [[regions.nodes]]
+                name = "{region}-1"
+                peer_address = "{self.address(region, "peer")}"
+                client_address = "{self.address(region, "client")}"
+            """
+        (self.directory / "topology.toml").write_text(text)
+
+    def start(self, region):
+        command = [self.binary, "serve", "--node", f"{region}-1", "--data-dir", region, "--engine", "memory"]
+        command += ["--listen", self.address(region, "client"), "--peer-listen", self.address(region, "peer")]
+        command += ["--dynamodb-listen", self.address(region, "dynamodb"), "--metrics-listen", "off"]
+        command += ["--certs", "certs" if self.secure else "off"]
+        path = self.directory / f"{region}.log"
+        with path.open("wb") as log:
+            process = subprocess.Popen(
+                command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+        self.processes.append(process)
+
+        @self.callback
+        def stop():
+            process.kill()
+            process.wait()
+            print(f"--- the end of {path.name}", *path.read_text().splitlines()[-10:], sep="\n")
+            assert "panicked" not in path.read_text()
+
+    def attempt(self, *arguments):
+        assert all(it.poll() is None for it in self.processes), "a node has exited"
+        environment = self.environment | {"HANSA_ENDPOINTS": self.url("eu", "client"), "HANSA_TIMEOUT": "60s"}
+        if self.secure:
+            environment["HANSA_CERTS"] = "certs"
+        done = subprocess.run(
+            [self.binary, *arguments], cwd=self.directory, env=environment, capture_output=True, text=True, check=False
+        )
+        print(done.stderr, end="")
+        return done
+
+    def run(self, *arguments, code=0):
+        """Runs a command. Repeats it after exit code 3 or 5, with which a busy cluster has applied nothing."""
+        done = eventually(lambda: (it := self.attempt(*arguments)).returncode not in (3, 5) and it, arguments)
+        assert done.returncode == code, done.stderr
+        return done
+
+    def client(self, region="eu", service="dynamodb", keys=("dummy", "dummy"), factory=boto3.client):
+        """The client sends invalid requests too, and retries the temporary errors that a busy machine can cause."""
+        return factory(
+            service,
+            endpoint_url=self.url(region),
+            aws_access_key_id=keys[0],
+            aws_secret_access_key=keys[1],
+            verify=str(self.directory / "certs/ca.crt") if self.secure else None,
+            config=Config(parameter_validation=False, retries={"mode": "legacy", "max_attempts": 10}),
+        )
