@@ -52,7 +52,7 @@ pub use self::rules::{ANONYMOUS, ROOT, Token};
 pub use crate::legacy::access::{Grant, Need, Rules, User, Verb};
 use crate::limits::CONFIRM_EVERY;
 use crate::settings::LiveNames;
-use crate::store::directory::replace_file_with_mode;
+use crate::store::directory::replace_file;
 
 /// The access rules of one node.
 pub(crate) struct Access {
@@ -195,14 +195,14 @@ impl Access {
     pub(crate) fn take(&self, rules: &rules::Rules) -> io::Result<()> {
         // Ignore a poisoned lock, because the saved version number stays valid even if another thread panicked.
         let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
-        if Some(rules.version) > self.version() {
+        let completeness = |it: &rules::Rules| (it.version, it.count_secrets());
+        if Some(completeness(rules)) > self.users().map(|it| completeness(&it.rules)) {
             let users = Users::of(rules.clone());
             self.known.send_replace(KnownRules::Rules(Arc::new(users)));
         }
         if let Some(users) = self.users().filter(|it| Some(it.rules.version) > *on_disk) {
-            let has_secrets = users.rules.users.values().any(|it| !it.keys.is_empty());
-            let mode = if has_secrets { 0o600 } else { 0o666 };
-            replace_file_with_mode(&self.path, users.rules.to_json().as_bytes(), mode)?;
+            let saved = users.rules.clone().without_secrets();
+            replace_file(&self.path, saved.to_json().as_bytes())?;
             *on_disk = Some(users.rules.version);
         }
         Ok(())

@@ -140,6 +140,14 @@ impl Border {
         told.into_iter().map(crossing).collect()
     }
 
+    /// Counts bytes of a keyspace that were sent to a peer outside its link.
+    pub(crate) fn count_sent(&self, keyspace: KeyspaceId, peer: NodeId, bytes: usize) {
+        let there = usize::from(self.names.region_of(peer).0);
+        if let Some(crossing) = self.crossings.get(&keyspace).and_then(|it| it.get(there)) {
+            crossing.sent_bytes.inc_by(bytes as u64);
+        }
+    }
+
     /// The number of messages dropped since startup.
     pub(crate) fn refused(&self) -> u64 {
         self.crossings

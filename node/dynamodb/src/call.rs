@@ -10,14 +10,11 @@ use hansa_proto::v1::{Level, ReplyHeader, RequestOptions};
 use serde::Serialize;
 
 use crate::catalog::Catalog;
-use crate::constraints::table_name;
+use crate::constraints::{ACCOUNT, table_name};
 use crate::error::{Error, Result, outcome};
 use crate::native::{Native, at, lock};
 use crate::table::Table;
 use crate::write::Queues;
-
-/// The account in ARNs.
-pub(crate) const ACCOUNT: &str = "111122223333";
 
 /// The state that all requests share.
 pub(crate) struct Service {

@@ -3,7 +3,10 @@
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use crate::error::{Result, ensure, invalid};
+use crate::error::{ACCESS_DENIED, Error, Result, ensure, invalid};
+
+/// The account in ARNs.
+pub(crate) const ACCOUNT: &str = "111122223333";
 
 /// Violations beyond this number are counted but not described.
 const REPORTED_MAX: usize = 10;
@@ -161,18 +164,27 @@ pub(crate) fn summary(length: usize) -> String {
     }
 }
 
-/// Returns the part of a DynamoDB ARN that follows `table/`. The region and the account are ignored.
-pub(crate) fn resource_of(arn: &str) -> Option<&str> {
-    match arn.strip_prefix("arn:")?.splitn(5, ':').collect::<Vec<_>>()[..] {
-        [_, "dynamodb", _, _, resource] => resource.strip_prefix("table/"),
-        _ => None,
+/// Returns the part of a DynamoDB ARN that follows `table/`. The region is ignored.
+pub(crate) fn resource_of(arn: &str) -> Result<Option<&str>> {
+    let parts = arn
+        .strip_prefix("arn:")
+        .map(|it| Vec::from_iter(it.splitn(5, ':')));
+    match parts.as_deref() {
+        Some(&[_, "dynamodb", _, ACCOUNT, resource]) => Ok(resource.strip_prefix("table/")),
+        Some([_, "dynamodb", _, _, _]) => Err(Error::new(
+            ACCESS_DENIED,
+            format!(
+                "Access is denied, because {arn} belongs to another account; use the ARN from DescribeTable"
+            ),
+        )),
+        _ => Ok(None),
     }
 }
 
 /// Validates the parameter `TableName`, which is a name or an ARN, and returns the name.
 pub(crate) fn table_name(given: Option<&str>) -> Result<&str> {
     let mut check = Constraints::default();
-    let name = given.map(|it| resource_of(it).unwrap_or(it));
+    let name = given.map(resource_of).transpose()?.flatten().or(given);
     check.required("tableName", &name);
     match name {
         Some("") => check.length("tableName", name, 0, 1..=255),

@@ -23,6 +23,9 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 
 type Handler = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
 
+/// The limit for operations that write at most one item. It allows for that item and for the values of the expressions.
+const ONE_ITEM_BYTES_MAX: usize = 4 << 20;
+
 /// The limit for operations that have no items. Their parsed form can be a hundred times larger than their JSON.
 const DEFINITION_BYTES_MAX: usize = 256 << 10;
 
@@ -46,6 +49,13 @@ pub(crate) fn handler(target: &str, bytes: usize) -> Result<Handler> {
         _ => "",
     };
     Ok(match operation {
+        "BatchWriteItem" => handle!(batches::write),
+        "TransactWriteItems" => handle!(transactions::write),
+        _ if bytes > ONE_ITEM_BYTES_MAX => {
+            return Err(invalid(format!(
+                "Item size has exceeded the maximum allowed size: this kind of request can have at most {ONE_ITEM_BYTES_MAX} bytes"
+            )));
+        }
         "GetItem" => handle!(get::get_item),
         "PutItem" => handle!(writes::write_item, writes::Kind::Put),
         "UpdateItem" => handle!(writes::write_item, writes::Kind::Update),
@@ -53,9 +63,9 @@ pub(crate) fn handler(target: &str, bytes: usize) -> Result<Handler> {
         "Query" => handle!(query::query),
         "Scan" => handle!(query::scan),
         "BatchGetItem" => handle!(batches::get),
-        "BatchWriteItem" => handle!(batches::write),
+
         "TransactGetItems" => handle!(transactions::get),
-        "TransactWriteItems" => handle!(transactions::write),
+
         _ if bytes > DEFINITION_BYTES_MAX => {
             return Err(invalid(format!(
                 "A request without items can have at most {DEFINITION_BYTES_MAX} bytes"

@@ -3,7 +3,7 @@
 //! | Row | Partition key | Sort key |
 //! | --- | --- | --- |
 //! | An item | `NAME/GENERATION/KEY` | The item's sort key |
-//! | The item's newest stream records | `NAME/GENERATION.STREAM/KEY` | The same |
+//! | The item's newest stream records | `NAME/GENERATION.STREAM.CLUSTER/KEY` | The same |
 //!
 //! The *generation* is random, so a new table never has the rows of a deleted table with the same name.
 
@@ -145,8 +145,9 @@ impl Table {
         self.row_prefix() + "/"
     }
 
-    pub(crate) fn stream_prefix(&self, stream: &Stream) -> String {
-        format!("{}.{}/", self.row_prefix(), stream.created_ms)
+    /// The prefix names the cluster, so that the records in another cluster's backup are not delivered again when they are restored.
+    pub(crate) fn stream_prefix(&self, stream: &Stream, cluster: &str) -> String {
+        format!("{}.{}.{cluster}/", self.row_prefix(), stream.created_ms)
     }
 
     /// The prefix of the names of the table's native indexes.

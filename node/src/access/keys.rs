@@ -2,6 +2,9 @@
 //!
 //! Verifying a signature takes the secret itself, so the rules cannot hold only its hash, as they do for a token. Nodes instead remove the
 //! secrets from the rules that they return, and put them back into the rules that a client submits.
+//!
+//! Encryption at rest does not cover the file with a node's copy of the rules, so that file has no secrets either. After a restart, the node
+//! gets them with its first read of the rules from the store.
 
 use std::fmt;
 
@@ -55,25 +58,27 @@ impl AccessKey {
 }
 
 impl Rules {
+    pub(super) fn count_secrets(&self) -> usize {
+        let keys = self.users.values().flat_map(|it| &it.keys);
+        keys.filter(|it| !it.secret.is_empty()).count()
+    }
+
     pub(crate) fn without_secrets(mut self) -> Rules {
         let keys = self.users.values_mut().flat_map(|it| &mut it.keys);
         keys.for_each(|it| it.secret.clear());
         self
     }
 
-    /// Fills in the missing secrets from the `current` rules. Returns `None` if a key is invalid or repeated.
+    /// Fills in the missing secrets from the `current` rules. A key that they lack, such as a key from a backup, gets a random secret
+    /// and is thus unusable. Returns `None` if a key is invalid or repeated.
     pub(crate) fn with_secrets_of(mut self, current: &Rules) -> Option<Rules> {
         let mut ids = std::collections::BTreeSet::new();
         for (name, user) in &mut self.users {
             for key in &mut user.keys {
                 if key.secret.is_empty() {
-                    let known = current
-                        .users
-                        .get(name)?
-                        .keys
-                        .iter()
-                        .find(|it| it.id == key.id)?;
-                    key.secret.clone_from(&known.secret);
+                    let mut known = current.users.get(name).into_iter().flat_map(|it| &it.keys);
+                    let known = known.find(|it| it.id == key.id && it.is_valid()).cloned();
+                    key.secret = known.unwrap_or_else(|| AccessKey::fresh(0)).secret;
                 }
                 if !key.is_valid() || !ids.insert(key.id.clone()) {
                     return None;
@@ -86,7 +91,11 @@ impl Rules {
 
 #[cfg(test)]
 mod tests {
+    use hansa_consistency::key::NodeId;
+
     use super::*;
+    use crate::access::{Access, Credentials, Denial, Who};
+    use crate::settings::LiveNames;
 
     #[test]
     fn secrets_are_hidden_and_return_only_to_their_own_user() {
@@ -103,6 +112,35 @@ mod tests {
 
         let user = shown.users.remove("shop").unwrap();
         shown.users.insert("other".to_owned(), user);
-        assert_eq!(shown.with_secrets_of(&rules), None);
+        let moved = shown.clone().with_secrets_of(&rules).unwrap();
+        assert!(!moved.to_json().contains(&key.secret));
+        assert_eq!(moved.without_secrets(), shown);
+    }
+
+    #[test]
+    fn a_restarted_node_has_no_secret_until_it_reads_the_rules_again() {
+        let (key, mut rules) = (
+            AccessKey::fresh(u64::MAX),
+            Rules {
+                version: 1,
+                ..Rules::default()
+            },
+        );
+        rules
+            .users
+            .entry("shop".to_owned())
+            .or_default()
+            .keys
+            .push(key.clone());
+        let dir = tempfile::tempdir().unwrap();
+        let names = LiveNames::new(crate::residency::tests::names());
+        let open = || Access::open(names.clone(), NodeId(0), dir.path().join("access"));
+        open().take(&rules).unwrap();
+
+        let (access, connection) = (open(), Credentials::secured(Who::Nobody, None));
+        let secret = || access.secret_of(&key.id, &connection, crate::driver::now());
+        assert_eq!(secret(), Err(Denial::Unknown));
+        access.take(&rules).unwrap();
+        assert_eq!(secret().as_ref(), Ok(&key.secret));
     }
 }

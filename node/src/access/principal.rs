@@ -194,6 +194,7 @@ impl Access {
             _ if connection.is_remote_plaintext => {
                 "a signed request from another machine requires TLS; connect with https"
             }
+            Some(key) if key.secret.is_empty() => return Err(Denial::Unknown),
             Some(key) if now.wall_ms / 1000 < key.until => return Ok(key.secret.clone()),
             Some(_) => "the access key has expired; create a new key with `hansa access key`",
             None => {

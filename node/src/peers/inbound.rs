@@ -412,17 +412,29 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::PeerChangesReply>, Status> {
         let (shown, share, edge) = (credentials_of(&request), request.into_inner(), &self.edge);
         let peer = self.admit(shown, &share.cluster_id, &share.node);
-        // Only nodes of the same region may ask, so the data never crosses a region boundary.
-        if peer.is_none_or(|it| edge.names().region_of(it) != edge.region()) {
+        let names = edge.names();
+        let keyspace = share
+            .request
+            .as_ref()
+            .and_then(|it| names.keyspace(&it.keyspace));
+        let may_receive = |region| {
+            region == edge.region()
+                || keyspace.is_some_and(|it| crate::residency::permits(&names, it.0, region))
+        };
+        if !peer.is_some_and(|it| may_receive(names.region_of(it))) {
             return Err(refused_peer(
-                "only nodes in the same region and cluster may request changes on the peer port",
+                "only nodes of this cluster may request changes on the peer port, and only within the keyspace's residency",
             ));
         }
         let outcome = Some(match edge.read_share(share).await {
             Ok(served) => Outcome::Page(served.into_wire()),
             Err(failure) => Outcome::Refusal(edge.error(failure)),
         });
-        Ok(Response::new(v1::PeerChangesReply { outcome }))
+        let reply = v1::PeerChangesReply { outcome };
+        if let Some(((id, ..), peer)) = keyspace.zip(peer) {
+            edge.border().count_sent(id, peer, reply.encoded_len());
+        }
+        Ok(Response::new(reply))
     }
 
     async fn report(

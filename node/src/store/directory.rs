@@ -6,7 +6,6 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{Engine, StoreError, lsm};
@@ -220,19 +219,8 @@ pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
 /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory. A failed write leaves the
 /// old file in place.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    replace_file_with_mode(path, content, 0o666)
-}
-
-/// Like [`replace_file`], but the file gets at most the permissions in `mode`.
-pub(crate) fn replace_file_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let beside = path.with_extension("creating");
-    // A file that a crash has left would keep its permissions. If it cannot be removed, opening it reports the error.
-    let _ = fs::remove_file(&beside);
-    let mut file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&beside)?;
+    let mut file = File::create(&beside)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&beside, path)?;

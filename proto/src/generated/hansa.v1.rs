@@ -9054,7 +9054,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Link"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns the changes of some shards to a node in the same region that does not hold those shards.
+        /// Returns the changes of some shards to a node that lacks those shards or a part of their history.
         pub async fn changes(
             &mut self,
             request: impl tonic::IntoRequest<super::PeerChangesRequest>,
@@ -9173,7 +9173,7 @@ pub mod peer_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Returns the changes of some shards to a node in the same region that does not hold those shards.
+        /// Returns the changes of some shards to a node that lacks those shards or a part of their history.
         async fn changes(
             &self,
             request: tonic::Request<super::PeerChangesRequest>,

@@ -89,6 +89,12 @@ pub(crate) fn condition(
         );
         return Ok(None);
     }
+    ensure!(
+        joiner.is_none() || comparisons.len() > 1,
+        invalid(
+            "ConditionalOperator can only be used when Filter or Expected has two or more elements"
+        )
+    );
     let all = comparisons
         .into_iter()
         .map(|(name, it)| it.into_condition(&name))

@@ -6,13 +6,13 @@ use std::fmt;
 use base64::Engine as _;
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
-use serde::de::{self, DeserializeOwned, IgnoredAny, MapAccess, Visitor};
+use serde::de::{self, DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Item, Scalar, Value, too_deep};
 use crate::error::{Error, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter};
-use crate::limits::{NESTING_MAX, SUBSTITUTIONS_BYTES_MAX};
+use crate::limits::{ITEM_BYTES_MAX, NESTING_MAX};
 
 /// Serde passes errors as text. This prefix marks those that are a `ValidationException`.
 const INVALID_MARK: &str = "\0";
@@ -87,16 +87,71 @@ fn set(texts: Vec<String>, element: ScalarParser, if_empty: &str) -> Result<Valu
 
 /// Checks a list or a map. No valid request has a larger one.
 fn document(value: Value) -> Result<Value> {
-    ensure!(
-        value.size() <= SUBSTITUTIONS_BYTES_MAX,
-        invalid("Item size has exceeded the maximum allowed size")
-    );
+    ensure!(value.size() <= ITEM_BYTES_MAX, too_large());
     ensure!(value.depth() <= NESTING_MAX, too_deep());
     ensure!(
         !matches!(&value, Value::Map(map) if map.contains_key("")),
         invalid_parameter("Empty attribute name")
     );
     Ok(value)
+}
+
+/// An element of a list or a set.
+trait Element: DeserializeOwned {
+    /// A lower bound for the bytes that it adds to an item.
+    fn least_size(&self) -> usize;
+}
+
+impl Element for Value {
+    fn least_size(&self) -> usize {
+        self.size() + 1
+    }
+}
+
+impl Element for String {
+    fn least_size(&self) -> usize {
+        1
+    }
+}
+
+/// The elements of a list or a set. Parsing stops as soon as they cannot fit in an item.
+struct Elements<T>(Vec<T>);
+
+fn too_large() -> Error {
+    invalid("Item size has exceeded the maximum allowed size")
+}
+
+fn pass<E: de::Error>(error: Error) -> E {
+    let mark = if error.kind == VALIDATION {
+        INVALID_MARK
+    } else {
+        ""
+    };
+    E::custom(format_args!("{mark}{}", error.message))
+}
+
+impl<'de, T: Element> Visitor<'de> for Elements<T> {
+    type Value = Elements<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> std::result::Result<Self, A::Error> {
+        let mut bytes = 0;
+        while let Some(element) = list.next_element::<T>()? {
+            bytes += element.least_size();
+            ensure!(bytes <= ITEM_BYTES_MAX, pass(too_large()));
+            self.0.push(element);
+        }
+        Ok(self)
+    }
+}
+
+impl<'de, T: Element> Deserialize<'de> for Elements<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        deserializer.deserialize_seq(Elements(Vec::new()))
+    }
 }
 
 struct ValueVisitor;
@@ -112,8 +167,8 @@ impl<'de> Visitor<'de> for ValueVisitor {
         let scalar = |text: Option<String>, parser: ScalarParser| {
             text.map(|it| parser(it).map(Value::Scalar))
         };
-        let set = |texts: Option<Vec<String>>, parser: ScalarParser, if_empty| {
-            texts.map(|it| set(it, parser, if_empty))
+        let set = |texts: Option<Elements<String>>, parser: ScalarParser, if_empty| {
+            texts.map(|it| set(it.0, parser, if_empty))
         };
         let mut found = None;
         while let Some(tag) = map.next_key()? {
@@ -126,8 +181,8 @@ impl<'de> Visitor<'de> for ValueVisitor {
                 Tag::Ns => set(map.next_value()?, number, "An number set  may not be empty"),
                 Tag::Bs => set(map.next_value()?, binary, "Binary sets should not be empty"),
                 Tag::L => map
-                    .next_value::<Option<Vec<Value>>>()?
-                    .map(Value::List)
+                    .next_value::<Option<Elements<Value>>>()?
+                    .map(|it| Value::List(it.0))
                     .map(document),
                 Tag::M => map
                     .next_value::<Option<Item>>()?
@@ -155,14 +210,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
                 "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
             ))
         };
-        found.unwrap_or_else(empty).map_err(|error| {
-            let mark = if error.kind == VALIDATION {
-                INVALID_MARK
-            } else {
-                ""
-            };
-            de::Error::custom(format_args!("{mark}{}", error.message))
-        })
+        found.unwrap_or_else(empty).map_err(pass)
     }
 }
 

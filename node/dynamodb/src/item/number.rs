@@ -166,7 +166,7 @@ impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let places = self.exponent.unsigned_abs() as usize;
         if self.exponent >= 0 {
-            return write!(f, "{}{:0<places$}", self.coefficient, "");
+            return write!(f, "{}{}", self.coefficient, "0".repeat(places));
         }
         let digits = format!(
             "{:0width$}",

@@ -14,6 +14,7 @@ use super::writes;
 use crate::call::{Call, Response, without_nulls};
 use crate::constraints::{Constraints, summary, table_name};
 use crate::error::{Result, ensure, invalid};
+use crate::expression::check_styles;
 use crate::item::{Item, size_of};
 use crate::limits::{BATCH_GET_BYTES_MAX, BATCH_GET_KEYS_MAX, BATCH_WRITES_MAX};
 use crate::table::Address;
@@ -99,6 +100,16 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<GetRequest>) -> Result<Res
         count <= BATCH_GET_KEYS_MAX,
         invalid("Too many items requested for the BatchGetItem call")
     );
+    let has_legacy = requests.values().any(|it| it.attributes_to_get.is_some());
+    check_styles(
+        &[("AttributesToGet", has_legacy)],
+        &[(
+            "ProjectionExpression",
+            requests
+                .values()
+                .any(|it| it.projection_expression.is_some()),
+        )],
+    )?;
     let projections = requests
         .values()
         .map(GetRequest::projection)

@@ -6,6 +6,7 @@
 mod key_condition;
 mod request;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -276,6 +277,24 @@ pub(super) async fn query(call: &Call<'_>, request: PageRequest) -> Result<Respo
             !source.keys().has(name),
             invalid(format!(
                 "{filter_name} can only contain non-primary key attributes: Primary key attribute: {name}"
+            ))
+        );
+    }
+    if let Some(index) = source.index {
+        let filtered = options
+            .filter
+            .iter()
+            .flat_map(Condition::paths)
+            .map(|it| &*it.attribute);
+        let missing = Vec::from_iter(BTreeSet::from_iter(
+            filtered.filter(|it| !table.is_projected(index, it)),
+        ));
+        ensure!(
+            missing.is_empty(),
+            invalid_parameter(format!(
+                "Secondary index {} does not project one or more filter attributes: [{}]",
+                index.name,
+                missing.join(", ")
             ))
         );
     }

@@ -29,7 +29,7 @@ pub(super) struct StreamRequest {
     stream_arn: Option<String>,
     exclusive_start_stream_arn: Option<String>,
     exclusive_start_shard_id: Option<String>,
-    shard_filter: Option<serde::de::IgnoredAny>,
+    shard_filter: Option<ShardFilter>,
     shard_id: Option<String>,
     shard_iterator_type: Option<String>,
     sequence_number: Option<String>,
@@ -37,9 +37,16 @@ pub(super) struct StreamRequest {
     limit: Option<i64>,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ShardFilter {
+    r#type: Option<String>,
+    shard_id: Option<String>,
+}
+
 /// Splits the ARN of a stream into the table's name and the stream's label.
 fn parse_arn(arn: &str) -> Result<(&str, &str)> {
-    resource_of(arn)
+    resource_of(arn)?
         .and_then(|it| it.split_once("/stream/"))
         .ok_or_else(|| invalid("Invalid StreamArn"))
 }
@@ -124,6 +131,10 @@ pub(super) async fn describe(call: &Call<'_>, request: StreamRequest) -> Result<
         &request.exclusive_start_shard_id,
         28..=65,
     );
+    if let Some(filter) = &request.shard_filter {
+        check.one_of("shardFilter.type", &filter.r#type, &["CHILD_SHARDS"]);
+        check.text("shardFilter.shardId", &filter.shard_id, 28..=65);
+    }
     let (table, stream) = find(call, &request, check).await?;
     // The only filter selects the children of a shard, and shards never split.
     let is_listed = |id: &String| {

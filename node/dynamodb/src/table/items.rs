@@ -151,8 +151,8 @@ impl Table {
     }
 
     /// The row for the stream records of an item, if the table has a stream.
-    pub(crate) fn stream_address(&self, item: &Address) -> Option<Address> {
-        let prefix = self.stream_prefix(self.enabled_stream()?);
+    pub(crate) fn stream_address(&self, item: &Address, cluster: &str) -> Option<Address> {
+        let prefix = self.stream_prefix(self.enabled_stream()?, cluster);
         let key = [prefix.as_bytes(), &item.key[self.item_prefix().len()..]].concat();
         Some(Address {
             key: key.into(),

@@ -205,7 +205,11 @@ impl Queues {
         let first = Arc::clone(&group[0]);
         let rows = [first.address.clone()]
             .into_iter()
-            .chain(first.table.stream_address(&first.address))
+            .chain(
+                first
+                    .table
+                    .stream_address(&first.address, &native.node.cluster()),
+            )
             .map(|it| (it, true))
             .collect();
         let bytes = first.encoded.as_ref().map_or(0, Bytes::len);

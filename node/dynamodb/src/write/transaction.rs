@@ -85,11 +85,8 @@ pub(crate) fn error_of(failure: Failure, count: usize) -> Error {
         .unwrap_or(error)
 }
 
-fn stream_row(mutation: &Mutation) -> Option<Address> {
-    mutation
-        .table
-        .stream_address(&mutation.address)
-        .filter(|_| !matches!(mutation.change, Change::Check))
+fn has_stream_row(mutation: &Mutation) -> bool {
+    mutation.table.enabled_stream().is_some() && !matches!(mutation.change, Change::Check)
 }
 
 impl Transaction {
@@ -152,7 +149,7 @@ impl Transaction {
             .mutations
             .iter()
             .zip(effects)
-            .filter(|it| stream_row(it.0).is_some())
+            .filter(|it| has_stream_row(it.0))
         {
             let packed = effect.map(|it| records::pack(it.record)).transpose()?;
             writes.push(packed.map(|it| Write {
@@ -187,7 +184,8 @@ impl Transaction {
         let further = self
             .mutations
             .iter()
-            .filter_map(stream_row)
+            .filter(|it| has_stream_row(it))
+            .filter_map(|it| it.table.stream_address(&it.address, &native.node.cluster()))
             .chain(self.token_rows.iter().cloned());
         let (rows, this) = (
             items.chain(further.map(|it| (it, true))).collect(),

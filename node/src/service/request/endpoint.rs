@@ -99,6 +99,11 @@ impl LocalNode {
         self.0.names().node_name(self.0.node).to_owned()
     }
 
+    /// A hash of the cluster's ID.
+    pub fn cluster(&self) -> String {
+        format!("{:x}", self.0.names().cluster().0)
+    }
+
     /// The name of the node's region.
     pub fn region(&self) -> String {
         self.0.names().region_name(self.0.region()).to_owned()
@@ -168,6 +173,9 @@ impl LocalNode {
         verify: impl FnOnce(&str) -> Result<(), E>,
     ) -> Result<Client, E> {
         let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
+        // Until a node has heard from its peers, it also does not know whether its clock is right.
+        edge.wait_for_quorum_after_startup(&mut None, &mut None)
+            .await;
         let unsigned = edge.identify(&connection).await;
         if !edge.has_rules() {
             let checked = edge.require(&unsigned, "authenticate", Need::to(Verb::Status));

@@ -16,7 +16,9 @@
 //! 3. `changes/gather.rs`: fetching from other nodes the shards that this node cannot serve.
 //! 4. `changes/stalled.rs`: detecting readers that do not advance.
 //! 5. `changes/log.rs`: `Admin.ReadLog`, which reads the same stream for continuous backups.
+//! 6. `changes/anywhere.rs`: reading from other regions, for the DynamoDB API.
 
+mod anywhere;
 mod gather;
 mod log;
 mod stalled;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::{Failure, LoggedPage, LoggedValue};
+use hansa_node::unstable::endpoint::{Failure, LoggedPage};
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::{ChangesRequest, Level};
 use serde_json::{Value as Json, json};
@@ -25,15 +25,15 @@ const RECORDS_MAX: i64 = 1000;
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
 const POLL_MS: u32 = 100;
 
-/// The longest time between a write and its first log entry, except during an outage.
-const LOGGED_WITHIN_MS: u64 = 60_000;
+/// Keeps readers away from the records that are about to expire.
+const EXPIRY_MARGIN_MS: u64 = 60_000;
 
 /// The oldest time that a reader can start from. Stream rows expire slightly later, so no record after it is missing.
 fn horizon_ms(call: &Call<'_>) -> u64 {
     call.service
         .node
         .now_ms()
-        .saturating_sub(STREAM_RETENTION.as_millis() as u64 - LOGGED_WITHIN_MS)
+        .saturating_sub(STREAM_RETENTION.as_millis() as u64 - EXPIRY_MARGIN_MS)
 }
 
 fn trimmed() -> Error {
@@ -179,7 +179,10 @@ impl Reader<'_> {
     async fn changes(&self, from: From, wait_ms: u32) -> std::result::Result<LoggedPage, Failure> {
         let request = ChangesRequest {
             keyspace: self.table.keyspace.clone(),
-            key_prefix: self.table.stream_prefix(self.stream).into(),
+            key_prefix: self
+                .table
+                .stream_prefix(self.stream, &self.call.service.node.cluster())
+                .into(),
             from: Some(from),
             slice: self.position.slice,
             slices: self.slices,
@@ -200,8 +203,8 @@ impl Reader<'_> {
 
     async fn read(&mut self, limit: usize) -> Result<()> {
         let (began, mut wait_ms, horizon) = (Instant::now(), 0, horizon_ms(self.call));
-        if self.position.is_at_horizon && self.position.read_ms < horizon + LOGGED_WITHIN_MS {
-            self.restart_at(Sequence::at(horizon + LOGGED_WITHIN_MS));
+        if self.position.is_at_horizon && self.position.read_ms < horizon + EXPIRY_MARGIN_MS {
+            self.restart_at(Sequence::at(horizon + EXPIRY_MARGIN_MS));
         }
         ensure!(self.position.read_ms >= horizon, trimmed());
         while began.elapsed() < CATCH_UP_WITHIN
@@ -224,7 +227,7 @@ impl Reader<'_> {
                 }
             };
             let more = page.more;
-            self.add(page, limit).await?;
+            self.add(page, limit)?;
             if !more && self.position.read_ms > self.position.issued_ms {
                 break;
             }
@@ -233,23 +236,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// A transaction logs the previous version of a stream row again. The native stream removes that repeat only if it still has the original.
-    async fn is_repeat(&self, value: &LoggedValue) -> Result<bool> {
-        if Sequence::of(value, 0).ms() < value.written_ms + LOGGED_WITHIN_MS {
-            return Ok(false);
-        }
-        match self.changes(From::TimeMs(value.written_ms), 0).await {
-            Err(failure) if failure.history_start_ms().is_some() => Ok(true),
-            other => Ok(other.map(|_| false)?),
-        }
-    }
-
-    async fn add(&mut self, mut page: LoggedPage, limit: usize) -> Result<()> {
+    fn add(&mut self, mut page: LoggedPage, limit: usize) -> Result<()> {
         page.values.sort_by_key(|it| Sequence::of(it, 0));
         for value in &page.values {
-            if self.is_repeat(value).await? {
-                continue;
-            }
             for (position, record) in records::unpack(&value.value)?.iter().enumerate() {
                 let sequence = Sequence::of(value, position);
                 if sequence < self.position.from {

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value as Json, json};
 
+use super::schema::WARM_DEFAULT;
 use crate::call::{Call, Response, without_nulls};
 use crate::catalog::rows::{self, Kind, Statistics};
 use crate::constraints::{Constraints, table_name};
@@ -17,9 +18,6 @@ use crate::table::{Capacity, Index, KeySchema, Status, Stream, Table};
 
 /// How long a response waits for its change to complete. Most changes do, which helps programs that were tested only with an emulator.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(4);
-
-/// The warm throughput that DynamoDB gives a new on-demand table.
-const WARM_DEFAULT: [i64; 2] = [12_000, 4000];
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -31,6 +31,8 @@ pub(in crate::operations) struct TableRequest {
     #[serde(rename = "SSESpecification")]
     pub(super) encryption: Option<Encryption>,
     resource_policy: Option<IgnoredAny>,
+    global_table_settings_replication_mode: Option<IgnoredAny>,
+    global_table_source_arn: Option<IgnoredAny>,
     global_table_witness_updates: Option<IgnoredAny>,
     #[serde(alias = "VectorIndexUpdates")]
     vector_indexes: Option<IgnoredAny>,
@@ -311,6 +313,11 @@ impl TableRequest {
             (
                 self.global_table_witness_updates.is_some(),
                 "GlobalTableWitnessUpdates; add a witness region with `hansa topology apply`",
+            ),
+            (
+                self.global_table_source_arn.is_some()
+                    || self.global_table_settings_replication_mode.is_some(),
+                "global tables across accounts; every table is already in all regions of its keyspace",
             ),
             (self.vector_indexes.is_some(), "vector indexes; remove them"),
         ] {

@@ -14,6 +14,9 @@ use crate::table::{Capacity, Index, KeyAttribute, KeySchema, Status, Stream, Tab
 /// The streams that a table keeps readable, including disabled ones. The definition must fit in a row.
 const STREAMS_MAX: usize = 100;
 
+/// The warm throughput that DynamoDB gives a new on-demand table.
+pub(super) const WARM_DEFAULT: [i64; 2] = [12_000, 4000];
+
 /// The parameter `AttributeDefinitions`.
 pub(super) struct Attributes(pub(super) Vec<KeyAttribute>);
 
@@ -155,6 +158,22 @@ pub(super) fn apply_settings(
             "ReadCapacityUnits and WriteCapacityUnits must both be specified when BillingMode is PROVISIONED"
         )
     );
+    if let Some(warm) = &given.warm {
+        let [read, write] = table.capacity.provisioned.unwrap_or(WARM_DEFAULT);
+        let floor = if is_provisioned {
+            "ProvisionedThroughput"
+        } else {
+            "initial throughput for OnDemand"
+        };
+        for (kind, units, least) in [("Read", warm.read, read), ("Write", warm.write, write)] {
+            ensure!(
+                units.is_none_or(|it| it >= least),
+                invalid_parameter(format!(
+                    "Requested {kind}UnitsPerSecond for WarmThroughput for table is lower than {floor}"
+                ))
+            );
+        }
+    }
     table.class = request.table_class.clone().or(table.class.take());
     table.is_protected = request
         .deletion_protection_enabled

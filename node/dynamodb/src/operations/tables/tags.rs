@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::call::{ACCOUNT, Call, Response};
+use crate::call::{Call, Response};
 use crate::constraints::{Constraints, resource_of};
-use crate::error::{ACCESS_DENIED, Error, NOT_FOUND, Result, ensure, invalid, invalid_parameter};
+use crate::error::{Error, NOT_FOUND, Result, ensure, invalid, invalid_parameter};
 use crate::limits::TAGS_MAX;
 use crate::table::Table;
 
@@ -98,21 +98,12 @@ async fn table_of(
     check.required_text("resourceArn", &request.resource_arn, 1..=1283);
     check.finish()?;
     let arn = request.resource_arn.as_deref().unwrap_or_default();
-    let name = resource_of(arn).filter(|it| !it.contains('/'));
+    let name = resource_of(arn)?.filter(|it| !it.contains('/'));
     let name = name.ok_or_else(|| {
         invalid(format!(
             "Invalid TableArn: Invalid ResourceArn provided as input {arn}"
         ))
     })?;
-    ensure!(
-        arn.split(':').nth(4) == Some(ACCOUNT),
-        Error::new(
-            ACCESS_DENIED,
-            format!(
-                "Access is denied, because {arn} belongs to another account; use the TableArn from DescribeTable"
-            )
-        )
-    );
     call.definition(Some(name))
         .await
         .map_err(|error| match error.kind {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::create::settings;
 use super::describe::{self, Named, required_name};
-use super::request::{Action, IndexRequest, TableRequest, Throughput, text};
+use super::request::{Action, IndexRequest, TableRequest, Throughput, Units, text};
 use super::schema::{self, Attributes};
 use crate::call::{Call, Response};
 use crate::constraints::Constraints;
@@ -34,6 +34,65 @@ fn check_usable(table: &Table) -> Result<()> {
     ))
 }
 
+/// Checks that DynamoDB allows these changes in one request. Returns whether they concern more than the table's billing and provisioned throughput.
+fn check_combination(request: &TableRequest, actions: &[Action<IndexRequest>]) -> Result<bool> {
+    let is_given = |units: &Option<Units>| {
+        units
+            .as_ref()
+            .is_some_and(|it| it.read.or(it.write).is_some())
+    };
+    let (throughput, changes_stream) =
+        (&request.throughput, request.stream_specification.is_some());
+    let exclusive = [
+        ("TableClass modification", request.table_class.is_some()),
+        (
+            "DeletionProtection modification",
+            request.deletion_protection_enabled.is_some(),
+        ),
+        (
+            "Server-Side Encryption modification",
+            request.encryption.is_some(),
+        ),
+        ("Replica modification", request.replica_updates.is_some()),
+        ("WarmThroughput", is_given(&throughput.warm)),
+    ];
+    let changes_billing = throughput.provisioned.is_some() || request.billing_mode.is_some();
+    let others = [
+        changes_billing,
+        changes_stream,
+        !actions.is_empty(),
+        is_given(&throughput.on_demand),
+    ];
+    let count = exclusive
+        .iter()
+        .map(|it| it.1)
+        .chain(others)
+        .filter(|it| *it)
+        .count();
+    ensure!(
+        count > 0,
+        invalid(
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required"
+        )
+    );
+    if let Some((change, _)) = exclusive.iter().find(|it| it.1 && count > 1) {
+        return Err(invalid_parameter(format!(
+            "{change} must be the only operation in the request"
+        )));
+    }
+    if actions.iter().any(|it| it.update.is_none()) {
+        ensure!(
+            !changes_stream,
+            invalid_parameter("You cannot create or delete index while changing stream status")
+        );
+        ensure!(
+            throughput.provisioned.is_none(),
+            invalid_parameter("You cannot create or delete index while updating table IOPS")
+        );
+    }
+    Ok(count > usize::from(changes_billing))
+}
+
 pub(in crate::operations) async fn update_table(
     call: &Call<'_>,
     request: TableRequest,
@@ -44,21 +103,7 @@ pub(in crate::operations) async fn update_table(
         .global_secondary_index_updates
         .as_deref()
         .unwrap_or_default();
-    let throughput = &request.throughput;
-    let changes_more = !actions.is_empty()
-        || throughput.on_demand.is_some()
-        || throughput.warm.is_some()
-        || request.stream_specification.is_some()
-        || request.replica_updates.is_some()
-        || request.table_class.is_some()
-        || request.deletion_protection_enabled.is_some()
-        || request.encryption.is_some();
-    ensure!(
-        changes_more || throughput.provisioned.is_some() || request.billing_mode.is_some(),
-        invalid(
-            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required"
-        )
-    );
+    let changes_more = check_combination(&request, actions)?;
     let (attributes, table, settings) = (
         Attributes::of(&request)?,
         call.definition(Some(name)).await?,

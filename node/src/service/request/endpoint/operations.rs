@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::request::Found;
 use hansa_consistency::unstable::transaction::{
-    Call, Observed, TRANSACTION_BYTES_MAX, Target, Verdict,
+    Call, Observed, TRANSACTION_BYTES_MAX, Target, TransactionNumber, Verdict,
 };
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
@@ -20,7 +20,7 @@ use super::{Client, LocalNode};
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::residency::permits;
-use crate::service::request::repeated;
+
 use crate::service::request::serve::about;
 
 /// An endpoint stores items in a larger form than that in which it limits them, and also reads their previous stream records.
@@ -104,17 +104,11 @@ impl LocalNode {
     pub fn call(
         &self,
         client: Option<&Client>,
-        mut body: Body,
+        body: Body,
     ) -> BoxFuture<'_, Result<Reply, Failure>> {
         let served = async move {
             let (edge, id) = (&self.0, Some(self.local_keyspace(about(&body).1)?));
-            let options = repeated::options(&mut body);
-            if options
-                .as_ref()
-                .is_some_and(|it| it.level() == v1::Level::Strong)
-            {
-                edge.wait_for_quorum_after_startup(options, &mut None).await;
-            }
+
             match body {
                 Body::CompareAndSet(request) => {
                     edge.compare_and_set_or_read(id, request, None)
@@ -161,8 +155,7 @@ impl LocalNode {
                 read_bytes_max: READ_BYTES_MAX,
                 ..Call::new(targets, edge.after(within))
             };
-            edge.wait_for_quorum_after_startup(&mut None, &mut Some(within))
-                .await;
+
             let committed = edge
                 .run_transaction(call, bytes.min(READ_BYTES_MAX), move |values| {
                     Ok(evaluate(values))
@@ -174,22 +167,24 @@ impl LocalNode {
         caller(client).scope(served).boxed()
     }
 
-    /// Reads a page of the changes to registers.
+    /// Reads a page of the values that transactions have written. This leaves out the values that an undo has put back.
     pub fn logged_values(
         &self,
         request: v1::ChangesRequest,
     ) -> BoxFuture<'_, Result<LoggedPage, Failure>> {
         async move {
             self.local_keyspace(&request.keyspace)?;
-            let (served, cursor, _) = self.0.page_of_changes(&request).await?;
+            let (served, cursor) = self.0.changes_from_any_region(&request).await?;
             let page = served.page;
             let values = page.changes.into_iter().filter_map(|it| match it.found {
-                Found::Value(value) => Some(LoggedValue {
-                    value,
-                    row_hash: xxh3_64(it.row.as_bytes()),
-                    written_ms: it.hlc.ms(),
-                    logged: it.logged.0,
-                }),
+                Found::Value(value) if TransactionNumber::of_etag(&it.etag).is_some() => {
+                    Some(LoggedValue {
+                        value,
+                        row_hash: xxh3_64(it.row.as_bytes()),
+                        written_ms: it.hlc.ms(),
+                        logged: it.logged.0,
+                    })
+                }
                 _ => None,
             });
             Ok(LoggedPage {

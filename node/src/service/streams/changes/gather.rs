@@ -13,7 +13,7 @@ use hansa_consistency::changes::{self, Cursor};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Stage;
-use hansa_consistency::key::{NodeId, ShardId};
+use hansa_consistency::key::{NodeId, RegionId, ShardId};
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
@@ -119,7 +119,9 @@ impl Edge {
             Failure::rejected(Reason::Overloaded, why)
         })?;
         let mut failed = BTreeSet::new();
-        let mut last = if local.has_reason(Reason::NotHere) {
+        let mut last = if reply_options.region != self.region() {
+            not_here("another region may have the requested changes, but is unreachable")
+        } else if local.has_reason(Reason::NotHere) {
             not_here("some of the requested shards have no reachable replica in this region")
         } else {
             failed.insert(self.node);
@@ -127,7 +129,8 @@ impl Edge {
         };
         let (mut handover_ends, mut may_be_handover) = (None, false);
         loop {
-            let Some(shares) = self.shares(&wanted.filter.shards, &failed) else {
+            let Some(shares) = self.shares(reply_options.region, &wanted.filter.shards, &failed)
+            else {
                 // Between two rebalancing stages, the old replica may have stopped serving before the new replica has started.
                 let retry_at = Instant::now() + HANDOVER_PAUSE;
                 let ends = *handover_ends.get_or_insert(retry_at + HANDOVER_WAIT);
@@ -169,9 +172,10 @@ impl Edge {
         }
     }
 
-    /// Assigns the shards to reachable replicas in this region. Greedily uses few nodes, and prefers this node.
+    /// Assigns the shards to reachable replicas in a region. Greedily uses few nodes, and prefers this node.
     fn shares(
         &self,
+        region: RegionId,
         shards: &[ShardId],
         failed: &BTreeSet<NodeId>,
     ) -> Option<BTreeMap<NodeId, Vec<u32>>> {
@@ -188,7 +192,7 @@ impl Edge {
         let before_handover = names.under_way().filter(|it| it.stage < Stage::Moved);
         let serving = before_handover.map_or(names.topology(), |it| &it.from);
         for shard in shards {
-            let replicas = serving.replicas(*shard).remove(&self.region())?;
+            let replicas = serving.replicas(*shard).remove(&region)?;
             let replicas = replicas.into_iter().filter(answers);
             let node = replicas.max_by_key(|it| (*it == self.node, shares.contains_key(it)))?;
             shares.entry(node).or_default().push(shard.index.into());
@@ -196,7 +200,7 @@ impl Edge {
         Some(shares)
     }
 
-    /// Serves this node's share of a gathered call, for another node of the region or for itself.
+    /// Serves this node's share of a gathered call, for another node or for itself.
     pub(crate) async fn read_share(
         &self,
         share: v1::PeerChangesRequest,

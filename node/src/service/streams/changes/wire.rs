@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use hansa_consistency::changes::{Cursor, Filter, RowChange};
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::key::{FieldType, Row, ShardId, key_prefix, sort_prefix};
+use hansa_consistency::key::{FieldType, RegionId, Row, ShardId, key_prefix, sort_prefix};
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::{Found, Level, Receipt};
@@ -30,6 +30,8 @@ use crate::wire::{self, ServedPage, Target};
 /// The parts of a request that determine the form of its reply.
 pub(super) struct ReplyOptions {
     pub(super) source: ChangeSource,
+    /// The region whose replicas serve the shards that this node cannot serve.
+    pub(super) region: RegionId,
     pub(super) ends: bool,
     /// The row that a stream at level strong reads first.
     pub(super) strong_read: Option<Row>,
@@ -81,6 +83,7 @@ impl Edge {
         };
         let reply_options = ReplyOptions {
             source: (target.id, level),
+            region: self.region(),
             ends: request.ends,
             strong_read: read.transpose()?,
             target,

@@ -40,10 +40,10 @@ pub(super) fn hints(hansa: &str, shape: &Shape, ports: Ports, certs: Option<&Pat
     format!(
         "\
 Each node also serves the DynamoDB API. With the AWS CLI, write in {} and read in {}:
-  export {keys} AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true{bundle}
-  aws dynamodb create-table --endpoint-url {scheme}://{first} --table-name Orders --billing-mode PAY_PER_REQUEST --key-schema AttributeName=id,KeyType=HASH --attribute-definitions AttributeName=id,AttributeType=S
-  aws dynamodb put-item --endpoint-url {scheme}://{first} --table-name Orders --item '{{\"id\":{{\"S\":\"1\"}}}}'
-  aws dynamodb scan --endpoint-url {scheme}://{second} --table-name Orders --consistent-read
+  export {keys} AWS_REGION=us-east-1 AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true{bundle}
+  aws dynamodb create-table --endpoint-url {scheme}://{first} --table-name Demo --billing-mode PAY_PER_REQUEST --key-schema AttributeName=id,KeyType=HASH --attribute-definitions AttributeName=id,AttributeType=S
+  aws dynamodb put-item --endpoint-url {scheme}://{first} --table-name Demo --item '{{\"id\":{{\"S\":\"1\"}}}}'
+  aws dynamodb scan --endpoint-url {scheme}://{second} --table-name Demo --consistent-read
 ",
         REGIONS[0], REGIONS[1]
     )
