@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::{Admitted, Client, LocalNode};
+use hansa_node::unstable::endpoint::{Admitted, Client, Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader, RequestOptions};
 use serde::Serialize;
 
@@ -44,6 +44,11 @@ pub(crate) fn level_name(level: Level) -> &'static str {
         Level::Stable => "stable",
         _ => "eventual",
     }
+}
+
+fn about(table: &Table, mut failure: Failure) -> Error {
+    failure.message = format!("Table {}: {}", table.name, failure.message);
+    failure.into()
 }
 
 /// Records the outcome of an admitted item, and returns it.
@@ -104,14 +109,15 @@ impl Call<'_> {
         verbs: &[Verb],
     ) -> Result<Admitted> {
         let prefix = table.granted_prefix();
-        Ok(self.service.node.admit(
+        let admitted = self.service.node.admit(
             &self.client,
             command,
             level_name(level),
             &table.keyspace,
             prefix.as_bytes(),
             verbs,
-        )?)
+        );
+        admitted.map_err(|it| about(table, it))
     }
 
     /// Authorizes and audits a change of a table's definition.
@@ -135,7 +141,8 @@ impl Call<'_> {
                 &table.granted_prefix(),
                 work.boxed(),
             )
-            .await?;
+            .await
+            .map_err(|it| about(table, it))?;
         result
     }
 

@@ -211,10 +211,25 @@ impl From<Failure> for Error {
             reason if reason.starts_with("SESSION_TOKEN") => (VALIDATION, ""),
             _ => (UNAVAILABLE, "; nothing was applied"),
         };
-        Error::new(
-            kind,
-            format!("{} ({}{consequence})", failure.message, failure.reason),
-        )
-        .because(failure.reason)
+        // The node's advice for these reasons names levels, request IDs and options that a DynamoDB client does not have.
+        let message = match failure.reason {
+            "QUORUM_UNREACHABLE" => {
+                "This node cannot reach a quorum of the regions that vote for this data; retry later, or use another region"
+            }
+            "DEADLINE_EXCEEDED" | "UNKNOWN_OUTCOME" => {
+                "The request did not complete in time; try again"
+            }
+            "CONTENDED" => "Other requests kept changing the item; try again",
+            "CURSOR_TOO_OLD" => {
+                "The position is older than the history of every region; start again at TRIM_HORIZON"
+            }
+            "LEVEL_NOT_SUPPORTED" => {
+                "The DynamoDB API requires stored format 4; upgrade all nodes, and remove any `format_max` setting"
+            }
+            "TOO_STALE" => "This node has not heard from every region recently enough; retry later",
+            _ => &failure.message,
+        };
+        Error::new(kind, format!("{message} ({}{consequence})", failure.reason))
+            .because(failure.reason)
     }
 }

@@ -63,9 +63,7 @@ pub(crate) fn handler(target: &str, bytes: usize) -> Result<Handler> {
         "Query" => handle!(query::query),
         "Scan" => handle!(query::scan),
         "BatchGetItem" => handle!(batches::get),
-
         "TransactGetItems" => handle!(transactions::get),
-
         _ if bytes > DEFINITION_BYTES_MAX => {
             return Err(invalid(format!(
                 "A request without items can have at most {DEFINITION_BYTES_MAX} bytes"

@@ -2,9 +2,11 @@
 
 import contextlib
 import os
+import shutil
 import socket
 import subprocess
 import time
+import uuid
 from pathlib import Path
 
 import boto3
@@ -27,14 +29,15 @@ def eventually(condition, what):
 class Cluster(contextlib.ExitStack):
     """A cluster with one node per region, after `hansa dynamodb init`."""
 
-    def __init__(self, directory, *, secure=False):
+    def __init__(self, directory, *, secure=False, regions=REGIONS):
         super().__init__()
+        self.regions = regions
         assert "HANSA_BINARY" in os.environ, "set HANSA_BINARY to the path of the hansa program"
         self.binary = Path(os.environ["HANSA_BINARY"]).resolve()
         self.directory = directory
         self.secure = secure
         self.addresses = {}
-        self.processes = []
+        self.processes = {}
         # The developer's own settings and contexts must not reach the nodes or the commands.
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(directory)}
 
@@ -44,7 +47,7 @@ class Cluster(contextlib.ExitStack):
             self.write_topology()
             if self.secure:
                 self.run("certs", "create", "certs")
-            for region in REGIONS:
+            for region in self.regions:
                 self.start(region)
             # The command is safe to repeat, whatever the outcome of an attempt was.
             eventually(lambda: self.attempt("dynamodb", "init", "--shards", "2").returncode == 0, "the keyspaces")
@@ -64,8 +67,8 @@ class Cluster(contextlib.ExitStack):
         return f"{'https' if self.secure else 'http'}://{self.address(region, service)}"
 
     def write_topology(self):
-        text = """
-            cluster_id = "test"
+        text = f"""
+            cluster_id = "{uuid.uuid4().hex}"
             epoch = 1
             [[keyspaces]]
             name = "tables-eu"
@@ -75,7 +78,7 @@ class Cluster(contextlib.ExitStack):
             regions = ["eu"]
             residency = "restricted"
         """
-        for region in REGIONS:
+        for region in self.regions:
             text += f"""
                 [[regions]]
                 name = "{region}"
@@ -96,7 +99,7 @@ class Cluster(contextlib.ExitStack):
             process = subprocess.Popen(
                 command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        self.processes.append(process)
+        self.processes[region] = process
 
         @self.callback
         def stop():
@@ -105,8 +108,14 @@ class Cluster(contextlib.ExitStack):
             print(f"--- the end of {path.name}", *path.read_text().splitlines()[-10:], sep="\n")
             assert "panicked" not in path.read_text()
 
+    def replace_disk(self, region):
+        self.processes[region].kill()
+        self.processes[region].wait()
+        shutil.rmtree(self.directory / region)
+        self.start(region)
+
     def attempt(self, *arguments):
-        assert all(it.poll() is None for it in self.processes), "a node has exited"
+        assert all(it.poll() is None for it in self.processes.values()), "a node has exited"
         environment = self.environment | {"HANSA_ENDPOINTS": self.url("eu", "client"), "HANSA_TIMEOUT": "60s"}
         if self.secure:
             environment["HANSA_CERTS"] = "certs"

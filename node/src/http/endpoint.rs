@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use hansa_consistency::request::Level;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
@@ -71,6 +72,12 @@ impl Server {
         let (mut head, body) = request.into_parts();
         if matches!(head.method, Method::GET | Method::HEAD) {
             return match self.node.0.levels() {
+                // The level `session` is missing if the node cannot write.
+                Ok(levels) if !levels.contains(&Level::Session) => (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "this node cannot write; run `hansa check`\n",
+                )
+                    .into_response(),
                 Ok(_) => "healthy: this port serves the DynamoDB API\n".into_response(),
                 Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
             };

@@ -18,13 +18,16 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::topology::{Mixing, ValueType};
+use tokio::time::timeout;
 
 pub use self::operations::{LoggedPage, LoggedValue, TransactionRow};
 use super::needs::levels;
 use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
+use crate::driver::DriverHandle;
 use crate::failure::Failure;
+use crate::limits::MEET_WITHIN;
 use crate::service::Edge;
 use crate::settings::Names;
 use crate::wire;
@@ -164,6 +167,18 @@ impl LocalNode {
             .map_err(|it| self.0.confirm_unknown_keyspace(names, it))
     }
 
+    /// Waits until the node has a quorum and trusts its clock. The core's clock stands still until the peers have confirmed the time.
+    async fn await_peers(&self) {
+        let mut driver = self.0.driver.clone();
+        let is_ready = |driver: &DriverHandle| {
+            let status = driver.status();
+            status.strong_available
+                && (status.peers.is_empty()
+                    || driver.now().wall_ms <= status.hlc.ms() + MEET_WITHIN.as_millis() as u64)
+        };
+        while !is_ready(&driver) && driver.next_status().await {}
+    }
+
     /// Identifies the client of an HTTP request that names the access key `key_id`. If the cluster has access rules, `verify` gets that
     /// key's secret, and must check the request's signature. Otherwise the connection alone identifies the client.
     pub async fn identify<E: From<Failure>>(
@@ -173,9 +188,10 @@ impl LocalNode {
         verify: impl FnOnce(&str) -> Result<(), E>,
     ) -> Result<Client, E> {
         let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
-        // Until a node has heard from its peers, it also does not know whether its clock is right.
-        edge.wait_for_quorum_after_startup(&mut None, &mut None)
-            .await;
+        if let Some(left) = MEET_WITHIN.checked_sub(edge.started.elapsed()) {
+            // After a timeout, serve the request anyway. It may not need the peers.
+            let _ = Box::pin(timeout(left, self.await_peers())).await;
+        }
         let unsigned = edge.identify(&connection).await;
         if !edge.has_rules() {
             let checked = edge.require(&unsigned, "authenticate", Need::to(Verb::Status));

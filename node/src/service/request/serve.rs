@@ -448,7 +448,7 @@ impl Edge {
 
     /// Delays a strong request until a node that has just started can reach a quorum, so that the request is not rejected. The wait
     /// takes at most half of the request's time, and counts against its deadline.
-    pub(super) async fn wait_for_quorum_after_startup(
+    async fn wait_for_quorum_after_startup(
         &self,
         options: &mut Option<v1::RequestOptions>,
         within: &mut TransportTimeout,

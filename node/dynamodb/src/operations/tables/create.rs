@@ -85,7 +85,7 @@ fn check_keyspace(call: &Call<'_>, name: &str) -> Result<()> {
         Ok(facts) if facts.has_plain_strong_registers && name != rows::KEYSPACE => Ok(()),
         Err(failure) if failure.reason == "NOT_HERE" => Err(failure.into()),
         _ => Err(invalid(format!(
-            "Keyspace `{name}` does not exist or cannot hold tables; use a keyspace without `ttl`, parts or `encrypted_by`, such as one from `hansa keyspace create NAME --type register --mixing strong_only`"
+            "Keyspace `{name}` does not exist or cannot hold tables; use a strong_only register keyspace without `ttl`, parts or `encrypted_by`, such as one from `hansa keyspace create NAME --type register --mixing strong_only`"
         ))),
     }
 }

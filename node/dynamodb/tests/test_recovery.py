@@ -1,0 +1,49 @@
+"""Tables and their streams after the loss of a disk, and after a restore."""
+
+import pytest
+from nodes import Cluster, eventually
+from support import STREAM, StreamReader, create_table, item, outcome, read, values
+
+KEY = item(p="a", r=0)
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("source"), regions=("eu", "us", "ap")) as running:
+        yield running
+
+
+def write(cluster, region, table, number):
+    request = {"TableName": table, "Key": KEY, "UpdateExpression": "SET n = :n", **values(n=number)}
+    client = cluster.client(region)
+    eventually(lambda: outcome(client.update_item, **request) == "OK", "a write")
+
+
+def streamed_numbers(cluster, region, table, last):
+    reader = StreamReader(cluster.client(region), cluster.client(region, "dynamodbstreams"), table)
+
+    def numbers():
+        return [int(it["dynamodb"]["NewImage"]["n"]["N"]) for it in reader.records]
+
+    reader.read_until(lambda: last in numbers())
+    return numbers()
+
+
+def test_restored_table_has_its_items_and_an_empty_stream(source, tmp_path):
+    table = create_table(source.client(), StreamSpecification=STREAM)
+    write(source, "eu", table, 1)
+    source.run("backup", "create", tmp_path / "backup")
+    with Cluster(tmp_path, regions=("eu",)) as target:
+        target.run("backup", "restore", "backup")
+        assert read(target.client(), table, KEY) == KEY | item(n=1)
+        write(target, "eu", table, 2)
+        assert streamed_numbers(target, "eu", table, 2) == [2]
+
+
+def test_node_with_a_new_disk_serves_the_whole_stream_once(source):
+    table = create_table(source.client(), StreamSpecification=STREAM)
+    for number in (1, 2):
+        write(source, "eu", table, number)
+    source.replace_disk("us")
+    write(source, "us", table, 3)
+    assert streamed_numbers(source, "us", table, 3) == [1, 2, 3]
