@@ -94,6 +94,7 @@ pub(super) const GATES: &[Gate] = &[
         Script("jepsen-like/models/edge_sites.py", &["1000"]),
     ),
     gate("client", Release, Script("deploy/test-client.sh", BINARY)),
+    gate("boto3", Release, Script("node/dynamodb/ci", BINARY)),
     gate("python", Release, Script("client/python/ci", BINARY)),
     gate(
         "typescript",
@@ -172,7 +173,7 @@ const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of these gates.
-const ROTATING: [&str; 4] = ["sites", "transactions", "indexes", "dynamodb"];
+const ROTATING: [&str; 5] = ["features", "sites", "transactions", "indexes", "dynamodb"];
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
@@ -524,12 +525,12 @@ mod tests {
     }
 
     #[test]
-    fn each_rotating_gate_runs_for_a_quarter_of_the_commits_and_before_a_release() {
+    fn each_rotating_gate_runs_for_a_fifth_of_the_commits_and_before_a_release() {
         for gate in GATES {
-            let runs = (0..4).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
+            let runs = (0..5).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
             assert_eq!(
                 runs.count(),
-                if ROTATING.contains(&gate.name) { 1 } else { 4 }
+                if ROTATING.contains(&gate.name) { 1 } else { 5 }
             );
             assert!(!gate.is_rotated_out(Scope::Full));
         }
