@@ -173,7 +173,14 @@ const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of these gates.
-const ROTATING: [&str; 5] = ["features", "sites", "transactions", "indexes", "dynamodb"];
+const ROTATING: [&str; 6] = [
+    "features",
+    "sdk",
+    "sites",
+    "transactions",
+    "indexes",
+    "dynamodb",
+];
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
@@ -514,6 +521,7 @@ mod tests {
         // A script is the first path in its line. It can follow a program such as `chrt` or `python3`.
         let scripts: BTreeSet<&str> = CI_SCRIPT
             .lines()
+            .map(str::trim_start)
             .filter(is_part)
             .filter_map(|line| line.split_whitespace().find(|it| it.contains('/')))
             .collect();
@@ -525,12 +533,12 @@ mod tests {
     }
 
     #[test]
-    fn each_rotating_gate_runs_for_a_fifth_of_the_commits_and_before_a_release() {
+    fn each_rotating_gate_runs_for_a_sixth_of_the_commits_and_before_a_release() {
         for gate in GATES {
-            let runs = (0..5).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
+            let runs = (0..6).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
             assert_eq!(
                 runs.count(),
-                if ROTATING.contains(&gate.name) { 1 } else { 5 }
+                if ROTATING.contains(&gate.name) { 1 } else { 6 }
             );
             assert!(!gate.is_rotated_out(Scope::Full));
         }
