@@ -293,7 +293,6 @@ def test_mistakes_fail_before_anything_is_sent(fakes, client):
         lambda: item.add(1.5),
         lambda: client.transact([item]),
         lambda: client.transact().put("k", "a", "v", if_absent=True),
-        lambda: client.transact().delete("k", "a").commit(level="eventual"),
         lambda: client.transaction(asynchronous),
         lambda: client.transaction(generator),
         lambda: client.transaction(print, timeuot=1),
@@ -302,6 +301,8 @@ def test_mistakes_fail_before_anything_is_sent(fakes, client):
         with pytest.raises(TypeError):
             mistake()
     for mistake in (
+        lambda: client.transact().delete("k", "a").commit(level="eventual"),
+        lambda: client.transaction(print, level="session"),
         lambda: ended.get("k", "a"),
         lambda: ended.put("k", "a", "v"),
         lambda: client.transact().items([item] * 1000).commit(),

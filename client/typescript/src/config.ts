@@ -14,7 +14,10 @@ export interface ClientOptions {
    * in another region than stated is not used.
    */
   endpoints: readonly (string | { url: string; region?: string })[];
-  /** The home region. The client tries its endpoints first. */
+  /**
+   * The home region. The client tries its endpoints first. Requests at level regional go only there. Without a home region,
+   * they all go to the region of the first such request.
+   */
   region?: string;
   /** Fails a call instead of sending it to another region. Requires `region`. */
   stayInRegion?: boolean;

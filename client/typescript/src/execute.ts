@@ -9,7 +9,7 @@ import * as pb from "./generated/hansa/v1/kv_pb.js";
 import type { Pipe } from "./pipe.js";
 import * as ids from "./request-ids.js";
 import { checkResidency } from "./residency.js";
-import { FailedAttempt, failureOf, targetAfterUnknown, type Effect, type RetryTarget } from "./retry.js";
+import { FailedAttempt, failureOf, needsQuorum, targetAfterUnknown, type Effect, type RetryTarget } from "./retry.js";
 import { DEADLINE_MAX_MS, HEDGE_AFTER_MS, type Router } from "./router.js";
 import { Interrupted, jitter, Scope } from "./scope.js";
 import type { SessionState } from "./session-state.js";
@@ -79,6 +79,7 @@ class Call {
   readonly #startedAt = performance.now();
   readonly #totalMs: number;
   readonly #level: Level | "default";
+  readonly #isRegional: boolean;
   /** Undefined for a read. */
   readonly #writeClass: WriteClass | undefined;
   #attempts = 0;
@@ -117,6 +118,7 @@ class Call {
   ) {
     this.#totalMs = wire.duration(plan.deadlineMs ?? router.deadlineMs, "deadlineMs", 1, DEADLINE_MAX_MS);
     this.#level = plan.level ?? "default";
+    this.#isRegional = [plan.options, ...(plan.options?.wishes ?? [])].some((it) => it?.level === pb.Level.REGIONAL);
     if (plan.effect === "read") this.#writeClass = undefined;
     else if (this.#level === "strong" || plan.options?.ackRegions) this.#writeClass = "remote";
     else this.#writeClass = this.#level === "default" ? "default" : "local";
@@ -206,7 +208,8 @@ class Call {
   async #retry(): Promise<wire.ReplyBody> {
     const { repeats } = this.plan;
     // A new process does not know yet which endpoint leads to which node.
-    if (repeats && repeats.level !== "strong") await this.router.findNode(repeats.node, this.#scope);
+    if (repeats && this.#isRegional) await this.router.pinRegionOf(repeats.node, this.#scope);
+    else if (repeats && repeats.level !== "strong") await this.router.findNode(repeats.node, this.#scope);
     let tooOld: HansaError | undefined;
     for (;;) {
       const endpoint = (this.#lastEndpoint = await this.#choose());
@@ -275,7 +278,7 @@ class Call {
 
   get #target(): RetryTarget {
     if (!this.#isUnknown) return "anywhere";
-    return targetAfterUnknown(this.plan.effect, this.#level === "strong");
+    return targetAfterUnknown(this.plan.effect, this.#level);
   }
 
   /** Returns the best endpoint that has not been tried. If all have been tried, a new round starts after a pause. */
@@ -283,12 +286,7 @@ class Call {
     for (;;) {
       const allowed = this.#allowed();
       if (this.#noQuorum && allowed.every((it) => this.#tried.has(it))) throw this.#noQuorum;
-      if (allowed.length === 0) {
-        const why = this.#first
-          ? `cannot retry: no endpoint is left for node \`${this.#first.node}\`, which received the first attempt`
-          : "no endpoint is in the home region, and the client is restricted to that region: add an endpoint there";
-        throw this.#residency ?? unreachable(why);
-      }
+      if (allowed.length === 0) throw this.#residency ?? unreachable(this.#describeNoEndpoint());
       const untried = allowed.filter((it) => !this.#tried.has(it));
       const endpoint = untried.find((it) => it === this.#resend?.endpoint) ?? untried[0];
       if (endpoint) {
@@ -300,9 +298,22 @@ class Call {
     }
   }
 
+  #describeNoEndpoint(): string {
+    const home = this.router.regionalHome;
+    if (this.#isRegional && home !== undefined) {
+      return `no endpoint is in region \`${home}\`, and level regional does not fail over: add an endpoint there`;
+    }
+    return this.#first
+      ? `cannot retry: no endpoint is left for node \`${this.#first.node}\`, which received the first attempt`
+      : "no endpoint is in the home region, and the client is restricted to that region: add an endpoint there";
+  }
+
   /** Returns the endpoints that the next attempt may use, best first. */
   #allowed(): Endpoint[] {
     let order = this.router.order(this.#writeClass).filter((it) => this.#mayServe(it));
+    const home = this.router.regionalHome;
+    // `#connect` checks an endpoint whose region is not known yet.
+    if (this.#isRegional && home !== undefined) order = order.filter((it) => (it.region ?? home) === home);
     if (this.#noQuorum) order = order.filter((it) => !it.down && !it.silent && !this.#cutOff.has(it.region));
     const first = this.#first;
     if (first) return this.#target === "sameNode" ? order.filter((it) => it === first.endpoint) : order;
@@ -312,8 +323,8 @@ class Call {
       const isPreferred = (it: Endpoint) => it.node === node && !it.down && (!it.silent || this.body.case === "ack");
       return order.sort((a, b) => Number(isPreferred(b)) - Number(isPreferred(a)));
     }
-    // Below level strong, only the node that received a write can recognize it. Other nodes report an unknown outcome.
-    const original = repeats && repeats.level !== "strong" ? order.filter((it) => it.node === repeats.node) : [];
+    // Without a quorum, only the node that received a write can recognize it. Other nodes report an unknown outcome.
+    const original = repeats && !needsQuorum(repeats.level) ? order.filter((it) => it.node === repeats.node) : [];
     return original.length > 0 ? original : order;
   }
 
@@ -435,10 +446,10 @@ class Call {
       health.recordTime(performance.now() - sentAt);
       throw new FailedAttempt("permanent", error);
     }
-    // At level strong, a failed condition is stored under the request ID, so it is the outcome of every attempt.
+    // A quorum stores a failed condition under the request ID, so it is the outcome of every attempt.
     // A transaction also stores that a value was not a usable integer.
     const isBadInteger = ["WRONG_TYPE", "OVERFLOW"].includes(error.reason) && error.failedItems.length > 0;
-    const isStored = (error.reason === "CONDITION_FAILED" || isBadInteger) && this.#level === "strong";
+    const isStored = (error.reason === "CONDITION_FAILED" || isBadInteger) && needsQuorum(this.#level);
     // Only a strong write gets NOT_UNIQUE, even if the request names no level.
     const isOutcome = isStored || error.reason === "NOT_UNIQUE";
     this.#isUnknown = wasUnknown && !isOutcome;
@@ -454,7 +465,7 @@ class Call {
     this.#itemErrors = results.map((result) => {
       if (!result.error) return undefined;
       const error = wire.error(result.error, false);
-      // Only these reasons are the outcome of every attempt. An item that gets one of them is always strong.
+      // Only these reasons are the outcome of every attempt. A quorum always decides them.
       const isOutcome = ["CONDITION_FAILED", "NOT_UNIQUE"].includes(error.reason);
       const isUnknown = error.applied === "maybe" || (isRetry && !isOutcome);
       return this.#finalError(error, isUnknown, this.#named && { ...this.#named, session: result.requestSession });
@@ -502,6 +513,10 @@ class Call {
     }
     if (this.#first && this.#target === "sameNode" && this.#first.node !== node) {
       throw new FailedAttempt("permanent", unreachable(`cannot retry: another node has taken over ${endpoint.url}`));
+    }
+    if (this.#isRegional && this.router.pinRegion(region) !== region) {
+      const why = `${endpoint.url} is outside region \`${this.router.regionalHome}\`, and level regional does not fail over`;
+      throw new FailedAttempt("notSent", unreachable(why));
     }
     if (this.#waitsFor === "connection") this.#waitsFor = "slot";
     return pipe;

@@ -26,6 +26,14 @@ export type { Lock, LockOptions } from "./lock.js";
 export type { Operations } from "./operations.js";
 export type { Pages } from "./pages.js";
 export type { Session } from "./session.js";
-export type { CommitOptions, Committed, Item, Transact, ValueOptions } from "./transact.js";
+export type {
+  CommitOptions,
+  Committed,
+  Item,
+  Transact,
+  TransactionLevel,
+  TransactionOptions,
+  ValueOptions,
+} from "./transact.js";
 export type { Transaction } from "./transaction.js";
 export type * from "./types.js";

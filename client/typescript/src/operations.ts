@@ -16,7 +16,7 @@ import { startsWith } from "./residency.js";
 import type { Effect } from "./retry.js";
 import type { Router } from "./router.js";
 import type { SessionState } from "./session-state.js";
-import { Transact } from "./transact.js";
+import { Transact, type TransactionOptions } from "./transact.js";
 import { runTransaction, type Transaction } from "./transaction.js";
 import type * as t from "./types.js";
 import * as wire from "./wire.js";
@@ -235,8 +235,10 @@ export abstract class Operations {
   }
 
   /**
-   * Writes a register if a condition holds, at level strong. A `null` value deletes the register. If the condition does not
+   * Writes a register if a condition holds. A `null` value deletes the register. If the condition does not
    * hold, the call fails with `CONDITION_FAILED`, and the error has the `current` row.
+   *
+   * The default level is strong. A regional keyspace requires `level: "regional"`.
    */
   @asyncCall
   async cas(keyspace: string, key: t.Bytes, value: t.Bytes | null, options: t.CasOptions): Promise<t.Written> {
@@ -355,7 +357,7 @@ export abstract class Operations {
    *
    * The deadline and the signal end the call even if the function is still waiting. Its writes are then discarded.
    */
-  transaction<T>(work: (tx: Transaction) => T | Promise<T>, ...options: [options?: t.CallOptions]): Promise<T> {
+  transaction<T>(work: (tx: Transaction) => T | Promise<T>, ...options: [options?: TransactionOptions]): Promise<T> {
     return runTransaction(this.#router, this.#session, work, options);
   }
 

@@ -69,7 +69,7 @@ export function formatUnfinished(it: Unfinished): string {
 }
 
 export function parseUnfinished(text: string): Unfinished {
-  const pattern = /^(\d{1,20})-(\d{1,10})-(\d{1,20})\/(default|eventual|session|strong)\/(.+)$/;
+  const pattern = /^(\d{1,20})-(\d{1,10})-(\d{1,20})\/(default|eventual|session|regional|strong)\/(.+)$/;
   const [, session = "0", seq = "0", issued = "0", level, node = ""] = pattern.exec(text) ?? [];
   const fits = (digits: string, bits: bigint) => BigInt(digits) > 0n && BigInt(digits) < 1n << bits;
   if (!fits(session, 64n) || !fits(seq, 32n) || !fits(issued, 64n)) {

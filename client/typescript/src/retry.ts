@@ -6,17 +6,21 @@ import type { HansaError } from "./errors.js";
  * The endpoints that the next attempt may use.
  *
  * While no attempt may have been applied, this is `anywhere`. Afterward, only a node that can recognize the request ID may
- * be used: any node at level strong, and the original node at other levels.
+ * be used: any node at level strong or regional, and the original node at other levels. A regional call never leaves its region.
  */
 export type RetryTarget = "anywhere" | "sameNode" | "nowhere";
 
 /** A `clear` is a write without a request ID, so a second run could also delete newer rows. */
 export type Effect = "read" | "write" | "clear";
 
+export function needsQuorum(level: string): boolean {
+  return level === "regional" || level === "strong";
+}
+
 /** Returns the endpoints that a write may use once its outcome is unknown. */
-export function targetAfterUnknown(effect: Effect, isStrong: boolean): RetryTarget {
+export function targetAfterUnknown(effect: Effect, level: string): RetryTarget {
   if (effect === "clear") return "nowhere";
-  return isStrong ? "anywhere" : "sameNode";
+  return needsQuorum(level) ? "anywhere" : "sameNode";
 }
 
 export type Failure =

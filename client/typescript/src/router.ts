@@ -31,6 +31,7 @@ export class Router {
   readonly #home: string | undefined;
   readonly #staysHome: boolean;
   readonly #cleanups = new Set<Promise<unknown>>();
+  #regionalHome: string | undefined;
   #hedgeCredit = HEDGE_CREDIT_MAX;
 
   constructor(options: ConnectOptions) {
@@ -42,6 +43,7 @@ export class Router {
       ({ url, region }) => new Endpoint(this.shared, dialer.address(url), region, false),
     );
     const home = (this.#home = options.region);
+    this.#regionalHome = home;
     this.#staysHome = options.stayInRegion ?? false;
     if (home === undefined && this.#staysHome) {
       throw invalid("cannot stay in the home region because none is set: set `region`", "region");
@@ -88,6 +90,23 @@ export class Router {
   /** Waits until an endpoint is known to lead to this node, or all connection attempts have ended. */
   async findNode(node: string, scope: Scope): Promise<void> {
     if (!this.order().some((it) => it.node === node)) await scope.wait(this.#connectUntil((it) => it.node === node));
+  }
+
+  /** The region of all requests at level regional. Without a home region, the first such request sets it. */
+  get regionalHome(): string | undefined {
+    return this.#regionalHome;
+  }
+
+  /** Sets `regionalHome` unless it is already set. Returns the region that applies. */
+  pinRegion(region: string): string {
+    return (this.#regionalHome ??= region);
+  }
+
+  /** If regional requests do not have a region yet, selects the region of this node. */
+  async pinRegionOf(node: string, scope: Scope): Promise<void> {
+    if (this.#regionalHome !== undefined) return;
+    await this.findNode(node, scope);
+    this.#regionalHome ??= this.endpoints.find((it) => it.node === node)?.region;
   }
 
   readAnswered(): void {

@@ -8,6 +8,7 @@ import { execute } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
 import { exactOptions } from "./options.js";
 import { parseUnfinished } from "./request-ids.js";
+import { needsQuorum } from "./retry.js";
 import type { Router } from "./router.js";
 import type { SessionState } from "./session-state.js";
 import type { Bytes, CallOptions, Found, Integer, Receipt, RowOptions } from "./types.js";
@@ -43,8 +44,15 @@ export interface Item extends ValueOptions {
   read?: boolean;
 }
 
-export interface CommitOptions extends CallOptions {
-  /** The `unfinished` value of an error. The call repeats that transaction with its request ID. */
+export type TransactionLevel = "regional" | "strong";
+
+export interface TransactionOptions extends CallOptions {
+  /** The default is `strong`. Regional keyspaces require `regional`, which also applies to the reads of a function. */
+  level?: TransactionLevel;
+}
+
+export interface CommitOptions extends TransactionOptions {
+  /** The `unfinished` value of an error. The call repeats that transaction with its request ID and its level. */
   repeat?: string;
 }
 
@@ -150,6 +158,12 @@ export function encodeItem(it: Item): pb.TransactItem {
 }
 
 /** @internal */
+export function checkLevel(level: TransactionLevel = "strong"): TransactionLevel {
+  if (needsQuorum(level)) return level;
+  throw invalid(`a transaction cannot run at level \`${level}\`: use strong or regional`, "level");
+}
+
+/** @internal */
 export async function send(
   router: Router,
   session: SessionState | undefined,
@@ -162,11 +176,12 @@ export async function send(
   const [reads, changes] = [items.map((it) => it.read), items.map((it) => it.change.case !== undefined)];
   const isWrite = changes.includes(true);
   const repeats = repeat === undefined ? undefined : parseUnfinished(repeat);
-  if (repeats && (!isWrite || repeats.level !== "strong")) {
-    throw invalid("`repeat` belongs to another call: repeat a transaction with the same items", "repeat");
+  const level = checkLevel(call.level ?? (repeats?.level === "regional" ? "regional" : "strong"));
+  if (repeats && (!isWrite || repeats.level !== level)) {
+    throw invalid("`repeat` belongs to another call: repeat a transaction with the same items and level", "repeat");
   }
   const effect = isWrite ? "write" : "read";
-  const plan = { ...call, effect, level: "strong", options: { level: pb.Level.STRONG }, session, repeats } as const;
+  const plan = { ...call, effect, level, options: { level: wire.level(level) }, session, repeats } as const;
   const { reply, receipt } = await execute(router, { case: "transact", value: { items } }, plan);
   const { replayed } = reply;
 
@@ -182,7 +197,7 @@ export async function send(
       throw amend(invalid(why), {
         applied: isWrite ? "maybe" : "no",
         // A general handler passes this as `repeat`, where undefined would start a second transaction.
-        unfinished: receipt.requestId && `${receipt.requestId}/strong/${receipt.servedBy}`,
+        unfinished: receipt.requestId && `${receipt.requestId}/${level}/${receipt.servedBy}`,
         ...(replayed && { kind: "indeterminate", reason: "REPLAYED" }),
       });
     };

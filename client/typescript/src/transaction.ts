@@ -14,7 +14,16 @@ import { exactOptions } from "./options.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { Interrupted, Scope, withScope } from "./scope.js";
 import type { SessionState } from "./session-state.js";
-import { encodeItem, ITEMS_MAX, send, type Item, type ValueOptions } from "./transact.js";
+import {
+  checkLevel,
+  encodeItem,
+  ITEMS_MAX,
+  send,
+  type Item,
+  type TransactionLevel,
+  type TransactionOptions,
+  type ValueOptions,
+} from "./transact.js";
 import type { Bytes, CallOptions, Found, RowOptions } from "./types.js";
 import * as wire from "./wire.js";
 
@@ -22,8 +31,10 @@ import * as wire from "./wire.js";
 const PAUSE_MIN_MS = 5;
 const PAUSE_MAX_MS = 200;
 const ORIGIN = { call: "transaction" };
-const UNKNOWN = "the transaction may have committed: read its rows at level strong before you run the function again";
-const READ_FAILED = "a read of the function did not complete: try again, increase the deadline or use another region";
+const READ_FAILED = {
+  regional: "a read of the function did not complete: try again, or increase the deadline",
+  strong: "a read of the function did not complete: try again, increase the deadline or use another region",
+};
 /** The messages of these errors can recommend another level, which a function cannot choose. */
 const LEVEL_UNAVAILABLE = ["DEADLINE_EXCEEDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE"];
 
@@ -139,7 +150,7 @@ export async function runTransaction<T>(
   router: Router,
   session: SessionState | undefined,
   work: (tx: Transaction) => T | Promise<T>,
-  options: [CallOptions?],
+  options: [TransactionOptions?],
 ): Promise<T> {
   const runs = asSyncPartOf(ORIGIN, () => {
     if (typeof work !== "function") throw invalid("`work` must be a function, followed by the options", "work");
@@ -159,6 +170,7 @@ export async function runTransaction<T>(
 class Runs {
   readonly #startedAt = performance.now();
   readonly #totalMs: number;
+  readonly #level: TransactionLevel;
   #conflicts = 0;
   /** The rows of the previous run. Undefined marks a row that has changed to an unknown value. */
   #known = new Map<string, Found | undefined>();
@@ -166,8 +178,9 @@ class Runs {
   constructor(
     private readonly router: Router,
     private readonly session: SessionState | undefined,
-    private readonly options: CallOptions,
+    private readonly options: TransactionOptions,
   ) {
+    this.#level = checkLevel(options.level);
     this.#totalMs = wire.duration(options.deadlineMs ?? router.deadlineMs, "deadlineMs", 1, DEADLINE_MAX_MS);
   }
 
@@ -188,7 +201,8 @@ class Runs {
   }
 
   async #read({ id, row }: Access): Promise<Found> {
-    if (this.#known.has(id)) return this.#known.get(id) ?? this.#get(row, pb.Level.STRONG);
+    if (this.#known.has(id)) return this.#known.get(id) ?? this.#get(row, wire.level(this.#level));
+    if (this.#level === "regional") return this.#get(row, pb.Level.REGIONAL);
     try {
       return await this.#get(row, this.session ? pb.Level.SESSION : pb.Level.EVENTUAL);
     } catch (error) {
@@ -202,7 +216,8 @@ class Runs {
   async finish(rows: Access[]): Promise<boolean> {
     const sentAt = performance.now();
     try {
-      if (rows.length > 0) await send(this.router, this.session, rows.map(itemOf), this.#remaining());
+      if (rows.length > 0)
+        await send(this.router, this.session, rows.map(itemOf), { ...this.#remaining(), level: this.#level });
       return true;
     } catch (error) {
       if (!(error instanceof HansaError && error.reason === "CONDITION_FAILED" && error.applied === "no")) throw error;
@@ -226,8 +241,9 @@ class Runs {
   report(error: unknown, keyspace?: string, cause?: unknown): never {
     if (!(error instanceof HansaError)) throw error;
     const isContended = this.#conflicts > 0 && error.reason === "DEADLINE_EXCEEDED" && error.applied === "no";
+    const description = `the transaction may have committed: read its rows at level ${this.#level} before you run the function again`;
     // The caller does not have the items, so it cannot repeat the request.
-    const unknown = error.applied === "maybe" && { unfinished: undefined, description: UNKNOWN };
+    const unknown = error.applied === "maybe" && { unfinished: undefined, description };
     const changes = { ...unknown, cause: error.cause ?? cause };
     throw attribute(amend(isContended ? this.#contended() : error, changes), {
       ...ORIGIN,
@@ -242,7 +258,7 @@ class Runs {
       return wire.found(reply);
     } catch (error) {
       if (!(error instanceof HansaError && LEVEL_UNAVAILABLE.includes(error.reason))) throw error;
-      throw amend(error, { description: READ_FAILED });
+      throw amend(error, { description: READ_FAILED[this.#level] });
     }
   }
 
@@ -254,7 +270,7 @@ class Runs {
   #remaining(): CallOptions & { deadlineMs: number } {
     const deadlineMs = this.#leftMs;
     if (deadlineMs < 1) throw deadlineExceeded("the deadline passed before the commit: increase it");
-    return { ...this.options, deadlineMs };
+    return { signal: this.options.signal, traceparent: this.options.traceparent, deadlineMs };
   }
 
   #contended(): HansaError {

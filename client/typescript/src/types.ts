@@ -15,8 +15,11 @@ export type IndexValue = Bytes | number | bigint;
 /** The values of several indexed fields. A single value needs no array. */
 export type IndexValues = IndexValue | readonly IndexValue[];
 
-/** A consistency level. Level `bounded` is for reads, and requires `maxStalenessMs`. */
-export type Level = "eventual" | "bounded" | "session" | "strong";
+/**
+ * A consistency level. Level `bounded` is for reads, and requires `maxStalenessMs`. A keyspace with `quorum = "region"` offers
+ * `regional` in place of `strong`.
+ */
+export type Level = "eventual" | "bounded" | "session" | "regional" | "strong";
 
 /** A field of a map. Fields with the same name but different types are different fields. */
 export interface Field<Name = Bytes> {
@@ -61,7 +64,7 @@ export interface ProjectionOptions {
 export interface WriteOptions extends CallOptions {
   /** The default is the keyspace's level for a client, and `session` for a session. */
   level?: Exclude<Level, "bounded">;
-  /** The number of other regions that must store an eventual or session write before the reply. */
+  /** The number of other regions that must store an eventual, session or regional write before the reply. */
   ackRegions?: number;
   /** The `unfinished` value of an error. The call repeats that write with its request ID and its level. */
   repeat?: string;
@@ -240,7 +243,7 @@ export interface Receipt {
   durableRegions: string[];
   /** The number of sequential round trips between regions. */
   wanRoundTrips: number;
-  /** The protocol path that decided a strong operation. */
+  /** The protocol path that decided a strong or regional operation. */
   path: "proven" | "helped" | "delegated" | "prepared" | "combined" | "repeated" | undefined;
   /** Whether the request folded earlier eventual writes into the strong value. */
   absorbed: boolean;

@@ -122,6 +122,7 @@ const LEVELS = new Map<Receipt["level"], pb.Level>([
   ["eventual", pb.Level.EVENTUAL],
   ["bounded", pb.Level.BOUNDED],
   ["session", pb.Level.SESSION],
+  ["regional", pb.Level.REGIONAL],
   ["strong", pb.Level.STRONG],
   ["stable", pb.Level.STABLE],
 ]);
@@ -130,7 +131,7 @@ const LEVEL_NAMES = new Map([...LEVELS].map(([name, number]) => [number, name]))
 export function level(name: Level | "stable" | "default"): pb.Level {
   const number = LEVELS.get(name);
   if (number !== undefined) return number;
-  throw invalid(`\`${name}\` is not a consistency level: use eventual, bounded, session or strong`, "level");
+  throw invalid(`\`${name}\` is not a consistency level: use eventual, bounded, session, regional or strong`, "level");
 }
 
 export function levelName(number: pb.Level): Receipt["level"] {

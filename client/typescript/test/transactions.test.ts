@@ -101,6 +101,7 @@ describe("transact", TIMEOUT, () => {
       async () => client.transact().items(Array(1000).fill(item)).commit(),
       async () => client.transaction(hang, { timeout: 1 } as object),
       async () => client.transaction((tx) => Array.from({ length: 101 }, (_, it) => tx.delete("k", `${it}`))),
+      async () => client.transaction(hang, { level: "session" } as object),
       async () => ended.get("k", "a"),
       async () => ended.put("k", "a", "v"),
     ]) {

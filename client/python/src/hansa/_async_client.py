@@ -16,7 +16,7 @@ from ._endpoint import SharedState
 from ._errors import invalid, naming
 from ._lock import AsyncLock
 from ._operations import WITHOUT_FIELDS, AsyncOperations, partition_key
-from ._router import Router
+from ._router import RegionalHome, Router
 from ._session_state import TOKEN_BYTES_MAX, SessionState
 from ._signatures import checked
 from ._types import (
@@ -78,7 +78,8 @@ class AsyncClient(AsyncOperations):
 
     Args:
         endpoints: Addresses of nodes, each as `URL` or `REGION=URL`. A single string may list several, with commas.
-        region: The home region, whose endpoints the client tries first.
+        region: The home region, whose endpoints the client tries first. Requests at level regional go only there.
+            Without a home region, they all go to the region of the first such request.
         stay_in_region: Never sends a request to another region.
         discover: Also uses the cluster's other nodes. With access control, this needs the `status` permission.
         discover_every: The interval at which discovery fetches the topology.
@@ -110,9 +111,10 @@ class AsyncClient(AsyncOperations):
                 raise invalid(f"`{name}` must be greater than 0", name)
         credentials = Credentials(certs, token, token_file)
         urls = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+        regional_home = RegionalHome(region)
 
         def new_router() -> Router:
-            return Router(SharedState(credentials, connect_seconds), urls, region, stay_in_region)
+            return Router(SharedState(credentials, connect_seconds), urls, region, stay_in_region, regional_home)
 
         super().__init__(Core(new_router, timeout, discover_seconds if discover else None), None)
 

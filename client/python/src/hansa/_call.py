@@ -116,6 +116,7 @@ class Call:
         self.deadline = time.monotonic() + self.timeout
         self.options: pb.RequestOptions = _wire.body(self.request).options
         self._name = _wire.body_name(self.request)
+        self._is_regional = pb.LEVEL_REGIONAL in (self.options.level, *(it.level for it in self.options.wishes))
         self._advice = _CALL_AGAIN.get(self._name, _CHECK_THE_DATA)
         self._write_class = None if self.effect is Effect.READ else WriteClass.of(self.level, self.options.ack_regions)
         self.identity, self.unknown = self.repeat, self.repeat is not None
@@ -125,7 +126,9 @@ class Call:
 
     async def execute(self) -> pb.PipeReply:
         """Makes attempts until one succeeds or no further one is allowed. The caller limits the time."""
-        if self.repeat and self.repeat.level != "strong":
+        if self.repeat and self._is_regional:
+            await self.router.pin_region_of(self.repeat.node)
+        elif self.repeat and self.repeat.level != "strong":
             await self.router.find_node(self.repeat.node)
         too_old = None
         while True:
@@ -154,14 +157,14 @@ class Call:
 
     def final_error(self, error: HansaError) -> HansaError:
         """Turns the last attempt's error into the error of the whole call."""
-        # A strong operation stores a failed condition under its request ID, so it is the outcome of every attempt.
+        # A quorum stores a failed condition under its request ID, so it is the outcome of every attempt.
         # A transaction also stores that a value was not a usable integer.
         is_stored = error.reason == "CONDITION_FAILED" or (
             error.reason in ("WRONG_TYPE", "OVERFLOW") and bool(error.failed_items)
         )
-        is_strong = self.effect is Effect.ONCE and self.level == "strong"
+        has_quorum = self.effect is Effect.ONCE and _retry.needs_quorum(self.level)
         # Only a strong write gets NOT_UNIQUE, even if the request names no level.
-        is_outcome = (is_strong and is_stored) or error.reason == "NOT_UNIQUE"
+        is_outcome = (has_quorum and is_stored) or error.reason == "NOT_UNIQUE"
         if self.unknown and error.applied == "no" and not is_outcome:
             error = self._after_unknown(error)
         error.attempts = self.attempts
@@ -207,26 +210,28 @@ class Call:
             if chosen and chosen in allowed:
                 return chosen
             if not allowed:
-                raise (
-                    self._no_quorum
-                    or self._residency
-                    or unreachable(
-                        f"cannot retry: node `{self._first.node}` is no longer an endpoint"
-                        if self._first
-                        else "no endpoint is in the home region, and the client is restricted to it: add an endpoint there"
-                    )
-                )
+                raise self._no_quorum or self._residency or unreachable(self._describe_no_endpoint())
             if endpoint := next((it for it in allowed if it not in self._tried), None):
                 self._tried.add(endpoint)
                 return endpoint
             self._tried.clear()
             await self._pause(None)
 
+    def _describe_no_endpoint(self) -> str:
+        if self._is_regional and (home := self.router.regional_home.region):
+            return f"no endpoint is in region `{home}`, and level regional does not fail over: add an endpoint there"
+        if self._first:
+            return f"cannot retry: node `{self._first.node}` is no longer an endpoint"
+        return "no endpoint is in the home region, and the client is restricted to it: add an endpoint there"
+
     def _allowed(self) -> list[Endpoint]:
         order = [it for it in self.router.order(self._write_class) if self._may_hold_the_keys(it)]
+        if self._is_regional and (home := self.router.regional_home.region):
+            # `_connect` checks an endpoint whose region is not known yet.
+            order = [it for it in order if it.region in (None, home)]
         if first := self._first:
             order = [it for it in order if it is first.endpoint or self._target is not Target.SAME_NODE]
-        elif self.repeat and self.repeat.level != "strong":
+        elif self.repeat and not _retry.needs_quorum(self.repeat.level):
             order = [it for it in order if it.node == self.repeat.node] or order
         if self._no_quorum:
             return [it for it in order if it.is_healthy and it.region not in self._cut_off]
@@ -301,6 +306,9 @@ class Call:
             raise AttemptFailed(Failure.PERMANENT, unreachable("a different node has taken over this address"))
         if self._no_quorum and hello.region in self._cut_off:
             raise AttemptFailed(Failure.ENDPOINT, unreachable(f"region `{hello.region}` has no quorum"))
+        if self._is_regional and (home := self.router.regional_home.pin(hello.region)) != hello.region:
+            message = f"{endpoint.address.url} is outside region `{home}`, and level regional does not fail over"
+            raise AttemptFailed(Failure.ENDPOINT, unreachable(message))
         self._waits_for_slot = True
         return pipe
 
@@ -485,7 +493,7 @@ class Call:
             if not result.HasField("error"):
                 continue
             error = _wire.error(result.error, is_read=False)
-            # Only these reasons are the outcome of every attempt. An item that gets one of them is always strong.
+            # Only these reasons are the outcome of every attempt. A quorum always decides them.
             if is_retry and error.applied == "no" and error.reason not in ("CONDITION_FAILED", "NOT_UNIQUE"):
                 error = self._after_unknown(error)
             error.endpoint, error.attempts = endpoint.address.url, self.attempts

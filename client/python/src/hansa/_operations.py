@@ -36,6 +36,7 @@ from ._types import (
     ReadOptions,
     Row,
     StartAfter,
+    TransactionLevel,
     WriteLevel,
     WriteOptions,
     WriteResult,
@@ -487,9 +488,10 @@ class AsyncOperations:
         ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
-        """Compare-and-set at level strong: writes a register, or deletes it if `value` is None.
+        """Compare-and-set: writes a register, or deletes it if `value` is None.
 
         Pass exactly one condition. If it does not hold, the call raises ConflictError with the `current` row.
+        The default level is strong. A regional keyspace requires `level="regional"`.
         """
         if [bool(if_absent), if_etag is not None, if_value is not None].count(True) != 1:
             raise invalid("a compare-and-set needs one condition: pass `if_absent`, `if_etag` or `if_value`")
@@ -601,6 +603,7 @@ class AsyncOperations:
         self,
         function: Callable[[AsyncTransaction], Awaitable[T]],
         *,
+        level: TransactionLevel | None = None,
         timeout: Duration | None = None,
         traceparent: str = "",
     ) -> T:
@@ -611,8 +614,10 @@ class AsyncOperations:
 
         An AsyncClient cancels the function when the timeout passes. A Client cannot interrupt the function, but does not
         commit its writes after the timeout.
+
+        The default level is strong. Regional keyspaces require `level="regional"`, which also applies to the reads.
         """
-        runs = Runs(self._core, self._session, timeout, traceparent)
+        runs = Runs(self._core, self._session, level, timeout, traceparent)
         while True:
             try:
                 with runs.run() as transaction:

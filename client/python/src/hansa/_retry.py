@@ -65,11 +65,16 @@ def classify(reason: str) -> Failure:
     return _FAILURES.get(reason, Failure.PERMANENT)
 
 
+def needs_quorum(level: str | None) -> bool:
+    return level in ("regional", "strong")
+
+
 def target_after_unknown(effect: Effect, level: str | None) -> Target:
     """Returns where a write may be retried once it may have been applied.
 
-    At level strong, every node recognizes the duplicate by its request ID. Otherwise, only the original node does.
+    At level strong, every node recognizes the duplicate by its request ID. At level regional, every node of the call's
+    region does, and the call never leaves that region. Otherwise, only the original node does.
     """
     if effect is Effect.CLEAR:
         return Target.NOWHERE
-    return Target.ANYWHERE if level == "strong" else Target.SAME_NODE
+    return Target.ANYWHERE if needs_quorum(level) else Target.SAME_NODE

@@ -35,9 +35,33 @@ class HedgeBudget:
         return True
 
 
+class RegionalHome:
+    """The region of all of a client's requests at level regional. The routers of all its event loops share it."""
+
+    def __init__(self, home: str | None) -> None:
+        # `setdefault` is atomic. A lock could stay locked in a forked process.
+        self._state = {} if home is None else {"region": home}
+
+    @property
+    def region(self) -> str | None:
+        return self._state.get("region")
+
+    def pin(self, region: str) -> str:
+        """Sets the region unless it is already set. Returns the region that applies."""
+        return self._state.setdefault("region", region)
+
+
 class Router:
-    def __init__(self, shared: SharedState, endpoints: Iterable[str], home: str | None, stays_home: bool) -> None:
+    def __init__(
+        self,
+        shared: SharedState,
+        endpoints: Iterable[str],
+        home: str | None,
+        stays_home: bool,
+        regional_home: RegionalHome,
+    ) -> None:
         self.shared = shared
+        self.regional_home = regional_home
         self.hedges = HedgeBudget()
         self.endpoints: list[Endpoint] = []
         self._home = home
@@ -79,6 +103,13 @@ class Router:
         """Waits until an endpoint is known to lead to this node, or none does."""
         if all(it.node != node for it in self.order()):
             await self._connect_until(lambda it: it.node == node, None)
+
+    async def pin_region_of(self, node: str) -> None:
+        """If regional requests do not have a region yet, selects the region of this node."""
+        if self.regional_home.region is None:
+            await self.find_node(node)
+            if region := next((it.region for it in self.endpoints if it.node == node), None):
+                self.regional_home.pin(region)
 
     def _is_home(self, endpoint: Endpoint) -> bool:
         return self._home is not None and endpoint.region == self._home

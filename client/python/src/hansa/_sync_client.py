@@ -25,7 +25,7 @@ from ._pages import AsyncItems
 from ._signatures import checked
 from ._transact import AsyncTransact, Builder
 from ._transaction import AsyncTransaction, Runs
-from ._types import ChangePage, Delivery, Duration, EndpointInfo, Page
+from ._types import ChangePage, Delivery, Duration, EndpointInfo, Page, TransactionLevel
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -240,9 +240,14 @@ class Operations(_Wrapper):
 
     @checked
     def transaction(
-        self, function: Callable[[Transaction], T], *, timeout: Duration | None = None, traceparent: str = ""
+        self,
+        function: Callable[[Transaction], T],
+        *,
+        level: TransactionLevel | None = None,
+        timeout: Duration | None = None,
+        traceparent: str = "",
     ) -> T:
-        runs = Runs(self._inner._core, self._inner._session, timeout, traceparent)
+        runs = Runs(self._inner._core, self._inner._session, level, timeout, traceparent)
         while True:
             try:
                 with runs.run() as transaction:

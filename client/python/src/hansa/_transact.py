@@ -9,10 +9,10 @@ from typing import Any, Self
 from . import _wire
 from ._core import Core
 from ._errors import Applied, HansaError, IndeterminateError, InvalidError, invalid, naming
-from ._retry import Effect
+from ._retry import Effect, needs_quorum
 from ._session_state import SessionState
 from ._signatures import checked
-from ._types import Data, Duration, Field, Lookup, Receipt, Unfinished, to_bytes
+from ._types import Data, Duration, Field, Lookup, Receipt, TransactionLevel, Unfinished, to_bytes
 from .generated import kv_pb2 as pb
 
 # The largest number of rows in a transaction.
@@ -100,6 +100,7 @@ class Committed:
     receipt: Receipt
     _rows: dict[int, Lookup] = field(repr=False)
     _written: dict[int, Lookup] = field(repr=False)
+    _level: TransactionLevel = field(default="strong", repr=False)
 
     def row(self, index: int) -> Lookup:
         """Returns the row of an item with `read`, as it was before the transaction."""
@@ -123,7 +124,7 @@ class Committed:
             error = InvalidError("INVALID", message, applied)
         if self.receipt.request_id:
             # A general handler passes this as `repeat`, where None would start a second transaction.
-            error.unfinished = Unfinished(self.receipt.request_id, "strong", self.receipt.served_by)
+            error.unfinished = Unfinished(self.receipt.request_id, self._level, self.receipt.served_by)
         raise error
 
 
@@ -194,21 +195,37 @@ class AsyncTransact(Builder):
 
     @checked
     async def commit(
-        self, *, repeat: Unfinished | None = None, timeout: Duration | None = None, traceparent: str = ""
+        self,
+        *,
+        level: TransactionLevel | None = None,
+        repeat: Unfinished | None = None,
+        timeout: Duration | None = None,
+        traceparent: str = "",
     ) -> Committed:
         """Applies all items or none. If a condition does not hold, raises ConflictError with `failed_items`.
 
         Each call is a new transaction. After an error with `applied == "maybe"`, pass `repeat=error.unfinished`.
+
+        The default level is strong, or the level of `repeat`. Regional keyspaces require `level="regional"`.
         """
         with naming("transact"):
             items = [it._message for it in self._items]
-            return await send(self._core, self._session, items, repeat, timeout, traceparent)
+            if level is None and repeat and repeat.level == "regional":
+                level = "regional"
+            return await send(self._core, self._session, items, check_level(level), repeat, timeout, traceparent)
+
+
+def check_level(level: TransactionLevel | None) -> TransactionLevel:
+    if level is not None and not needs_quorum(level):
+        raise invalid(f"a transaction cannot run at level `{level}`: use strong or regional", "level")
+    return level or "strong"
 
 
 async def send(
     core: Core,
     session: SessionState | None,
     items: Sequence[pb.TransactItem],
+    level: TransactionLevel,
     repeat: Unfinished | None,
     timeout: Duration | None,
     traceparent: str,
@@ -218,14 +235,14 @@ async def send(
     request = pb.PipeRequest(transact=pb.TransactRequest(items=items))
     reads = [index for index, it in enumerate(items) if it.read]
     changes = [index for index, it in enumerate(items) if it.HasField("change")]
-    if repeat and (not changes or repeat.level != "strong"):
-        raise invalid("`repeat` belongs to another call: repeat a transaction with the same items", "repeat")
+    if repeat and (not changes or repeat.level != level):
+        raise invalid("`repeat` belongs to another call: repeat a transaction with the same items and level", "repeat")
     if changes:
         reply, receipt = await core.write(
-            request, session, Effect.ONCE, "strong", repeat=repeat, timeout=timeout, traceparent=traceparent
+            request, session, Effect.ONCE, level, repeat=repeat, timeout=timeout, traceparent=traceparent
         )
     else:
-        reply, receipt = await core.read(request, session, level="strong", timeout=timeout, traceparent=traceparent)
+        reply, receipt = await core.read(request, session, level=level, timeout=timeout, traceparent=traceparent)
     body = reply.transact
 
     def select(rows: Sequence[pb.BatchRow], indexes: list[int]) -> dict[int, Lookup]:
@@ -241,4 +258,5 @@ async def send(
         receipt=receipt,
         _rows=select(body.rows, reads),
         _written=select(body.written, changes),
+        _level=level,
     )

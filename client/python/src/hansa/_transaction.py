@@ -20,8 +20,8 @@ from ._errors import HansaError, UnavailableError, invalid, naming
 from ._session_state import SessionState
 from ._signatures import checked
 from ._tasks import jitter, wait_for_event
-from ._transact import ITEMS_MAX, Item, send
-from ._types import Data, Duration, Field, Lookup, ReadLevel, to_bytes
+from ._transact import ITEMS_MAX, Item, check_level, send
+from ._types import Data, Duration, Field, Lookup, ReadLevel, TransactionLevel, to_bytes
 from .generated import kv_pb2 as pb
 
 T = TypeVar("T")
@@ -30,8 +30,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 # The first and the last limit of the pause between two runs, in seconds.
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.2
 
-_UNKNOWN = "the transaction may have committed: read its rows at level strong before you run the function again"
-_READ_FAILED = "a read of the function did not complete: try again, increase the timeout or use another region"
+_UNKNOWN = "the transaction may have committed: read its rows at level {} before you run the function again"
+_READ_FAILED = {
+    "regional": "a read of the function did not complete: try again, or increase the timeout",
+    "strong": "a read of the function did not complete: try again, increase the timeout or use another region",
+}
 # The messages of these errors can recommend another level, which a function cannot choose.
 _LEVEL_UNAVAILABLE = ("DEADLINE_EXCEEDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 
@@ -177,9 +180,17 @@ class AsyncTransaction:
 class Runs:
     """The state that all runs of one function share. Call the function within `run` until `finish` returns true."""
 
-    def __init__(self, core: Core, session: SessionState | None, timeout: Duration | None, traceparent: str) -> None:
+    def __init__(
+        self,
+        core: Core,
+        session: SessionState | None,
+        level: TransactionLevel | None,
+        timeout: Duration | None,
+        traceparent: str,
+    ) -> None:
         self._core, self._session, self._traceparent = core, session, traceparent
         with naming("transaction"):
+            self._level = check_level(level)
             self._timeout = core.timeout if timeout is None else check_timeout(timeout)
         self._deadline = time.monotonic() + self._timeout
         self._conflicts = 0
@@ -211,7 +222,9 @@ class Runs:
     async def read(self, row: _RowKey) -> Lookup:
         with self._reporting(row[0]):
             if row in self._known:
-                return self._known[row] or await self._get(row, "strong")
+                return self._known[row] or await self._get(row, self._level)
+            if self._level == "regional":
+                return await self._get(row, "regional")
             try:
                 return await self._get(row, "session" if self._session else "eventual")
             except HansaError as error:
@@ -238,7 +251,15 @@ class Runs:
                 raise UnavailableError("DEADLINE_EXCEEDED", f"{problem}: try again, or increase the timeout")
             try:
                 if items:
-                    await send(self._core, self._session, [*items.values()], None, self._time_left(), self._traceparent)
+                    await send(
+                        self._core,
+                        self._session,
+                        [*items.values()],
+                        self._level,
+                        None,
+                        self._time_left(),
+                        self._traceparent,
+                    )
                 return True
             except HansaError as error:
                 if error.reason != "CONDITION_FAILED" or error.applied != "no":
@@ -267,7 +288,7 @@ class Runs:
             )
         except HansaError as error:
             if error.reason in _LEVEL_UNAVAILABLE:
-                error.message = _READ_FAILED
+                error.message = _READ_FAILED[self._level]
             raise
         return Lookup(found=reply.get.found, fence=None, **_wire.content(reply.get))
 
@@ -292,5 +313,5 @@ class Runs:
                 if error.applied == "maybe":
                     # The caller does not have the items, so it cannot repeat the request.
                     error.unfinished = None
-                    error.message = _UNKNOWN
+                    error.message = _UNKNOWN.format(self._level)
                 raise

@@ -17,8 +17,9 @@ T = TypeVar("T")
 Data: TypeAlias = bytes | bytearray | memoryview | str
 Duration: TypeAlias = float | timedelta
 """A number is in seconds."""
-WriteLevel: TypeAlias = Literal["eventual", "session", "strong"]
-ReadLevel: TypeAlias = Literal["eventual", "session", "strong", "bounded"]
+WriteLevel: TypeAlias = Literal["eventual", "session", "regional", "strong"]
+ReadLevel: TypeAlias = Literal["eventual", "session", "regional", "strong", "bounded"]
+TransactionLevel: TypeAlias = Literal["regional", "strong"]
 StreamLevel: TypeAlias = Literal["eventual", "stable", "strong"]
 FieldType: TypeAlias = Literal["register", "counter", "set", "flag"]
 Start: TypeAlias = Literal["now", "rows"] | datetime
@@ -132,7 +133,7 @@ class Unfinished:
     @classmethod
     def parse(cls, text: str) -> Unfinished:
         """Parses `SESSION-SEQ-ISSUED/LEVEL/NODE`. Raises ValueError for any other string."""
-        if found := re.fullmatch(r"([0-9]+)-([0-9]+)-([0-9]+)/(default|eventual|session|strong)/(.+)", text):
+        if found := re.fullmatch(r"([0-9]+)-([0-9]+)-([0-9]+)/(default|eventual|session|regional|strong)/(.+)", text):
             session, seq, issued = map(int, found.group(1, 2, 3))
             if 0 < session < 2**64 and 0 < seq < 2**32 and 0 < issued < 2**64:
                 level = None if found[4] == "default" else cast(WriteLevel, found[4])
@@ -206,7 +207,7 @@ class Receipt:
     durable_regions: tuple[str, ...]
     wan_round_trips: int
     path: str | None
-    """The protocol path that decided a strong operation, such as `proven`."""
+    """The protocol path that decided a strong or regional operation, such as `proven`."""
     absorbed: bool
     merged: bool
     forwarded_to: str | None

@@ -39,6 +39,7 @@ _UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 _LEVELS: dict[ReadLevel | StreamLevel, pb.Level] = {
     "eventual": pb.LEVEL_EVENTUAL,
     "session": pb.LEVEL_SESSION,
+    "regional": pb.LEVEL_REGIONAL,
     "strong": pb.LEVEL_STRONG,
     "bounded": pb.LEVEL_BOUNDED,
     "stable": pb.LEVEL_STABLE,

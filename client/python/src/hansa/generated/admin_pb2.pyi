@@ -395,7 +395,7 @@ class NodeInfo(_message.Message):
     def __init__(self, name: _Optional[str] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class KeyspaceInfo(_message.Message):
-    __slots__ = ("name", "type", "regions", "replicas", "shards", "default_level", "mixing", "ttl_ms", "topology_level", "restricted", "part_of", "prefix", "encrypted_by", "read_only")
+    __slots__ = ("name", "type", "regions", "replicas", "shards", "default_level", "mixing", "ttl_ms", "topology_level", "restricted", "part_of", "prefix", "encrypted_by", "read_only", "regional")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
@@ -410,6 +410,7 @@ class KeyspaceInfo(_message.Message):
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     ENCRYPTED_BY_FIELD_NUMBER: _ClassVar[int]
     READ_ONLY_FIELD_NUMBER: _ClassVar[int]
+    REGIONAL_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     regions: _containers.RepeatedScalarFieldContainer[str]
@@ -424,7 +425,8 @@ class KeyspaceInfo(_message.Message):
     prefix: str
     encrypted_by: str
     read_only: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., shards: _Optional[int] = ..., default_level: _Optional[str] = ..., mixing: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., topology_level: _Optional[str] = ..., restricted: bool = ..., part_of: _Optional[str] = ..., prefix: _Optional[str] = ..., encrypted_by: _Optional[str] = ..., read_only: _Optional[_Iterable[str]] = ...) -> None: ...
+    regional: bool
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., shards: _Optional[int] = ..., default_level: _Optional[str] = ..., mixing: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., topology_level: _Optional[str] = ..., restricted: bool = ..., part_of: _Optional[str] = ..., prefix: _Optional[str] = ..., encrypted_by: _Optional[str] = ..., read_only: _Optional[_Iterable[str]] = ..., regional: bool = ...) -> None: ...
 
 class DigestRequest(_message.Message):
     __slots__ = ("keyspace", "shards")

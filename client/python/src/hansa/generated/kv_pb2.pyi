@@ -26,6 +26,7 @@ class Level(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     LEVEL_BOUNDED: _ClassVar[Level]
     LEVEL_SLA: _ClassVar[Level]
     LEVEL_STABLE: _ClassVar[Level]
+    LEVEL_REGIONAL: _ClassVar[Level]
 
 class Applied(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -61,6 +62,7 @@ LEVEL_STRONG: Level
 LEVEL_BOUNDED: Level
 LEVEL_SLA: Level
 LEVEL_STABLE: Level
+LEVEL_REGIONAL: Level
 APPLIED_UNSPECIFIED: Applied
 APPLIED_NO: Applied
 APPLIED_MAYBE: Applied
