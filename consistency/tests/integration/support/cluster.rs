@@ -374,6 +374,13 @@ impl Cluster {
         machine.lost = true;
     }
 
+    /// Destroys a stopped node's disk, so that only the node's peers can detect the loss.
+    pub(crate) fn wipe_disk(&mut self, node: NodeId) {
+        self.destroy_disk(node);
+        let machine = self.machines.get_mut(&node).expect("a node of the cluster");
+        machine.lost = false;
+    }
+
     /// If the node's store is outdated, sets the disk aside and restarts the node on an empty disk.
     fn renew(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");

@@ -5,6 +5,7 @@
 //! ```text
 //! cluster nodes=3                          starts a new cluster with three nodes per region (a1 .. c3); the default is one
 //! cluster regions=5                        starts a new cluster with five regions (a .. e); the default is three
+//! cluster quorum=region                    every keyspace of registers is regional, so its level `strong` means `regional`
 //! cluster homes=2                          only the first two regions hold `registers`
 //! cluster keep=4                           logs retain four entries for replicas that lack them; rows are copied one by one
 //! cluster keep=4 page=90                   the same, but rows are copied in pages of about 90 bytes
@@ -45,6 +46,7 @@
 //! freeze NODE, sync NODE                   suspends the disk's syncs; resumes them
 //! crash NODE, start NODE                   ends the process, which loses unsynced writes; starts it again
 //! destroy NODE                             destroys the stopped node's disk
+//! wipe NODE                                like `destroy`, but the node does not know that it had a disk before
 //! discard NODE KEY, discard_log NODE KEY   the stopped node discards the key's damaged shard, or only the shard's logs
 //! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
 //! restore NODE                             like `rewind`, but also restores the start number, which increases with each restart
@@ -190,8 +192,10 @@ impl Play {
             "hold" | "unhold" | "held" | "deliver" | "drop" | "repeat" | "release" => {
                 self.mail(&words)
             }
-            "freeze" | "sync" | "crash" | "start" | "destroy" | "copy" | "rewind" | "restore"
-            | "clock" | "epoch" | "evict" | "discard" | "discard_log" => self.machine(&words),
+            "freeze" | "sync" | "crash" | "start" | "destroy" | "wipe" | "copy" | "rewind"
+            | "restore" | "clock" | "epoch" | "evict" | "discard" | "discard_log" => {
+                self.machine(&words)
+            }
             "lose" | "damage" | "revert" | "repair" | "compare" | "repairs" => self.rows(&words),
             "show" | "conflicts" | "logs" | "stored" | "status" | "digests" | "notes" => {
                 self.look(&words)
@@ -249,6 +253,7 @@ impl Play {
             "history",
             "history_bytes",
             "ttl",
+            "quorum",
         ]);
         let nodes = words.named("nodes").unwrap_or("1");
         let nodes = nodes.parse().expect("a number of nodes");
@@ -275,6 +280,7 @@ impl Play {
             "keyspaces",
             "history",
             "ttl",
+            "quorum",
         ]
         .iter()
         .any(|name| words.named(name).is_some())
@@ -306,6 +312,16 @@ impl Play {
             }
             if let Some(count) = number("keyspaces") {
                 topology.keyspaces.truncate(count as usize);
+            }
+            for (id, keyspace) in (0..)
+                .map(hansa_consistency::key::KeyspaceId)
+                .zip(topology.keyspaces.clone())
+            {
+                if keyspace.value_type == ValueType::Register
+                    && words.named("quorum") == Some("region")
+                {
+                    topology.set_regional(id);
+                }
             }
             let format = number("format").map_or(super::cluster::FORMAT, |it| it as u8);
             self.cluster = Cluster::in_format(format, retention, self.rules, topology);
@@ -436,7 +452,11 @@ impl Play {
             transactions::items(plain, words.named("ttl").map(words::duration), &self.etags);
         let options = self.with_options(words, Command::Get(items[0].row.clone()));
         let usual = Call::new(items.iter().map(Item::target).collect(), options.deadline);
+        let topology = &self.cluster.topology;
         let call = Call {
+            region: topology
+                .region_of(node)
+                .filter(|_| topology.is_regional(items[0].row.shard().keyspace)),
             unique: self.cluster.indexes.unique.clone(),
             registers_owners: plain.windows(2).any(|it| it == [":", "register"]),
             context: options.context.clone(),
@@ -724,6 +744,7 @@ impl Play {
             "crash" => self.cluster.crash(node),
             "start" => self.cluster.start(node),
             "destroy" => self.cluster.destroy_disk(node),
+            "wipe" => self.cluster.wipe_disk(node),
             "discard" | "discard_log" => {
                 let shard = words::row(words.at(2), None).expect("a key").shard();
                 let mut discard = Discard::default();
