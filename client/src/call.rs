@@ -328,7 +328,7 @@ impl<R> Call<R> {
         let safety = match (self.effect, level, &self.naming) {
             (Effect::Read, ..) => RetrySafety::Read,
             (_, _, RequestIdPolicy::Without) => RetrySafety::Once,
-            (_, Consistency::Strong, _) => RetrySafety::Strong,
+            _ if level.needs_quorum() => RetrySafety::Strong,
             _ => RetrySafety::Local,
         };
         CallPlan {

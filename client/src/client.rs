@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -52,6 +52,7 @@ struct ClientState {
     endpoints: RwLock<Vec<Arc<Endpoint>>>,
     home: Option<String>,
     stays_home: bool,
+    regional_home: OnceLock<String>,
     deadline: Duration,
     lanes: Lanes,
     shared: Arc<SharedEndpointState>,
@@ -118,6 +119,26 @@ impl Client {
 
     pub(crate) fn region_of(&self, index: usize) -> Option<String> {
         self.endpoint(index).health().region
+    }
+
+    /// The region of all requests at level regional. Without a home region, the first such request sets it.
+    pub(crate) fn regional_home(&self) -> &OnceLock<String> {
+        &self.0.regional_home
+    }
+
+    /// Makes a node's region the region of regional requests, unless one is already set.
+    pub(crate) async fn adopt_region_of(&self, node: &str) {
+        if self.regional_home().get().is_some() {
+            return;
+        }
+        self.find_node(node).await;
+        let found = self
+            .endpoints()
+            .into_iter()
+            .find(|it| it.node.as_deref() == Some(node));
+        if let Some(region) = found.and_then(|it| it.region) {
+            self.regional_home().get_or_init(|| region);
+        }
     }
 
     /// Whether a call may go to a node of this region.
@@ -385,6 +406,7 @@ impl Builder {
         let endpoints: Result<Vec<_>, Error> = self.endpoints.iter().map(endpoint).collect();
         let client = Client(Arc::new(ClientState {
             endpoints: RwLock::new(endpoints?),
+            regional_home: self.home.clone().map(OnceLock::from).unwrap_or_default(),
             home: self.home,
             stays_home: self.stays_home,
             deadline: self.deadline,

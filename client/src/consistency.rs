@@ -39,12 +39,30 @@ pub enum Consistency {
 }
 
 impl Consistency {
+    /// The request is linearizable among the requests to one region, and needs no other region.
+    /// Across regions, the last writer wins. A keyspace with `quorum = "region"` offers this level
+    /// in place of [`Strong`](Consistency::Strong).
+    ///
+    /// The request never fails over to another region. It goes to the client's
+    /// [home region](crate::Builder::region), or else to the region of the client's first regional
+    /// request.
+    ///
+    /// This enum cannot gain a variant, so the constant is a reserved value of
+    /// [`Bounded`](Consistency::Bounded). In a `match`, list it before `Bounded(_)`.
+    pub const REGIONAL: Consistency = Consistency::Bounded(Duration::new(u64::MAX, 1));
+
+    /// Whether a quorum decides a request at this level.
+    pub(crate) fn needs_quorum(self) -> bool {
+        matches!(self, Consistency::Strong | Consistency::REGIONAL)
+    }
+
     /// Returns the level's name as used in the protocol, metrics, CLI and documentation.
     /// [`Consistency::KeyspaceDefault`] is named `default`.
     pub fn name(self) -> &'static str {
         match self {
             Consistency::KeyspaceDefault => "default",
             Consistency::Eventual => "eventual",
+            Consistency::REGIONAL => "regional",
             Consistency::Bounded(_) => "bounded",
             Consistency::Session => "session",
             Consistency::Strong => "strong",
@@ -56,11 +74,15 @@ impl Consistency {
         let strength = |level| match level {
             Consistency::KeyspaceDefault => 0,
             Consistency::Eventual => 1,
+            Consistency::REGIONAL => 4,
             Consistency::Bounded(_) => 2,
             Consistency::Session => 3,
-            Consistency::Strong => 4,
+            Consistency::Strong => 5,
         };
-        if let (Consistency::Bounded(one), Consistency::Bounded(other)) = (self, other) {
+        let has_regional = [self, other].contains(&Consistency::REGIONAL);
+        if let (Consistency::Bounded(one), Consistency::Bounded(other)) = (self, other)
+            && !has_regional
+        {
             return Consistency::Bounded(one.max(other));
         }
         std::cmp::min_by_key(self, other, |level| strength(*level))
@@ -108,10 +130,10 @@ impl Wish {
 
 /// The error returned when a string is not the name of a consistency level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("`{0}` is not a consistency level: use eventual, session, strong or default")]
+#[error("`{0}` is not a consistency level: use eventual, session, regional, strong or default")]
 pub struct UnknownLevel(pub String);
 
-/// Parses `default`, `eventual`, `session` or `strong`. `bounded` is not accepted because it needs
+/// Parses `default`, `eventual`, `session`, `regional` or `strong`. `bounded` is not accepted because it needs
 /// a duration.
 impl FromStr for Consistency {
     type Err = UnknownLevel;
@@ -121,6 +143,7 @@ impl FromStr for Consistency {
             Consistency::KeyspaceDefault,
             Consistency::Eventual,
             Consistency::Session,
+            Consistency::REGIONAL,
             Consistency::Strong,
         ]
         .into_iter()
@@ -135,7 +158,7 @@ mod tests {
 
     #[test]
     fn level_names_round_trip() {
-        for word in ["default", "eventual", "session", "strong"] {
+        for word in ["default", "eventual", "session", "regional", "strong"] {
             assert_eq!(word.parse::<Consistency>().unwrap().name(), word);
         }
         assert!("quorum".parse::<Consistency>().is_err());

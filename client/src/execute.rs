@@ -61,6 +61,16 @@ pub(crate) struct CallPlan {
     pub(crate) issued: u64,
 }
 
+impl CallPlan {
+    fn is_regional(&self) -> bool {
+        self.level == Consistency::REGIONAL
+            || self
+                .wishes
+                .iter()
+                .any(|it| it.level == Consistency::REGIONAL)
+    }
+}
+
 /// The progress of a call. It is kept outside the call's future, which is dropped at the deadline.
 #[derive(Debug, Default)]
 pub(crate) struct CallProgress {
@@ -213,13 +223,12 @@ pub(crate) async fn execute(
     progress: &CallProgress,
 ) -> Result<ReplyBody, Error> {
     let mut execution = CallExecution::new(client, plan, progress);
-    if let Some(before) = plan
-        .repeats
-        .as_ref()
-        .filter(|it| it.level != Consistency::Strong)
-    {
+    if let Some(before) = plan.repeats.as_ref().filter(|it| !it.level.needs_quorum()) {
         // A process that has just started does not know yet which endpoint belongs to which node.
         client.find_node(&before.node).await;
+    }
+    if let Some(before) = plan.repeats.as_ref().filter(|_| plan.is_regional()) {
+        client.adopt_region_of(&before.node).await;
     }
     let (mut place, mut too_old) = (RetryTarget::Anywhere, None);
     loop {
@@ -360,6 +369,11 @@ impl<'a> CallExecution<'a> {
                 "cannot retry: no endpoint is left for node `{}`, which received the first attempt",
                 first.node
             ),
+            _ if self.plan.is_regional() => {
+                "no endpoint is in the home region, and level regional does not fail over: \
+                 add an endpoint there"
+                    .to_owned()
+            }
             _ => "no endpoint is in the home region, and the client is restricted to that region: \
                  add an endpoint there"
                 .to_owned(),
@@ -373,6 +387,14 @@ impl<'a> CallExecution<'a> {
         let write = (self.plan.safety != RetrySafety::Read).then_some(class);
         let mut order = self.client.order_for(write);
         order.retain(|index| self.may_be_home(*index));
+        if let Some(pinned) = self
+            .client
+            .regional_home()
+            .get()
+            .filter(|_| self.plan.is_regional())
+        {
+            order.retain(|index| self.client.region_of(*index).is_none_or(|it| it == *pinned));
+        }
         let Some(first) = &self.first else {
             return self.first_allowed(order);
         };
@@ -398,7 +420,7 @@ impl<'a> CallExecution<'a> {
             });
         }
         let repeats = self.plan.repeats.as_ref();
-        let Some(before) = repeats.filter(|before| before.level != Consistency::Strong) else {
+        let Some(before) = repeats.filter(|before| !before.level.needs_quorum()) else {
             return order;
         };
         let leads_there = |index: &usize| {
@@ -733,6 +755,20 @@ impl<'a> CallExecution<'a> {
                 false => (AttemptFailure::RejectedPermanently, error),
             }
         })?;
+        if self.plan.is_regional() {
+            let home = self
+                .client
+                .regional_home()
+                .get_or_init(|| hello.region.clone());
+            if *home != hello.region {
+                return refused(
+                    AttemptFailure::NotSent,
+                    format!(
+                        "this endpoint is outside region `{home}`, and level regional does not fail over"
+                    ),
+                );
+            }
+        }
         match (&self.first, place) {
             (Some(first), RetryTarget::SameNode) if first.node != hello.node => {
                 let other = "cannot retry: a different node has taken over this address".to_owned();

@@ -124,6 +124,13 @@ impl Transact {
         self
     }
 
+    /// Runs the transaction at level [regional](crate::Consistency::REGIONAL) instead of strong. All
+    /// its keyspaces must be regional.
+    pub fn regional(mut self) -> Transact {
+        self.call = self.call.level(crate::Consistency::REGIONAL);
+        self
+    }
+
     /// Attaches the transaction to a distributed trace. See [`Call::traceparent`].
     pub fn traceparent(mut self, context: impl Into<String>) -> Transact {
         self.call = self.call.traceparent(context);

@@ -37,6 +37,7 @@ struct Options {
     started: Instant,
     time: Duration,
     read_level: Consistency,
+    commit_level: Consistency,
     traceparent: String,
 }
 
@@ -54,7 +55,7 @@ impl Options {
         }
         let keyspaces: Vec<String> = items.iter().map(|it| it.name.keyspace.clone()).collect();
         let mut request = Transact::new(self.caller.clone()).items(items);
-        request.call = self.apply(request.call);
+        request.call = self.apply(request.call).level(self.commit_level);
         let result = request.await.map(drop);
         result.map_err(|error| error.in_function(&keyspaces))
     }
@@ -140,6 +141,7 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
                 time: caller.client().deadline(),
                 caller,
                 read_level,
+                commit_level: Consistency::Strong,
                 traceparent: String::new(),
             },
             function: Box::new(move |handle| Box::pin(function(handle))),
@@ -150,6 +152,14 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
     /// the deadline is dropped. See [`Call::deadline`].
     pub fn deadline(mut self, time: Duration) -> Self {
         self.options.time = time;
+        self
+    }
+
+    /// Runs the transaction at level [regional](Consistency::REGIONAL) instead of strong. All its
+    /// keyspaces must be regional.
+    pub fn regional(mut self) -> Self {
+        self.options.read_level = Consistency::REGIONAL;
+        self.options.commit_level = Consistency::REGIONAL;
         self
     }
 

@@ -63,6 +63,7 @@ pub(crate) fn level(level: Consistency) -> v1::Level {
     match level {
         Consistency::KeyspaceDefault => v1::Level::Unspecified,
         Consistency::Eventual => v1::Level::Eventual,
+        Consistency::REGIONAL => v1::Level::Regional,
         Consistency::Bounded(_) => v1::Level::Bounded,
         Consistency::Session => v1::Level::Session,
         Consistency::Strong => v1::Level::Strong,
@@ -77,7 +78,7 @@ fn milliseconds(time: Duration) -> u32 {
 
 fn max_staleness_ms(level: Consistency) -> u32 {
     match level {
-        Consistency::Bounded(bound) => milliseconds(bound),
+        Consistency::Bounded(bound) if level != Consistency::REGIONAL => milliseconds(bound),
         _ => 0,
     }
 }
@@ -406,6 +407,7 @@ fn receipt(header: Option<v1::ReplyHeader>, about: CallSummary) -> Option<Receip
         v1::Level::Bounded => Consistency::Bounded(staleness.unwrap_or(Duration::MAX)),
         v1::Level::Session => Consistency::Session,
         v1::Level::Strong => Consistency::Strong,
+        v1::Level::Regional => Consistency::REGIONAL,
         _ => Consistency::KeyspaceDefault,
     };
     let path = path(receipt.path());

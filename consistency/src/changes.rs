@@ -484,6 +484,8 @@ impl ChangeReader<'_> {
             && !rules.broken(Mutant::RewrittenRowRepeats);
         let is_strong = chosen::is_chosen(change, entry)
             || may_be_collected
+// A row does not show the operations of other regions.
+|| self.resolved.topology.is_regional(row.shard().keyspace)
             || record.is_none_or(|it| it.chosen > Ballot::ZERO);
         if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_repeat(it) && !repeats) {
             self.possible_repeats.push((self.changes.len(), stamp));

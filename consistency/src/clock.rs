@@ -183,8 +183,7 @@ impl Clock {
         check_ahead(now, remote).map(|()| self.raise(remote))
     }
 
-    /// Advances the clock without checking how far ahead the value is. Outside this file, only mutants (deliberate bugs for testing)
-    /// call it.
+    /// Advances the clock without checking how far ahead the value is.
     pub(crate) fn raise(&mut self, remote: Hlc) {
         self.last = self.last.max(remote);
     }

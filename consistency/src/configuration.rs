@@ -71,6 +71,9 @@ const HAS_SETTINGS: u64 = 1 << 61;
 /// Set in the encoded number of a region that is read-only for a keyspace.
 const READ_ONLY: u64 = 1 << 8;
 
+/// Set in the encoded value type of a regional keyspace.
+const REGIONAL: u8 = 1 << 7;
+
 /// The first stored format in which a cluster can have a configuration.
 pub const FORMAT_CONFIGURED: u8 = 2;
 
@@ -241,7 +244,9 @@ pub fn may_follow(before: &Topology, next: &Topology) -> bool {
         next.voting_regions(*id).next().is_some()
             || next.keyspace(*id).is_some_and(|it| it.regions.is_empty())
     };
+    let keeps_quorum = |id| next.is_purged(id) || before.is_regional(id) == next.is_regional(id);
     before.cluster == next.cluster
+        && before.unpurged_keyspaces().all(keeps_quorum)
         && next.read_only.iter().all(is_voted_on)
         && known.all(|node| before.region_of(node) == next.region_of(node))
         && before.keyspaces.len() <= next.keyspaces.len()
@@ -256,14 +261,14 @@ fn numbers<T: TryFrom<u64>>(numbers: Vec<u64>, what: &'static str) -> Decoded<Ve
     numbers.into_iter().map(small).collect()
 }
 
-/// A keyspace and its read-only regions, whose numbers are encoded with the [`READ_ONLY`] flag.
-struct Placed(Keyspace, Vec<RegionId>);
+/// A keyspace, its read-only regions, and whether it is regional. The last two are encoded as flags.
+struct Placed(Keyspace, Vec<RegionId>, bool);
 
 impl Encode for Placed {
     fn encode(&self, out: &mut Encoder) {
-        let Placed(keyspace, read_only) = self;
+        let Placed(keyspace, read_only, is_regional) = self;
         let mark = |region| READ_ONLY * u64::from(read_only.contains(region));
-        out.u8(keyspace.value_type as u8);
+        out.u8(keyspace.value_type as u8 | (REGIONAL * u8::from(*is_regional)));
         out.list(keyspace.regions.iter().map(|it| u64::from(it.0) | mark(it)));
         out.number(keyspace.replicas.into());
         out.number(keyspace.shards.into());
@@ -272,7 +277,8 @@ impl Encode for Placed {
     }
     fn decode(input: &mut Decoder) -> Decoded<Placed> {
         let what = "keyspace type";
-        let value_type = ValueType::ALL.get(usize::from(input.u8(what)?));
+        let first = input.u8(what)?;
+        let value_type = ValueType::ALL.get(usize::from(first & !REGIONAL));
         let marked: Vec<u64> = input.list("regions")?;
         let regions = numbers(marked.iter().map(|it| it & !READ_ONLY).collect(), "region")?;
         let read_only = marked.iter().zip(&regions);
@@ -289,7 +295,7 @@ impl Encode for Placed {
             },
             ttl: input.option()?.map(Duration::from_millis),
         };
-        Ok(Placed(keyspace, read_only))
+        Ok(Placed(keyspace, read_only, first & REGIONAL != 0))
     }
 }
 
@@ -305,9 +311,13 @@ impl Encode for Topology {
             let id = KeyspaceId(at as u16);
             let all_regions = (id, RegionId(0))..=(id, RegionId(u8::MAX));
             let read_only = self.read_only.range(all_regions);
-            Placed(keyspace.clone(), read_only.map(|it| it.1).collect())
+            Placed(
+                keyspace.clone(),
+                read_only.map(|it| it.1).collect(),
+                self.is_regional(id),
+            )
         }));
-        let system = self.system.clone().map(|it| Placed(it, Vec::new()));
+        let system = self.system.clone().map(|it| Placed(it, Vec::new(), false));
         out.option(system.as_ref());
     }
     fn decode(input: &mut Decoder) -> Decoded<Topology> {
@@ -320,15 +330,24 @@ impl Encode for Topology {
         }
         let keyspaces: Vec<Placed> = input.list("keyspaces")?;
         let numbered = (0..=u16::MAX).map(KeyspaceId).zip(&keyspaces);
+        let regional: Vec<_> = numbered
+            .clone()
+            .filter(|it| it.1.2)
+            .map(|it| it.0)
+            .collect();
         let read_only = numbered.flat_map(|(id, it)| it.1.iter().map(move |region| (id, *region)));
-        Ok(Topology {
+        let mut topology = Topology {
             cluster,
             regions,
             read_only: read_only.collect(),
             keyspaces: keyspaces.into_iter().map(|it| it.0).collect(),
             system: input.option::<Placed>()?.map(|it| it.0),
             former: BTreeMap::new(),
-        })
+        };
+        regional
+            .into_iter()
+            .for_each(|id| topology.set_regional(id));
+        Ok(topology)
     }
 }
 

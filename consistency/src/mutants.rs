@@ -1005,13 +1005,44 @@ rules! {
     RepeatedPageEndsPull: Script("a_repeated_page_of_rows_does_not_repeat_the_next_pull");
     /// When the retry of a forwarded write is rejected, the node forgets that the first attempt may have been applied.
     RejectedRetryForgetsFirstAttempt: Script("a_rejected_retry_does_not_make_a_forwarded_write_look_new");
+    /// A regional write raises the strong version, so the region with the most writes wins instead of the last writer.
+    RegionalRaisesVersion: Script("isolated_regions_compare_and_set_and_the_last_writer_wins");
+    /// A regional write can have a lower timestamp than the value that it replaces.
+    RegionalKeepsClock: Model;
+    /// A replica takes a ballot of another region as proof that its own region has chosen and logged a value.
+    RemoteBallotCounts: Script("a_ballot_of_another_region_settles_nothing");
+    /// A shard transfer copies the votes of another region's registers.
+    RemoteVotesCopied: Script("a_lost_replica_copies_only_the_votes_of_its_region");
+    /// A later write of another region unlocks a row whose regional transaction is undecided.
+    RemoteWriteSupersedesIntent: Script("a_write_of_another_region_does_not_unlock_a_row");
+    /// A regional request is forwarded to another region if the local replicas are unreachable.
+    RegionalForwardedElsewhere: Script("a_regional_request_stays_in_its_region");
+    /// A regional request waits for the writes that its session has seen in other regions.
+    RegionalWaitsForToken: Script("a_regional_request_does_not_wait_for_other_regions");
+    /// The old replicas of a regional shard choose values without the new replicas in the `joint` stage.
+    RegionalNotJoint: Script("regional_votes_move_with_their_shard");
+    /// A region that has lost its votes applies the retry of an earlier request again.
+    LostRegionRepeatsRequests: Script("the_only_replica_of_a_region_recovers_from_the_other_regions");
+    /// Recovery lets a regional transaction be retried although one of its intents may have been lost after it published other rows.
+    LostIntentAllowsRetry: Script("a_transaction_that_lost_an_intent_is_not_retried");
+    /// Other regions confirm the store of a node whose regional votes only its own region has seen.
+    RegionDoesNotConfirmStore: Script("a_region_confirms_the_stores_of_its_voters");
+    /// A region's only replica serves regional requests from an empty store before any peer has answered its startup check.
+    EmptyStoreVotesAlone: Script("the_only_replica_of_an_isolated_region_serves_after_a_restart");
+    /// A region drops the slots of a deleted row although its voters have accepted different ballots.
+    RegionalBallotsNotCompared: Script("a_region_drops_its_slots_only_if_they_are_equal");
+    /// An evicted region serves regional requests before it has merged its late writes.
+    RegionalBeforeLateWrites: Script("an_evicted_region_keeps_its_regional_writes");
+    /// The regional writes of an evicted region are dropped after a collection, as if a quorum of regions had stored them.
+    RegionalWriteNeverLate: Script("an_evicted_region_keeps_its_regional_writes");
 }
 
-/// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
+/// The variant of the protocol that is in force, including the enabled mutant, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rules {
     #[cfg(feature = "mutants")]
     broken: Option<Mutant>,
+    is_regional: bool,
 }
 
 impl Rules {
@@ -1020,7 +1051,20 @@ impl Rules {
     pub fn without(mutant: Mutant) -> Rules {
         Rules {
             broken: Some(mutant),
+            is_regional: false,
         }
+    }
+
+    /// The same rules, for a row of a regional keyspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn regional(mut self) -> Rules {
+        self.is_regional = true;
+        self
+    }
+
+    pub(crate) fn is_regional(self) -> bool {
+        self.is_regional
     }
 
     /// Whether this mutant is enabled. Always `false` in production builds.
@@ -1040,6 +1084,6 @@ impl Rules {
     /// Whether any mutant is enabled. Assertions of invariants are skipped in that case, so that the checkers detect the mutant instead of
     /// a panic.
     pub(crate) fn has_mutant(self) -> bool {
-        self != Rules::default()
+        self.regional() != Rules::default().regional()
     }
 }

@@ -17,6 +17,9 @@ use crate::quorum::Voters;
 
 pub(crate) use zones::spread;
 
+/// Marks a regional keyspace in [`Topology::read_only`], because the released structs cannot gain a field. No region has this number.
+const REGIONAL: RegionId = RegionId(u8::MAX);
+
 /// The type of a keyspace's rows. It is declared per keyspace, so two regions cannot create the same key with different
 /// types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -118,7 +121,8 @@ pub struct Topology {
     /// that the former node was not force-removed, that every member knows a configuration without the former node, and that the former
     /// node can no longer connect.
     pub former: BTreeMap<NodeId, RegionId>,
-    /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
+    /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it. The set also has one entry for each
+    /// [regional](Topology::set_regional) keyspace.
     pub read_only: BTreeSet<(KeyspaceId, RegionId)>,
 }
 
@@ -153,6 +157,17 @@ impl Topology {
             KeyspaceId::SYSTEM => self.system.as_ref(),
             id => self.keyspaces.get(usize::from(id.0)),
         }
+    }
+
+    /// Whether each region of a keyspace has its own quorums.
+    pub fn is_regional(&self, id: KeyspaceId) -> bool {
+        self.read_only.contains(&(id, REGIONAL))
+    }
+
+    /// Gives each region of a new keyspace its own quorums. Operations at level `strong` are then linearizable only within a region. The
+    /// keyspace must hold registers, and needs stored format 4.
+    pub fn set_regional(&mut self, id: KeyspaceId) {
+        self.read_only.insert((id, REGIONAL));
     }
 
     /// Whether a keyspace is purged. A purged keyspace keeps its position, and its ID is never used again.

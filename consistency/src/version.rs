@@ -94,6 +94,16 @@ impl Stamp {
         }
     }
 
+    /// Whether the quorum of one region chose the write. Every other chosen write has raised the strong version.
+    pub fn is_regional(&self) -> bool {
+        self.strong_version == 0 && matches!(self.tag, Tag::Strong(..))
+    }
+
+    /// The node that made an eventual or regional write. `None` for a strong write, which is never concurrent with a later write.
+    pub(crate) fn concurrent_writer(&self) -> Option<NodeId> {
+        (self.is_regional() || matches!(self.tag, Tag::Entry(_))).then(|| self.writer())
+    }
+
     /// An order-preserving encoding: the bytes compare in the same way as the stamps.
     pub fn ordered_bytes(&self) -> [u8; STAMP_BYTES] {
         let mut out = [0; STAMP_BYTES];

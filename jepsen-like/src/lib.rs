@@ -25,12 +25,12 @@ pub mod wan;
 
 /// The commands of `hansa-jepsen`.
 pub mod commands {
-    #[doc(hidden)]
-    pub use hansa_jepsen_bench::commands::dynamodb;
     pub use hansa_jepsen_bench::commands::{
         age, bench, chart, cut, grow, indexes, large, repair, security, sites, space, streams,
         transactions, versions,
     };
+    #[doc(hidden)]
+    pub use hansa_jepsen_bench::commands::{dynamodb, regional};
     pub use hansa_jepsen_check::commands::{check, export};
     pub use hansa_jepsen_cluster::commands::{features, run};
     pub use hansa_jepsen_sim::commands::{Seeds, matrix, model, planned, sim};

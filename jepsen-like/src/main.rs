@@ -162,6 +162,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Dynamodb(commands::dynamodb::DynamodbArgs),
+    /// Compare the latency of a regional compare-and-set with that of an eventual put.
+    ///
+    /// Exits with code 1 if a performance target is missed.
+    Regional(commands::regional::RegionalArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -187,6 +191,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Transactions(args)) => commands::transactions::transactions(&args),
         Some(Part::Indexes(args)) => commands::indexes::indexes(&args),
         Some(Part::Dynamodb(args)) => commands::dynamodb::dynamodb(&args),
+        Some(Part::Regional(args)) => commands::regional::regional(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),

@@ -144,6 +144,7 @@ pub mod unstable {
         pub use crate::http::endpoint::{Endpoint, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{
             Admitted, Client, KeyspaceFacts, LocalNode, LoggedPage, LoggedValue, TransactionRow,
+            level_name,
         };
     }
 }

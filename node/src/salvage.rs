@@ -176,6 +176,7 @@ impl Source {
                 name: keyspace.name.clone(),
                 r#type: value_type_name(policy.value_type).to_owned(),
                 restricted: keyspace.restricted,
+                regional: names.topology().is_regional(id),
                 part_of: name_of(keyspace.part_of),
                 encrypted_by: name_of(keyspace.encrypted_by),
                 regions: names.listed_holders(id),

@@ -501,7 +501,8 @@ fn level_from_wire(level: i32, field: &'static str) -> Result<Option<Level>, Fai
         Ok(v1::Level::Unspecified) => Ok(None),
         Ok(v1::Level::Eventual) => Ok(Some(Level::Eventual)),
         Ok(v1::Level::Session) => Ok(Some(Level::Session)),
-        Ok(v1::Level::Strong) => Ok(Some(Level::Strong)),
+        // `service/request/regional.rs` has checked that the keyspace offers the level.
+        Ok(v1::Level::Strong | v1::Level::Regional) => Ok(Some(Level::Strong)),
         Ok(v1::Level::Bounded | v1::Level::Sla) => {
             let message =
                 "the levels bounded and sla are not valid here; use eventual, session or strong";

@@ -105,7 +105,7 @@ pub(super) fn check_request_id(
     if or_default(id.first_level()) != level {
         return invalid("a retry must name the level of its first attempt");
     }
-    if level != v1::Level::Strong && id.first_node != node {
+    if !matches!(level, v1::Level::Strong | v1::Level::Regional) && id.first_node != node {
         let message =
             "another node received the first attempt, and only that node knows the outcome";
         return Err(Rejection {
@@ -174,7 +174,7 @@ impl FakeStore {
         if let Request::BatchWrite(batch) = request {
             return self.batch_write(batch, options, header);
         }
-        let strong = options.level() == v1::Level::Strong;
+        let strong = matches!(options.level(), v1::Level::Strong | v1::Level::Regional);
         let id = options.request_id.as_ref().map(|id| (id.session, id.seq));
         if let Some(known) = id.and_then(|id| self.answered.get(&id)) {
             return transact::recorded(known.clone());

@@ -161,6 +161,7 @@ impl Service {
             v1::Level::Eventual => Consistency::Eventual,
             v1::Level::Session => Consistency::Session,
             v1::Level::Strong => Consistency::Strong,
+            v1::Level::Regional => Consistency::REGIONAL,
             _ => Consistency::KeyspaceDefault,
         };
         let id = options.request_id.as_ref();

@@ -66,6 +66,28 @@ async fn failover_keeps_an_eventual_write_in_its_region() {
     assert_eq!(asked(&cluster).len(), 1);
 }
 
+#[tokio::test]
+async fn failover_keeps_a_regional_call_in_its_region() {
+    let (mut cluster, client) = cut_off(0, |it| it).await;
+    let write = || {
+        client
+            .put("profiles", "k", "v")
+            .level(Consistency::REGIONAL)
+    };
+    cluster.nodes[0].stop();
+    let receipt = write().await.unwrap().receipt;
+    assert_eq!(
+        (receipt.level, receipt.served_in.as_str()),
+        (Consistency::REGIONAL, "eu-central")
+    );
+    cluster.nodes[1].stop();
+    write()
+        .deadline(Duration::from_millis(500))
+        .await
+        .unwrap_err();
+    assert!(asked(&cluster).iter().all(|it| it != "us-east-1"));
+}
+
 /// The client's runtime has one thread, so blocking it freezes the client.
 #[tokio::test]
 async fn write_after_a_pause_is_not_sent_on_a_stream_that_was_closed_meanwhile() {

@@ -192,6 +192,20 @@ async fn a_strong_write_is_repeated_by_another_process_elsewhere_and_counts_once
 }
 
 #[tokio::test]
+async fn a_client_without_a_home_repeats_a_regional_write_in_its_first_region() {
+    let (cluster, client) = three().await;
+    cluster.nodes[1].fault(Fault::Silence);
+    let call = increment(&client).level(Consistency::REGIONAL);
+    let error = call.deadline(Duration::from_millis(200)).await.unwrap_err();
+    let later = builder(&cluster).build().await.unwrap();
+    increment(&later)
+        .repeat(error.unfinished().unwrap())
+        .await
+        .unwrap();
+    assert_eq!(asked(&cluster), ["eu-central-1"; 2]);
+}
+
+#[tokio::test]
 async fn a_local_write_is_repeated_at_the_node_that_received_it() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(refuse(Applied::Maybe));

@@ -201,11 +201,11 @@ impl Transaction {
         };
         let found = match known {
             Some(Some(found)) => found,
-            Some(None) => self.fetch(&name, Consistency::Strong).await?,
+            Some(None) => self.fetch(&name, self.options.commit_level).await?,
             None => match self.fetch(&name, self.options.read_level).await {
                 // A grant can be limited to level strong.
                 Err(error) if error.reason() == "ACCESS_DENIED" => {
-                    self.fetch(&name, Consistency::Strong).await?
+                    self.fetch(&name, self.options.commit_level).await?
                 }
                 read => read?,
             },

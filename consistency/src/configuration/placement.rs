@@ -16,6 +16,8 @@
 //!
 //! A replica in a read-only region receives entries and serves reads below the `strong` level. It is neither a writer
 //! nor a voter, so making a region writable or read-only requires a move.
+//!
+//! In a regional keyspace, the table applies to each region separately.
 
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -35,6 +37,14 @@ pub struct Placement {
     regions: Vec<RegionSets>,
     /// `None` if the old and new replicas are the same.
     stage: Option<Stage>,
+    /// In a regional keyspace, the roles within the region of the node that uses this placement.
+    regional: Option<RegionalRoles>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct RegionalRoles {
+    voters: Voters,
+    servers: Voters,
 }
 
 /// The replicas of a shard in one topology.
@@ -125,7 +135,27 @@ impl Placement {
             new,
             both,
             regions,
+            regional: None,
         }
+    }
+
+    /// Like [`Placement::of`], but a regional keyspace has only the voters in the region of `node`.
+    #[doc(hidden)]
+    pub fn seen_by(node: NodeId, topology: &Topology, moves: &Moves, shard: ShardId) -> Placement {
+        let mut placement = Placement::of(topology, moves, shard);
+        if topology.is_regional(shard.keyspace) {
+            let near = |all: &Voters| all.within(topology.region_of(node).into_iter());
+            let (servers, new) = (near(placement.servers()), near(&placement.new.voting));
+            // A region that gains or loses the shard has no votes to hand over.
+            let changes =
+                servers != new && !servers.regions().is_empty() && !new.regions().is_empty();
+            let voters = match placement.stage {
+                Some(Stage::Joint) if changes => Voters::joint(&servers, &new),
+                _ => servers.clone(),
+            };
+            placement.regional = Some(RegionalRoles { voters, servers });
+        }
+        placement
     }
 
     /// The stage of the shard's move, or `None` if the shard does not move.
@@ -153,13 +183,27 @@ impl Placement {
 
     /// The replicas that vote on strong operations.
     pub fn voters(&self) -> &Voters {
+        self.regional
+            .as_ref()
+            .map_or(self.all_voters(), |it| &it.voters)
+    }
+
+    /// The replicas that serve strong operations.
+    pub(crate) fn coordinators(&self) -> &Voters {
+        self.regional
+            .as_ref()
+            .map_or(self.servers(), |it| &it.servers)
+    }
+
+    /// The voters of all regions, also in a regional keyspace.
+    pub(crate) fn all_voters(&self) -> &Voters {
         match self.stage {
             Some(Stage::Joint) => &self.both.voting,
             _ => self.servers(),
         }
     }
 
-    /// The replicas that serve writes and strong operations. Any quorum of them knows every chosen value.
+    /// The replicas that serve writes. Any quorum of them knows every chosen value, unless the keyspace is regional.
     pub fn servers(&self) -> &Voters {
         &self.serving().voting
     }

@@ -96,7 +96,6 @@ released_enum! {
         Roster(a: Decree),
         Chain(a: Chain),
         Collect(a: Collect),
-        Collected(a: Collected),
         StartAsk,
         StartAnswer { seen: u64, seen_start: u64, lost: bool },
         Readmit(a: Readmit),
@@ -104,6 +103,7 @@ released_enum! {
         ClockRefused { ahead_ms: u64 },
     }
     other {
+        Collected(Collected),
         Delegate(Delegate),
         Delegated(Delegated),
         Combine { vote: Vote, errand: Batch },
@@ -114,6 +114,7 @@ released_enum! {
         Relayed(Box<Envelope>),
     }
     to_successor {
+        Message::Collected(it) => new::Message::Collected(it, Vec::new()),
         Message::Delegate(it) => new::Message::Delegate(it.into()),
         Message::Delegated(it) => new::Message::Delegated(it.into()),
         Message::Combine { vote, errand } => new::Message::Combine { vote, errand: errand.into() },
@@ -124,6 +125,7 @@ released_enum! {
         Message::Relayed(it) => new::Message::Relayed(Box::new((*it).into())),
     }
     to_released {
+        new::Message::Collected(it, _) => Message::Collected(it),
         new::Message::Delegate(it) => Message::Delegate(it.try_into()?),
         new::Message::Delegated(it) => Message::Delegated(it.try_into()?),
         new::Message::Combine { vote, errand } => Message::Combine { vote, errand: errand.try_into()? },

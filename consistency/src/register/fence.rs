@@ -20,7 +20,7 @@ const TAG_AT: usize = 12;
 /// value, and for a write at a weaker level, whose version can restart after garbage collection.
 pub fn fence_of(etag: &[u8]) -> Option<u64> {
     let is_strong = etag.len() == STAMP_BYTES && etag[TAG_AT] == 0;
-    strong_version(etag).filter(|_| is_strong)
+    strong_version(etag).filter(|version| is_strong && *version > 0)
 }
 
 /// The strong version, or the timestamp once the version has reached its highest value. A timestamp is higher than every version.

@@ -54,7 +54,8 @@ pub struct Intent {
     pub found: Bytes,
     /// The complete new state, or `None` for a *check*, which only keeps the row from changing.
     pub write: Option<State>,
-    /// Whether the attempt is decided as committed. Only the intent in a record uses this field.
+    /// In a record, whether the attempt is decided as committed. In another row of a regional keyspace, whether the row has absorbed the
+    /// published value.
     pub committed: bool,
 }
 
@@ -112,6 +113,8 @@ pub enum IntentStep {
     Withdraw(Priority),
     /// Adds or renews the claim of a transaction that only reads the row, so that younger writes wait for its next read.
     Claim(Priority),
+    /// Makes a record reject all further attempts of this attempt's transaction, which then has an unknown outcome.
+    RejectRetries(TransactionId),
 }
 
 impl IntentStep {
@@ -126,6 +129,7 @@ impl IntentStep {
             IntentStep::Finish { .. } => "finish",
             IntentStep::Withdraw(_) => "withdraw",
             IntentStep::Claim(_) => "claim",
+            IntentStep::RejectRetries(_) => "reject_retries",
         }
     }
 
@@ -175,6 +179,8 @@ pub enum IntentAnswer {
     },
     /// After the step, the row has no intent of the attempt.
     Absent,
+    /// An inspection found no intent, but the row is regional and may have lost the intent with a disk.
+    Forgotten,
 }
 
 impl IntentAnswer {
@@ -182,9 +188,10 @@ impl IntentAnswer {
     pub(crate) fn etag(&self) -> Bytes {
         match self {
             IntentAnswer::Prepared(etag) | IntentAnswer::Held { etag, .. } => etag.clone(),
-            IntentAnswer::Locked { .. } | IntentAnswer::Stale | IntentAnswer::Absent => {
-                Bytes::new()
-            }
+            IntentAnswer::Locked { .. }
+            | IntentAnswer::Stale
+            | IntentAnswer::Absent
+            | IntentAnswer::Forgotten => Bytes::new(),
         }
     }
 }
@@ -297,6 +304,10 @@ impl Encode for IntentStep {
                 out.u8(7);
                 out.put(priority);
             }
+            IntentStep::RejectRetries(id) => {
+                out.u8(8);
+                out.put(id);
+            }
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<IntentStep> {
@@ -318,6 +329,7 @@ impl Encode for IntentStep {
             },
             6 => IntentStep::Withdraw(input.get()?),
             7 => IntentStep::Claim(input.get()?),
+            8 => IntentStep::RejectRetries(input.get()?),
             _ => return Err(DecodeError::Malformed { what }),
         })
     }
@@ -346,6 +358,7 @@ impl Encode for IntentAnswer {
                 out.list(rows.iter().cloned());
             }
             IntentAnswer::Absent => out.u8(4),
+            IntentAnswer::Forgotten => out.u8(5),
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<IntentAnswer> {
@@ -362,6 +375,7 @@ impl Encode for IntentAnswer {
                 rows: input.list("rows")?,
             },
             4 => IntentAnswer::Absent,
+            5 => IntentAnswer::Forgotten,
             _ => return Err(DecodeError::Malformed { what }),
         })
     }

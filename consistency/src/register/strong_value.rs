@@ -143,6 +143,7 @@ impl StrongValue {
             }
             none => *none = Some(state.clone()),
         }
+        self.locks.note_published(state, rules);
         if !rules.broken(Mutant::StrongValueWithoutDeps) {
             self.deps.join(context);
         }

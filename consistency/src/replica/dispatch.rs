@@ -302,7 +302,7 @@ impl Replica {
             Message::Snapshot(page) => self.on_page_of_rows(turn, from, page),
             Message::Repair(what) => self.on_repair(turn, from, what),
             Message::Collect(peer_request) => self.on_collect(turn, from, peer_request),
-            Message::Collected(answer) => self.on_collected(turn, from, answer),
+            Message::Collected(answer, ballots) => self.on_collected(turn, from, answer, &ballots),
             Message::Readmit(peer_request) => self.on_readmit(turn, from, peer_request),
             Message::Handover(page) => self.on_handover(turn, from, page),
             Message::Relayed(envelope) if self.is_valid_relayed_message(&envelope) => {

@@ -27,6 +27,7 @@ pub(super) mod conflicts;
 pub(super) mod deleted;
 mod empty_slots;
 mod missing_votes;
+mod regional_votes;
 pub(super) mod repair;
 pub(super) mod tombstones;
 

@@ -160,6 +160,9 @@ impl Replica {
             return;
         };
         self.forget_lost_causes(&job.request, &mut result);
+        if let Err(refusal) = &mut result {
+            self.explain_regional(&job.request, refusal);
+        }
         let unknown = |refusal: &Refusal| refusal.reason == Reason::UnknownOutcome;
         if job.requester != Requester::Recovery && result.as_ref().is_err_and(unknown) {
             turn.note(Note::OutcomeUnknown);

@@ -56,9 +56,10 @@ impl Replica {
         turn: &mut Turn<'_>,
         row: &Row,
         before: Option<Record>,
-        theirs: Record,
+        mut theirs: Record,
         retired: Hlc,
     ) -> bool {
+        theirs.chosen = self.own_ballot(row.shard(), theirs.chosen);
         let joined = match before.clone() {
             // Keep the local row: it was written after the sender's watermark, so it wins over the sender's retired tombstone.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,

@@ -76,6 +76,7 @@
 //! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
 //! 14. `intents.rs`: the locks of transactions.
 //! 15. `ranges.rs`: strong scans and index queries.
+//! 16. `regional.rs`: keyspaces in which each region has its own quorums.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
@@ -93,6 +94,7 @@ mod ranges;
 pub(super) mod reach;
 pub(super) mod read;
 pub(super) mod recovery;
+mod regional;
 mod stored;
 
 use std::collections::BTreeMap;

@@ -83,7 +83,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Handover(_)
         | Message::Transfer(Transfer::Page(_))
         | Message::History(History::Page(..))
-        | Message::Collected(_) => Claim::Vote,
+        | Message::Collected(..) => Claim::Vote,
     }
 }
 

@@ -21,7 +21,7 @@ impl Message {
             Message::Append(it) => each(it.shard.keyspace),
             Message::Snapshot(it) => each(it.shard.keyspace),
             Message::Collect(it) => each(it.shard.keyspace),
-            Message::Collected(it) => each(it.shard.keyspace),
+            Message::Collected(it, _) => each(it.shard.keyspace),
             Message::Readmit(it) => each(it.shard.keyspace),
             Message::Handover(it) => each(it.shard.keyspace),
             Message::Transfer(it) => each(it.shard().keyspace),

@@ -307,8 +307,9 @@ pub enum Message {
     // --- deleted rows
     /// Requests one step of a tombstone collection.
     Collect(Collect),
-    /// The result of one step of a tombstone collection.
-    Collected(Collected),
+    /// The result of one step of a tombstone collection. In a regional keyspace, a replica outside the leader's region adds its ballot
+    /// for each row.
+    Collected(Collected, Vec<Ballot>),
 
     // --- startup and recovery
     /// Sent at startup to request the highest store sequence that the peer has seen from the sender.
@@ -366,7 +367,7 @@ impl Message {
                 | Message::Handover(_)
                 | Message::Transfer(Transfer::Page(_))
                 | Message::History(History::Page(..))
-                | Message::Collected(_)
+                | Message::Collected(..)
         )
     }
 
@@ -459,7 +460,7 @@ impl Message {
             Message::StartAsk => "start_ask",
             Message::StartAnswer { .. } => "start_answer",
             Message::Collect(_) => "collect",
-            Message::Collected(_) => "collected",
+            Message::Collected(..) => "collected",
             Message::Readmit(_) => "readmit",
             Message::Handover(_) => "handover",
             Message::ClockRefused { .. } => "clock_refused",

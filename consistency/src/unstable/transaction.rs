@@ -125,6 +125,8 @@ pub struct Target {
 pub struct Call {
     /// 1 to `TRANSACTION_TARGETS_MAX` distinct rows.
     pub targets: Vec<Target>,
+    /// The coordinator's region, if the targets are in regional keyspaces. The caller must not mix such targets with others.
+    pub region: Option<crate::key::RegionId>,
     /// The unique indexes of the targets' keyspaces.
     pub unique: Vec<UniqueIndex>,
     /// Whether the targets that are only read also become the owners of their unique values. This is for rows that were written without
@@ -155,6 +157,7 @@ impl Call {
     pub fn new(targets: Vec<Target>, deadline: Duration) -> Call {
         Call {
             targets,
+            region: None,
             unique: Vec::new(),
             registers_owners: false,
             context: Context::new(),

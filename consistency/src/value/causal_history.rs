@@ -10,30 +10,23 @@
 use crate::clock::{ClockMap, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::NodeId;
-use crate::version::{Stamp, Tag};
+use crate::version::Stamp;
 
 use super::State;
 
 /// For each node, the timestamp of its newest eventual write that this write replaced, directly or indirectly. An eventual write omits
 /// its own node. Strong writes are not listed, because each write's stamp already holds the number of strong writes that it has seen.
+/// Regional writes count as eventual writes here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CausalHistory(ClockMap<NodeId>);
-
-/// The node that made an eventual write.
-fn writer(stamp: &Stamp) -> Option<NodeId> {
-    match stamp.tag {
-        Tag::Entry(dot) => Some(dot.origin.node),
-        Tag::Strong(..) => None,
-    }
-}
 
 impl CausalHistory {
     /// Computes the history of the write `by`, which replaces the write `before`. `older` is the history of `before`.
     fn over(older: &CausalHistory, before: &Stamp, by: &Stamp) -> CausalHistory {
-        let replaced = writer(before).map(|node| (node, before.hlc));
+        let replaced = before.concurrent_writer().map(|node| (node, before.hlc));
         let mut history = ClockMap::new();
         for (node, hlc) in older.0.iter().chain(replaced) {
-            if writer(by) != Some(node) {
+            if by.concurrent_writer() != Some(node) {
                 history.raise(node, hlc);
             }
         }
@@ -57,9 +50,9 @@ impl State {
         let State::Register(write) = self else {
             return false;
         };
-        match writer(other) {
+        match other.concurrent_writer() {
             None => write.marker.strong_version >= other.strong_version,
-            node if node == writer(&write.marker) => write.marker.hlc > other.hlc,
+            node if node == write.marker.concurrent_writer() => write.marker.hlc > other.hlc,
             Some(node) => write.val.lineage.0.get(node) >= other.hlc,
         }
     }
@@ -69,9 +62,9 @@ impl State {
         let (State::Register(write), State::Register(before)) = (self, earlier) else {
             return false;
         };
-        let node = writer(&write.marker);
+        let node = write.marker.concurrent_writer();
         node.is_some()
-            && node == writer(&before.marker)
+            && node == before.marker.concurrent_writer()
             && write.marker.hlc > before.marker.hlc
             && write.marker.strong_version == before.marker.strong_version
             && write.val.lineage == before.val.lineage
@@ -102,7 +95,7 @@ crate::codec::round_trip::round_trip_tests!(CausalHistory);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::version::{Ballot, Dot, Origin};
+    use crate::version::{Ballot, Dot, Origin, Tag};
 
     fn stamp(node: u16, strong_version: u32, hlc: u64) -> Stamp {
         let origin = Origin {

@@ -58,7 +58,7 @@ pub mod cut;
 pub mod document;
 pub(crate) mod driver_cpu;
 pub(crate) mod dynamodb;
-mod figures;
+pub(crate) mod figures;
 pub mod gaps;
 pub mod grow;
 pub(crate) mod indexes;

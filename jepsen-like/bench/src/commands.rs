@@ -12,6 +12,8 @@ pub mod dynamodb;
 pub mod grow;
 pub mod indexes;
 pub mod large;
+#[doc(hidden)]
+pub mod regional;
 pub mod repair;
 pub mod security;
 pub mod sites;

@@ -65,6 +65,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Transactions), 2),
     (None, Some(Focus::Indexes), 12),
     (None, Some(Focus::Unique), 12),
+    (None, Some(Focus::Regional), 7),
 ];
 
 /// Every shape gets at least one run per this number of seeds.

@@ -12,6 +12,9 @@
 //! other nodes with the same request ID, and acceptors lose their data and are readmitted in a new epoch. Finally the
 //! faults stop and one client reads again.
 //!
+//! In some schedules, the acceptors are the replicas of one region of a regional keyspace. The eventual writes then stand for the writes
+//! of other regions, and can have any timestamp.
+//!
 //! The model stores every promise before it replies. The product can send a promise earlier, and replaces a lost record with a higher
 //! promise at startup. To the protocol, that is a stored promise followed by the prepare request of a proposer that crashed, which
 //! the schedules already contain. The simulator checks the replacement (`sim/early_messages.rs`).

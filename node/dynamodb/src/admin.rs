@@ -4,7 +4,9 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::catalog::rows::{self, Kind};
-pub use crate::catalog::rows::{DEFAULT_KEYSPACE, KEYSPACE as CATALOG_KEYSPACE, Settings};
+pub use crate::catalog::rows::{
+    DEFAULT_KEYSPACE, KEYSPACE as CATALOG_KEYSPACE, REGIONAL_KEYSPACE, Settings,
+};
 use crate::error::Result;
 use crate::item::{self, Item};
 use crate::table::{Status, Table, encode};
@@ -31,6 +33,10 @@ impl ImportTarget {
                 "table `{}` has a stream, which would lack the imported items; disable the stream, and enable it after the import",
                 table.name
             )),
+            _ if table.is_moving => Err(format!(
+                "table `{}` is becoming regional; wait until it is active",
+                table.name
+            )),
             Status::Deleting => Err(format!(
                 "table `{}` is being deleted; create it again",
                 table.name
@@ -42,6 +48,11 @@ impl ImportTarget {
     /// The keyspace of the items.
     pub fn keyspace(&self) -> &str {
         &self.0.keyspace
+    }
+
+    /// Whether the items need level `regional` in place of `strong`.
+    pub fn is_regional(&self) -> bool {
+        self.0.is_regional
     }
 
     /// Distinguishes the table from all others, including earlier tables with its name.

@@ -36,16 +36,6 @@ pub(crate) struct Call<'a> {
     pub(crate) served: Mutex<Vec<(Level, Bytes)>>,
 }
 
-pub(crate) fn level_name(level: Level) -> &'static str {
-    match level {
-        Level::Strong => "strong",
-        Level::Session => "session",
-        Level::Bounded => "bounded",
-        Level::Stable => "stable",
-        _ => "eventual",
-    }
-}
-
 fn about(table: &Table, mut failure: Failure) -> Error {
     failure.message = format!("Table {}: {}", table.name, failure.message);
     failure.into()
@@ -112,7 +102,7 @@ impl Call<'_> {
         let admitted = self.service.node.admit(
             &self.client,
             command,
-            level_name(level),
+            level,
             &table.keyspace,
             prefix.as_bytes(),
             verbs,

@@ -4,22 +4,24 @@
 //! | --- | --- |
 //! | `catalog/rows.rs` | The rows of the catalog's keyspace |
 //! | This file | Looking up and editing a definition |
-//! | `catalog/lease.rs` | Keeping the copies current |
+//! | `catalog/lease.rs`, `catalog/renewal.rs` | Keeping the copies current |
 //! | `catalog/changes.rs` | Completing the changes that take several steps |
 
 mod changes;
 mod lease;
+mod renewal;
 pub(crate) mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::Level;
+use tokio::sync::watch;
 
 pub(crate) use self::changes::DeletedTable;
-use self::lease::Renewal;
+use self::lease::Lease;
 use self::rows::{Kind, address};
 use crate::error::{Error, IN_USE, LIMIT_EXCEEDED, Result, ensure, invalid};
 use crate::limits::TABLES_MAX;
@@ -32,9 +34,9 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct Catalog {
     node: LocalNode,
     copy: Mutex<LocalCopy>,
-    renewal: tokio::sync::Mutex<Renewal>,
+    lease: Lease,
     /// The generations of the tables whose changes this node is completing.
-    completing: Mutex<BTreeSet<String>>,
+    completing: watch::Sender<BTreeSet<String>>,
 }
 
 #[derive(Default)]
@@ -42,10 +44,6 @@ struct LocalCopy {
     tables: BTreeMap<String, Arc<Table>>,
     /// Counts the reloads, so that a slow read of one table does not replace the result of a later reload.
     reloads: u64,
-    /// The end of the lease.
-    valid_until: Option<Instant>,
-    /// Whether the last attempt to renew the lease has failed.
-    is_cut_off: bool,
 }
 
 impl Catalog {
@@ -53,8 +51,8 @@ impl Catalog {
         Arc::new(Catalog {
             node,
             copy: Mutex::default(),
-            renewal: Default::default(),
-            completing: Mutex::default(),
+            lease: Lease::default(),
+            completing: watch::Sender::default(),
         })
     }
 
@@ -81,19 +79,26 @@ impl Catalog {
         is_consistent: bool,
     ) -> Result<Arc<Table>> {
         let mut doubt = None;
-        if is_consistent && !self.has_lease() && !self.is_isolated_home(name) {
+        if is_consistent && !self.lease.is_valid() && !self.is_isolated_home(name) {
             self.check_initialized()?;
-            doubt = Box::pin(self.await_lease(native)).await.err();
+            doubt = Box::pin(self.await_lease()).await.err();
         }
         let is_usable = |it: &Arc<Table>| matches!(it.status, Status::Active | Status::Updating);
-        let mut table = lock(&self.copy).tables.get(name).cloned().filter(is_usable);
+        let mut table = lock(&self.copy)
+            .tables
+            .get(name)
+            .cloned()
+            .filter(|it| is_usable(it) && !it.is_moving);
         if table.is_none() {
             let (found, error) = Box::pin(self.read_or_local(native, name)).await?;
             (table, doubt) = (found.filter(is_usable), error);
         }
         match (table, doubt) {
+            (Some(table), _) if table.is_moving && is_consistent => Err(Error::throttled(
+                "The table is moving to a regional keyspace; retry when it is ACTIVE",
+            )),
             (Some(table), None) => Ok(table),
-            // A table with a home region keeps working while that region is cut off from the catalog's quorum.
+            // A regional table, or one with a home region, keeps working while its region is cut off from the catalog's quorum.
             (Some(table), Some(_)) if !is_consistent || !self.shares_quorum(&table.keyspace)? => {
                 Ok(table)
             }
@@ -104,7 +109,7 @@ impl Catalog {
     /// Whether a table is used without a lease anyway, so that a request need not wait for another attempt to get one.
     fn is_isolated_home(&self, name: &str) -> bool {
         let copy = lock(&self.copy);
-        copy.is_cut_off
+        self.lease.is_cut_off()
             && copy
                 .tables
                 .get(name)
@@ -112,8 +117,9 @@ impl Catalog {
     }
 
     /// Whether the same regions vote for a keyspace as for the catalog.
-    fn shares_quorum(&self, keyspace: &str) -> Result<bool> {
-        Ok(self.node.keyspace(keyspace)?.voters == self.node.keyspace(rows::KEYSPACE)?.voters)
+    pub(crate) fn shares_quorum(&self, keyspace: &str) -> Result<bool> {
+        let facts = self.node.keyspace(keyspace)?;
+        Ok(!facts.is_regional && facts.voters == self.node.keyspace(rows::KEYSPACE)?.voters)
     }
 
     /// The definition for a description, which DynamoDB defines as eventually consistent. A table is reported as missing only if a quorum

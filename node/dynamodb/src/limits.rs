@@ -41,3 +41,6 @@ pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) const COMBINED_WRITES_MAX: usize = 100;
 /// The writes that may wait for one item. More could not be committed within their time limit.
 pub(crate) const QUEUED_WRITES_MAX: usize = 2000;
+
+/// The maps and sets in one request. A small one takes about 50 times more memory than its JSON. DynamoDB has no such limit.
+pub(crate) const COLLECTIONS_MAX: usize = 250_000;

@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_node::unstable::endpoint::{Endpoint, LocalNode, Rejection};
+use hansa_node::unstable::endpoint::{Endpoint, LocalNode, Rejection, level_name};
 use hansa_proto::v1::{Level, RequestOptions};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 
 use self::signature::Signature;
-use crate::call::{Call, Service, level_name};
+use crate::call::{Call, Service};
 use crate::catalog::Catalog;
 use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid};
 use crate::maintenance::Maintenance;
@@ -169,12 +169,16 @@ impl Service {
     /// Reports the weakest level that was served, and the session token after the request.
     fn add_session(&self, call: &Call<'_>, headers: &mut HeaderMap) {
         let (levels, mut tokens): (Vec<Level>, Vec<_>) = lock(&call.served).drain(..).unzip();
-        let Some(level) = levels.into_iter().min_by_key(|it| *it == Level::Strong) else {
+        let Some(level) = levels
+            .into_iter()
+            .min_by_key(|it| (*it == Level::Strong, *it == Level::Regional))
+        else {
             return;
         };
         headers.insert(LEVEL, HeaderValue::from_static(level_name(level)));
-        // Strong operations run without the request's token, because a table has only strong writes.
-        if level == Level::Strong && !call.reads.session_token.is_empty() {
+        // Writes and consistent reads run without the request's token, because a quorum decides them.
+        if matches!(level, Level::Strong | Level::Regional) && !call.reads.session_token.is_empty()
+        {
             tokens.push(call.reads.session_token.clone());
         }
         let token = match &tokens[..] {

@@ -44,6 +44,10 @@ pub(crate) struct Table {
     pub(crate) class: Option<String>,
     pub(crate) is_protected: bool,
     pub(crate) replicas: Vec<String>,
+    /// Whether the keyspace has regional quorums.
+    pub(crate) is_regional: bool,
+    /// Whether writes are paused, because the table is moving to the regional keyspace.
+    pub(crate) is_moving: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

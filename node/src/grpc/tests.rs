@@ -14,6 +14,7 @@ mod indexes;
 mod large;
 mod links;
 mod pipes;
+mod regional;
 mod traces;
 mod transactions;
 mod unique;

@@ -34,6 +34,7 @@ impl From<Described> for TopologySpec {
             protections: described.protections,
             witnesses: described.witnesses,
             zones: Zones::new(),
+            regional: BTreeSet::new(),
         }
     }
 }
@@ -51,11 +52,12 @@ impl TopologySpec {
 
     /// Converts a topology that has no zones.
     pub(super) fn without_zones(self) -> Result<Described, SettingsError> {
+        let has_regional = !self.regional.is_empty();
         let (described, zones) = self.split_zones();
-        if zones.is_empty() {
+        if zones.is_empty() && !has_regional {
             return Ok(described);
         }
-        let what = "the topology has zones, which this type cannot represent";
+        let what = "the topology has zones or regional keyspaces, which this type cannot represent";
         Err(Problem::new("", what, "use `TopologySpec` or `ServerSettings`").into())
     }
 }

@@ -151,6 +151,7 @@ pub struct ServerSettings {
     pub http: HttpSettings,
     pub zones: Zones,
     pub joining_zone: Option<String>,
+    regional: BTreeSet<String>,
 }
 
 impl From<Settings> for ServerSettings {
@@ -160,6 +161,7 @@ impl From<Settings> for ServerSettings {
             storage: StorageSettings::default(),
             http: HttpSettings::default(),
             zones: Zones::new(),
+            regional: BTreeSet::new(),
             joining_zone: None,
         }
     }
@@ -171,6 +173,7 @@ impl ServerSettings {
             storage: it.storage.clone(),
             http: it.http.clone(),
             zones: it.zones.clone(),
+            regional: it.regional.clone(),
             joining_zone: it.joining_zone.clone(),
             node: Settings::of(it),
         }
@@ -182,6 +185,7 @@ impl ServerSettings {
             storage: it.storage,
             http: it.http,
             zones: it.zones,
+            regional: it.regional,
             joining_zone: it.joining_zone,
             ..it.node.successor()?
         })
@@ -212,6 +216,7 @@ impl ServerSettings {
     pub fn topology(&self) -> TopologySpec {
         TopologySpec {
             zones: self.zones.clone(),
+            regional: self.regional.clone(),
             ..self.node.described().into()
         }
     }

@@ -34,6 +34,7 @@ mod needs;
 mod outdated;
 pub(crate) mod parts;
 pub(super) mod projection;
+mod regional;
 mod repeated;
 pub(crate) mod serve;
 mod slow;

@@ -169,7 +169,15 @@ impl Edge {
             .collect();
         keyspaces.sort_unstable();
         keyspaces.dedup();
-        check_residency(&self.names(), &keyspaces)?;
+        let names = self.names();
+        check_residency(&names, &keyspaces)?;
+        let is_regional = |it: &KeyspaceId| names.topology().is_regional(*it);
+        call.region = keyspaces.iter().any(is_regional).then(|| self.region());
+        if call.region.is_some() && !keyspaces.iter().all(is_regional) {
+            return Err(Failure::level_not_supported(
+                "a transaction cannot combine regional keyspaces with other keyspaces; split the transaction",
+            ));
+        }
         self.check_transaction_at_site(&keyspaces, call.deadline)
             .await?;
         // If the format is known to be older, the core rejects the first step.

@@ -139,6 +139,7 @@ nodes = [{ name = "ap-northeast-1", peer_address = "127.0.0.1:7203", client_addr
 #   default_level  Consistency level for requests that do not specify one: eventual, session or strong.
 #                  Default: eventual (strong for bundles and strong_only keyspaces).
 #   mixing         strong_wins (the default) accepts writes at every level. strong_only accepts only strong writes.
+#   quorum         "region" offers the level regional in place of strong. It cannot be changed later.
 #   ttl            Default time to live for registers, such as "30s", "12h" or "90d". A write can override it.
 #   residency      "restricted" keeps the keyspace's data inside its regions.
 #   part_of        With prefix, stores the matching keys of another keyspace here, for example in fewer regions.

@@ -81,6 +81,8 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// The zones of the topology.
     pub zones: Zones,
+    /// The keyspaces with regional quorums.
+    pub regional: BTreeSet<String>,
     /// The zone that this node announces when it joins by URL.
     pub joining_zone: Option<String>,
     /// The settings of the store.
@@ -223,6 +225,7 @@ impl Settings {
             protections: self.protections.clone(),
             witnesses: self.witnesses.clone(),
             zones: self.zones.clone(),
+            regional: self.regional.clone(),
         }
     }
 
@@ -233,6 +236,7 @@ impl Settings {
             protections: file.protections,
             witnesses: file.witnesses,
             zones: file.zones,
+            regional: file.regional,
             ..self
         }
     }
@@ -453,6 +457,7 @@ pub(super) fn build(partial: &Partial, file: TopologySpec) -> Result<Settings, S
         region: given("region")?,
         advertise: given("advertise")?,
         zones: file.zones,
+        regional: file.regional,
         joining_zone: given("zone")?,
         storage,
         http: HttpSettings::read(partial)?,

@@ -18,7 +18,8 @@
 //! 9. `topology/dropped.rs`: dropped keyspaces.
 //! 10. `topology/protection.rs`: residency, read-only regions and encryption.
 //! 11. `topology/zones.rs`: the zones of nodes.
-//! 12. `topology/keyspace_limits.rs`: the limits on the number of keyspaces.
+//! 12. `topology/regional.rs`: keyspaces with regional quorums.
+//! 13. `topology/keyspace_limits.rs`: the limits on the number of keyspaces.
 
 pub(super) mod apply;
 pub(super) mod change;
@@ -29,6 +30,7 @@ mod keyspace_limits;
 pub(super) mod names;
 pub(super) mod numbers;
 pub(super) mod protection;
+mod regional;
 mod values;
 pub(super) mod zones;
 
@@ -120,10 +122,11 @@ impl TopologySettings {
             protections,
             witnesses,
             zones,
+            regional,
         } = TopologySpec::from_text(path, text)?;
         let lost = |name| {
             let what = format!(
-                "`{name}` has residency, part, encryption, read-only, witness or zone settings that \
+                "`{name}` has residency, part, encryption, read-only, quorum, witness or zone settings that \
                 `TopologySettings` cannot represent"
             );
             Problem::new("", what, "read this file with `TopologySpec::from_text`")
@@ -133,6 +136,7 @@ impl TopologySettings {
                 .keys()
                 .chain(&witnesses)
                 .chain(zones.keys())
+                .chain(&regional)
                 .map(lost)
                 .collect(),
         )?;

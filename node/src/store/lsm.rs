@@ -106,6 +106,8 @@ struct Db {
     /// Held while the write buffers change and while a snapshot is published, so that no snapshot shows part of a batch.
     buffers: Mutex<()>,
     work: Mutex<Work>,
+    /// Held while replaced tables are deleted.
+    releasing: Mutex<()>,
     work_changed: Condvar,
     snapshots: Snapshots,
     droppable: Arc<Droppable>,

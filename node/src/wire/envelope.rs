@@ -157,8 +157,9 @@ fn body_to(message: Message) -> Option<Body> {
         Message::Collect(peer_request) => Body::Collect(v1::PeerCollect {
             step: peer_request.to_record(),
         }),
-        Message::Collected(answer) => Body::Collected(v1::PeerCollected {
+        Message::Collected(answer, ballots) => Body::Collected(v1::PeerCollected {
             answer: answer.to_record(),
+            ballots: ballots.iter().map(Ballot::to_record).collect(),
         }),
         Message::Relayed(envelope) => Body::Relayed(Box::new(v1::PeerRelayed {
             envelope: Some(Box::new(encode_envelope(*envelope))),
@@ -402,7 +403,13 @@ fn body_from(body: Body) -> Read<Message> {
         Body::Chain(body) => Message::Chain(stored(&body.word, "word")?),
         Body::Roster(body) => Message::Roster(stored(&body.decree, "decree")?),
         Body::Collect(body) => Message::Collect(stored(&body.step, "step")?),
-        Body::Collected(body) => Message::Collected(stored(&body.answer, "answer")?),
+        Body::Collected(body) => {
+            let ballots = body.ballots.iter().map(|it| stored(it, "ballot"));
+            Message::Collected(
+                stored(&body.answer, "answer")?,
+                ballots.collect::<Read<_>>()?,
+            )
+        }
         Body::Relayed(body) => {
             let envelope = need(body.envelope, "envelope")?;
             Message::Relayed(Box::new(decode_envelope(*envelope)?))

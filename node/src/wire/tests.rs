@@ -332,7 +332,7 @@ fn number(message: &Message) -> usize {
         Message::Readmit(_) => 28,
         Message::Handover(_) => 29,
         Message::Collect(_) => 30,
-        Message::Collected(_) => 31,
+        Message::Collected(..) => 31,
         Message::Repair(_) => 32,
         Message::AskShare { .. } => 33,
         Message::Chain(_) => 34,
@@ -409,19 +409,22 @@ fn collect_messages() -> [Message; 2] {
             without: vec![NodeId(4)],
             logged: vec![(origin, 9)],
         }),
-        Message::Collected(Collected {
-            shard,
-            round: 300,
-            step: Step::Forget,
-            findings: vec![
-                Finding::Same,
-                Finding::Behind,
-                Finding::Ahead,
-                Finding::Other,
-            ],
-            promised: ballot(4),
-            logged: vec![(origin, 9)],
-        }),
+        Message::Collected(
+            Collected {
+                shard,
+                round: 300,
+                step: Step::Forget,
+                findings: vec![
+                    Finding::Same,
+                    Finding::Behind,
+                    Finding::Ahead,
+                    Finding::Other,
+                ],
+                promised: ballot(4),
+                logged: vec![(origin, 9)],
+            },
+            vec![ballot(3), Ballot::ZERO],
+        ),
     ]
 }
 

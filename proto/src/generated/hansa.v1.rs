@@ -384,7 +384,7 @@ pub struct ClearReply {
     pub next_page_token: ::prost::bytes::Bytes,
 }
 /// A request to write or delete a register if a condition holds. In a multi keyspace, it replaces all siblings
-/// that it finds. The level must be strong or unspecified, which means strong here.
+/// that it finds. The level must be regional, strong or unspecified, which means strong here.
 ///
 /// A failed condition returns status ABORTED with reason CONDITION_FAILED, and the row's value in `Error.current`.
 /// Nothing is applied.
@@ -1185,7 +1185,7 @@ pub struct TransactRequest {
     /// 1 to 100 items, each for a different row. Their keys and values can total at most 4 MiB.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<TransactItem>,
-    /// The level must be strong or unspecified. With a `request_id`, the transaction applies at most once, and a
+    /// The level must be strong, regional or unspecified. With a `request_id`, the transaction applies at most once, and a
     /// retry in any region gets its outcome for ten minutes.
     #[prost(message, optional, tag = "2")]
     pub options: ::core::option::Option<RequestOptions>,
@@ -2091,6 +2091,10 @@ pub enum Level {
     /// Deliver a change only after every replica of the keyspace has stored it. Changes have the same order at
     /// every node, and a failover does not repeat any. For change streams only.
     Stable = 6,
+    /// The request is linearizable among the requests to one region, and needs no other region. Across regions, the
+    /// last writer wins. A keyspace with `quorum = "region"` offers this level in place of level strong, except for
+    /// change streams. It is never a default. Send a retry to the same region.
+    Regional = 7,
 }
 impl Level {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2106,6 +2110,7 @@ impl Level {
             Self::Bounded => "LEVEL_BOUNDED",
             Self::Sla => "LEVEL_SLA",
             Self::Stable => "LEVEL_STABLE",
+            Self::Regional => "LEVEL_REGIONAL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2118,6 +2123,7 @@ impl Level {
             "LEVEL_BOUNDED" => Some(Self::Bounded),
             "LEVEL_SLA" => Some(Self::Sla),
             "LEVEL_STABLE" => Some(Self::Stable),
+            "LEVEL_REGIONAL" => Some(Self::Regional),
             _ => None,
         }
     }
@@ -2404,7 +2410,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Clear"));
             self.inner.unary(req, path, codec).await
         }
-        /// Writes or deletes a register if a condition holds. Requires level strong.
+        /// Writes or deletes a register if a condition holds. Requires level strong or regional.
         pub async fn compare_and_set(
             &mut self,
             request: impl tonic::IntoRequest<super::CompareAndSetRequest>,
@@ -2467,7 +2473,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Atomic"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Always runs at level strong.
+        /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Requires level strong or regional.
         /// See `docs/build/transactions.md`.
         pub async fn transact(
             &mut self,
@@ -2796,7 +2802,7 @@ pub mod kv_server {
         ) -> std::result::Result<tonic::Response<super::ClearReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Writes or deletes a register if a condition holds. Requires level strong.
+        /// Writes or deletes a register if a condition holds. Requires level strong or regional.
         async fn compare_and_set(
             &self,
             request: tonic::Request<super::CompareAndSetRequest>,
@@ -2821,7 +2827,7 @@ pub mod kv_server {
         ) -> std::result::Result<tonic::Response<super::AtomicReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Always runs at level strong.
+        /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Requires level strong or regional.
         /// See `docs/build/transactions.md`.
         async fn transact(
             &self,
@@ -4410,6 +4416,9 @@ pub struct KeyspaceInfo {
     /// The regions that serve reads of the keyspace but do not accept writes or vote.
     #[prost(string, repeated, tag = "14")]
     pub read_only: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the keyspace has `quorum = "region"`, so that it offers level regional in place of level strong.
+    #[prost(bool, tag = "15")]
+    pub regional: bool,
 }
 /// A request for digests of the node's data.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8270,6 +8279,9 @@ pub struct PeerCollected {
     /// The encoded result of the step.
     #[prost(bytes = "bytes", tag = "1")]
     pub answer: ::prost::bytes::Bytes,
+    /// In a regional keyspace, the encoded ballots that the replica has accepted for the rows. Otherwise empty.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub ballots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Requests an amount from the receiver's share of a quota.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

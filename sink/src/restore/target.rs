@@ -84,6 +84,7 @@ fn assignments(wanted: &KeyspaceInfo, topology: &TopologyReply) -> anyhow::Resul
             only_if(wanted.ttl_ms > 0, format!("{}s", wanted.ttl_ms / 1000)),
         ),
         ("residency", only_if(wanted.restricted, "restricted".into())),
+        ("quorum", only_if(wanted.regional, "region".into())),
         ("part_of", wanted.part_of.clone()),
         ("prefix", wanted.prefix.clone()),
         ("encrypted_by", wanted.encrypted_by.clone()),

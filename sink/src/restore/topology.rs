@@ -64,6 +64,7 @@ struct KeyspaceTable<'a> {
     part_of: Option<&'a str>,
     prefix: Option<&'a str>,
     encrypted_by: Option<&'a str>,
+    quorum: Option<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -116,6 +117,7 @@ fn keyspace_table(info: &KeyspaceInfo) -> KeyspaceTable<'_> {
         part_of: unless_empty(&info.part_of),
         prefix: unless_empty(&info.prefix),
         encrypted_by: unless_empty(&info.encrypted_by),
+        quorum: info.regional.then_some("region"),
     }
 }
 

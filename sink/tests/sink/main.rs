@@ -8,6 +8,7 @@
 
 mod backup;
 mod detect;
+mod dynamodb;
 mod fields;
 mod history;
 mod import;

@@ -65,8 +65,9 @@ pub(crate) async fn mark() -> String {
     humantime::format_rfc3339_millis(now).to_string()
 }
 
-/// The URL at this distance from the port of us-east: -1 controls the links, 1 is eu-central and 2 is ap-northeast.
-fn url_at(world: &World, offset: i32) -> String {
+/// The URL at this distance from the port of us-east: -1 controls the links, 1 is eu-central and 2 is ap-northeast. 900 is the
+/// DynamoDB API.
+pub(crate) fn url_at(world: &World, offset: i32) -> String {
     let (host, port) = world.url.rsplit_once(':').unwrap();
     format!("{host}:{}", port.parse::<i32>().unwrap() + offset)
 }
@@ -117,7 +118,7 @@ fn rows(world: &World, arguments: &str) -> Vec<String> {
     rows
 }
 
-async fn until_rows(world: &World, arguments: &str, expected: &[String]) {
+pub(crate) async fn until_rows(world: &World, arguments: &str, expected: &[String]) {
     until(arguments, async || rows(world, arguments) == expected).await;
 }
 

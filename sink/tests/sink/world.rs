@@ -13,7 +13,7 @@ use tempfile::TempDir;
 /// The timeout for every wait in a test. It is long, because the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The size of the port range that a demo uses.
+/// The size of the port range that a demo uses. Its three DynamoDB ports fall into a gap of a later range.
 const PORTS: u16 = 220;
 
 /// A webhook secret of 24 zero bytes.

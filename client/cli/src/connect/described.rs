@@ -35,6 +35,8 @@ pub(crate) fn described(reply: &TopologyReply) -> TopologySpec {
         .filter(|(_, it)| *it != Protection::default())
         .collect();
     spec.zones = zones(&reply.regions);
+    let regional = reply.keyspaces.iter().filter(|it| it.regional);
+    spec.regional = regional.map(|it| it.name.clone()).collect();
     spec
 }
 

@@ -1,7 +1,7 @@
 //! The wrong placements that [mutants](crate::mutants) use. A mutant is a deliberate bug that the tests must detect.
 
 use super::Placement;
-use crate::quorum::Committers;
+use crate::quorum::{Committers, Voters};
 
 impl Placement {
     /// The same placement, but in the `joint` stage a region's new replicas commit log entries without its old replicas.
@@ -23,6 +23,19 @@ impl Placement {
         let one = if old { &self.old } else { &self.new };
         let mut placement = self.clone();
         placement.both.voting = self.both.voting.with_quorums_of(&one.voting);
+        placement
+    }
+
+    /// The same placement, but a regional keyspace has no joint quorums.
+    pub(crate) fn without_regional_joint(&self) -> Placement {
+        let mut placement = self.clone();
+        if let Some(roles) = placement
+            .regional
+            .as_mut()
+            .filter(|it| it.voters.is_joint())
+        {
+            roles.voters = Voters::joint(&roles.servers, &roles.servers);
+        }
         placement
     }
 

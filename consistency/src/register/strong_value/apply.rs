@@ -194,6 +194,10 @@ impl StrongValue {
     }
 
     pub(super) fn next_version(&self, index: u16, rules: Rules) -> u32 {
+        // Only timestamps order the writes of different regions.
+        if rules.is_regional() && !rules.broken(Mutant::RegionalRaisesVersion) {
+            return self.latest_version();
+        }
         // Each operation of a batch takes its own version, because operations with the same version could overwrite each other. They share
         // a version only if a test breaks this rule on purpose.
         let shared = rules.broken(Mutant::GroupSharesDot) && index > 0;

@@ -18,9 +18,12 @@ impl StrongValue {
         state.filter(|_| !rules.broken(Mutant::LastVersionUnordered))
     }
 
-    /// The timestamp of the next write to a register.
+    /// The timestamp of the next write to a register. A regional write does not raise the version either.
     pub(super) fn register_time(&self, place: Place) -> Hlc {
-        match self.at_last_version(place.rules) {
+        let is_regional =
+            place.rules.is_regional() && !place.rules.broken(Mutant::RegionalKeepsClock);
+        let regional = self.state.as_ref().filter(|_| is_regional);
+        match regional.or(self.at_last_version(place.rules)) {
             Some(State::Register(it)) => place.hlc.max(Hlc(it.marker.hlc.0.saturating_add(1))),
             _ => place.hlc,
         }

@@ -3,7 +3,8 @@
 //! An *intent* locks the row for one attempt of a transaction. It blocks all other strong operations, with two exceptions:
 //!
 //! * An intent is *superseded* once the row's state has reached the intent's stamp. Only a committed attempt publishes that stamp, so
-//!   such an intent blocks nothing. It stays until it is finished, because recovery counts it as proof of the prepare.
+//!   such an intent blocks nothing. It stays until it is finished, because recovery counts it as proof of the prepare. In a regional
+//!   keyspace, a later write of another region proves nothing, so the row must have absorbed exactly that stamp.
 //! * A *check*, which writes nothing, lets reads and other checks pass while the row's etag is unchanged.
 //!
 //! A *claim* is the place of a waiting request in the queue for the row. It blocks younger writes and prepares. Only fairness depends on
@@ -44,6 +45,23 @@ impl Locks {
         self.intents.is_empty() && self.claims.is_empty()
     }
 
+    /// Marks the regional intent that has published this state as committed.
+    pub(super) fn note_published(&mut self, state: &State, rules: Rules) {
+        for intent in &mut self.intents {
+            if let Some(stamp) = intent
+                .write
+                .as_ref()
+                .and_then(State::stamp)
+                .filter(|it| it.is_regional())
+            {
+                intent.committed |= match rules.broken(Mutant::RemoteWriteSupersedesIntent) {
+                    true => state.stamp() >= Some(stamp),
+                    false => state.stamp() == Some(stamp),
+                };
+            }
+        }
+    }
+
     /// The claims that go before a request. A request without a priority has not waited yet.
     fn ahead_of(&self, priority: Option<Priority>) -> impl Iterator<Item = &Claim> {
         let is_ahead = move |claim: &&Claim| priority.is_none_or(|it| claim.priority < it);
@@ -82,7 +100,8 @@ impl Locks {
 
 fn is_superseded(intent: &Intent, state: Option<&State>) -> bool {
     let stamp = intent.write.as_ref().and_then(State::stamp);
-    stamp.is_some() && state.and_then(State::stamp) >= stamp
+    stamp.is_some_and(|it| intent.committed || !it.is_regional())
+        && state.and_then(State::stamp) >= stamp
 }
 
 impl StrongValue {
@@ -98,6 +117,11 @@ impl StrongValue {
 
     pub(crate) fn intent(&self, id: TransactionId) -> Option<&Intent> {
         self.intents().get(self.locks.position(id)?)
+    }
+
+    /// Whether the row can no longer tell if an attempt was prepared.
+    pub(crate) fn may_have_forgotten(&self, id: TransactionId) -> bool {
+        id.started < self.dedup_watermark
     }
 
     /// Whether a strong read at this time must wait for a transaction.
@@ -213,6 +237,12 @@ impl StrongValue {
             }
             IntentStep::Finish { id, commit, claim } => self.finish(*id, *commit, *claim, place),
             IntentStep::Withdraw(priority) => self.locks.withdraw(*priority),
+            // An attempt does not start before its client's request ID was issued.
+            IntentStep::RejectRetries(id) => {
+                self.dedup_watermark = self
+                    .dedup_watermark
+                    .max(Hlc(id.started.0.saturating_add(1)))
+            }
             IntentStep::Claim(priority) => self.locks.claim(*priority, true, place),
         }
         Outcome::Read

@@ -156,7 +156,7 @@ impl Replica {
                     self.prefetch_register(&tombstone.row, reads);
                 }
             }
-            Message::Collected(it) => self.prefetch_collection(Some(it.round), reads),
+            Message::Collected(it, _) => self.prefetch_collection(Some(it.round), reads),
             Message::Repair(Repair::Rows { rows, .. }) => {
                 for (row, _) in rows {
                     prefetch_row(row, reads);

@@ -3,6 +3,7 @@
 
 use crate::effect::Note;
 use crate::key::{OpId, ShardId};
+use crate::register::intent::IntentStep;
 use crate::request::Level;
 use crate::unstable::{Command, Reason, Refusal, Request};
 
@@ -120,6 +121,7 @@ impl Replica {
     /// Checks that this node is in a state to serve a request in a shard.
     pub(super) fn admit_in_shard(&self, request: &Request, shard: ShardId) -> Result<(), Refusal> {
         self.admit_if_recoverable(request, shard)?;
+        self.admit_regional(request, shard)?;
         let local_read = request.command.is_read() && request.level != Level::Strong;
         if local_read {
             return match self.is_hidden(shard) {
@@ -145,7 +147,9 @@ impl Replica {
                  region, or retry when those replicas are reachable",
             ));
         }
-        if held_here && self.logs.is_backlog_full() && request.level != Level::Strong {
+        let stays_local = request.level != Level::Strong
+            || (self.is_regional(shard) && adds_data(&request.command));
+        if held_here && self.logs.is_backlog_full() && stays_local {
             return Err(Refusal::not_applied(
                 Reason::BacklogFull,
                 "this node's replication backlog is full because no other node has received its latest writes; try \
@@ -160,5 +164,13 @@ impl Replica {
             ));
         }
         Ok(())
+    }
+}
+
+/// Whether a command starts a write, as opposed to reading or completing a transaction.
+fn adds_data(command: &Command) -> bool {
+    match command {
+        Command::Intent(_, step) => matches!(step, IntentStep::Prepare(_)),
+        _ => !command.is_read(),
     }
 }

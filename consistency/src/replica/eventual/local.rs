@@ -301,7 +301,14 @@ impl Replica {
             .record(turn, row)
             .map_err(|damage| self.handle_damage(turn, damage))?;
         let before = record.as_ref().map(|r| &r.state);
-        let state = self.local_change(request, before, dot, hlc)?;
+        let mut state = self.local_change(request, before, dot, hlc)?;
+        if let State::Register(register) = &mut state
+            && matches!(request.command, Command::Merge(..))
+            && self.is_regional(row.shard())
+        {
+            // A row from the backup of another keyspace would win over all later writes that have not seen it.
+            register.marker.strong_version = 0;
+        }
         let state = match &request.command {
             Command::Merge(_, cluster, _) if *cluster == self.topology.cluster => {
                 self.merge_from_same_cluster(row, record.as_ref(), state, dot)

@@ -85,8 +85,8 @@ impl Replica {
                 let unknown = lost(written) || self.is_late(row.shard(), state);
                 let was_here = match register.marker.tag {
                     Tag::Entry(dot) => held.applied(dot.origin) >= dot.seq,
-                    // A strong write cannot have been lost, because a quorum has stored it.
-                    Tag::Strong(..) => true,
+                    // A strong write cannot have been lost, because a quorum of regions has stored it.
+                    Tag::Strong(..) => !register.marker.is_regional(),
                 };
                 written <= gone && (was_here || !unknown)
             }
@@ -136,7 +136,7 @@ impl Replica {
                 {
                     register.marker.strong_version = here;
                 }
-                if is_late || older {
+                if (is_late && !register.marker.is_regional()) || older {
                     register.marker.tag = Tag::Entry(dot);
                 }
                 if older {

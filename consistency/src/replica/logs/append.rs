@@ -345,12 +345,16 @@ impl Replica {
         // A reply's *receipt* tells the client where the write is stored. The receipt of a strong write lists its quorum. Other receipts
         // list the regions in which the write is durable.
         if let Ok(reply) = &mut waiting.result
-            && reply.level != Level::Strong
+            && (reply.level != Level::Strong || waiting.ack_regions > 0)
         {
             reply.receipt.replicas = vec![self.me.node];
             reply.receipt.regions = regions.clone();
             reply.receipt.durable_regions = regions;
-            let paid = self.jobs.get(&waiting.job).map_or(0, |job| job.round_trips);
+            let job = self
+                .jobs
+                .get(&waiting.job)
+                .filter(|_| reply.level != Level::Strong);
+            let paid = job.map_or(0, |job| job.round_trips);
             reply.receipt.wan_round_trips = paid + u8::from(waiting.ack_regions > 0);
         }
         self.finish(turn, waiting.job, waiting.result);
@@ -622,7 +626,7 @@ fn durable_regions(held: &Shard, own: RegionId, origin: Origin, seq: Seq) -> Vec
         .keys()
         .filter(|region| match **region == own {
             true => committed,
-            false => held.voters().region_reached(**region, holds),
+            false => held.placement.all_voters().region_reached(**region, holds),
         })
         .copied()
         .collect()

@@ -232,6 +232,7 @@ impl Replica {
         let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
         #[cfg(feature = "mutants")]
         let change: &Change = &self.mutate_change(region, change);
+        let change = &*self.with_own_ballot(change);
         let indexed = self.indexes.value_of(&change.row, before.as_ref());
         let (record, changed) = Record::apply(before, region, entry, change, self.rules);
         if !changed {

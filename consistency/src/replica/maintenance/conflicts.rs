@@ -22,7 +22,7 @@ use crate::layout;
 use crate::limits::{CONFLICT_LOG_AGE_MS, CONFLICT_LOG_BYTES_MAX, CONFLICT_LOG_DROPPED_AT_ONCE};
 use crate::port::{Family, Reader};
 use crate::value::State;
-use crate::version::{Stamp, Tag};
+use crate::version::Stamp;
 
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
@@ -262,12 +262,9 @@ impl ConflictLog {
     }
 }
 
-/// The node that accepted an eventual write, and the write's timestamp. `None` for a strong write, which never loses to a concurrent write.
+/// The node that made a write, and the write's timestamp. `None` for a strong write, which never loses to a concurrent write.
 fn written(stamp: &Stamp) -> Option<(NodeId, Hlc)> {
-    match stamp.tag {
-        Tag::Entry(dot) => Some((dot.origin.node, stamp.hlc)),
-        Tag::Strong(..) => None,
-    }
+    Some((stamp.concurrent_writer()?, stamp.hlc))
 }
 
 /// Finds the last conflict on `row` in which a write of `node` lost. Returns the conflict's number and the losing state.
@@ -312,7 +309,7 @@ mod tests {
     use super::*;
     use crate::clock::Now;
     use crate::port::Damaged;
-    use crate::version::{Dot, Origin};
+    use crate::version::{Dot, Origin, Tag};
 
     struct EmptyStore;
 

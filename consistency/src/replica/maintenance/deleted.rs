@@ -204,7 +204,7 @@ impl Replica {
             let peer = self.peers.get(&node);
             node == self.me.node || outdated(node) || peer.is_some_and(|it| it.is_voting(now))
         };
-        let enough = held.voters().reached(|node| !outdated(node));
+        let enough = held.placement.all_voters().reached(|node| !outdated(node));
         self.is_at_rest(shard) && enough && held.holders().nodes().all(votes)
     }
 

@@ -18,7 +18,8 @@
 //! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
 //! A row is also skipped while a replica coordinates a strong operation on it, and while a voter's slot has an *intent*, a transaction's
-//! lock. The same three phases remove the *empty slots* of absent rows (`empty_slots.rs`).
+//! lock. The same three phases remove the *empty slots* of absent rows (`empty_slots.rs`). `regional_votes.rs` has the additions for
+//! regional keyspaces.
 //!
 //! A shard's `retired` watermark on a replica is the start time of the newest collection whose retire phase it has run. An interrupted
 //! collection can leave the replicas with different watermarks. If no tombstone remains, no later collection aligns them. A replica rejects
@@ -56,6 +57,7 @@ use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::maintenance::deleted::{DeletedRows, TombstoneSearch};
 use crate::replica::maintenance::empty_slots::EmptySlotSearch;
+use crate::replica::maintenance::regional_votes::RegionalBallots;
 use crate::replica::shard::{Shard, Watermarks};
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
@@ -101,6 +103,7 @@ struct CollectionRound {
     /// Whether the collection only aligns the watermarks.
     began_empty: bool,
     logged: BTreeMap<Origin, Seq>,
+    regional: RegionalBallots,
     /// Each replica's start number when the collection began. A restart increases that number. If a replica has restarted since then,
     /// its response no longer counts, because it may have lost its disk.
     starts: Vec<u64>,
@@ -286,6 +289,7 @@ impl Replica {
             same,
             began_empty: tombstones.is_empty(),
             logged: BTreeMap::new(),
+            regional: RegionalBallots::default(),
             starts: self.starts_in(shard),
             again_at: now,
             until: now + Duration::from_millis(COLLECT_ROUND_MS),
@@ -381,13 +385,25 @@ impl Replica {
             return self.next_step(turn, number);
         }
         let (awaited, request) = (round.awaited.clone(), round.request.clone());
+        let regional = round.regional.clone();
         for node in awaited {
-            self.send(turn, node, Message::Collect(request.clone()));
+            let mut request = request.clone();
+            if let Some(region) = self.region_apart(request.shard, node) {
+                regional.address(&mut request, region);
+            }
+            self.send(turn, node, Message::Collect(request));
         }
     }
 
     /// Handles a replica's response in the current phase.
-    pub(crate) fn on_collected(&mut self, turn: &mut Turn<'_>, from: NodeId, answer: Collected) {
+    pub(crate) fn on_collected(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        answer: Collected,
+        ballots: &[Ballot],
+    ) {
+        let apart = self.region_apart(answer.shard, from);
         let Some(round) = self.maintenance.collection.rounds.get_mut(&answer.round) else {
             return;
         };
@@ -417,6 +433,18 @@ impl Replica {
             }
         }
         let (done, kind) = (round.awaited.is_empty(), round.kind);
+        if let Some(region) = apart {
+            for ((it, same), ballot) in round.request.rows.iter().zip(&mut round.same).zip(ballots)
+            {
+                *same &= round.regional.agrees(region, &it.row, *ballot)
+                    || self.rules.broken(Mutant::RegionalBallotsNotCompared);
+            }
+            // The other region repairs its own votes.
+            behind.clear();
+            if !std::mem::take(&mut ahead).is_empty() {
+                self.note_votes_fixed(turn, kind);
+            }
+        }
         let mut room = PULL_BYTES_MAX;
         for row in behind {
             self.send_accepted(turn, kind, from, row, &mut room);
@@ -535,7 +563,7 @@ impl Replica {
     }
 
     /// Handles a request from the leader of a collection.
-    pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, request: Collect) {
+    pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, mut request: Collect) {
         let held = self.shards.get(&request.shard);
         let takes_part =
             |held: &Shard| held.holders().contains(from) && self.is_at_rest(request.shard);
@@ -549,6 +577,11 @@ impl Replica {
         if request.step == Step::Forget {
             return self.forget(turn, &request);
         }
+        let (is_apart, rows) = (self.votes_apart(request.shard, from), request.rows.len());
+        let ballots = match is_apart {
+            true => self.localize_collection(turn, &mut request),
+            false => Vec::new(),
+        };
         if request.step == Step::Agree {
             self.cover_missing_votes(turn, &request);
             let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
@@ -572,7 +605,11 @@ impl Replica {
                 self.drop_former_votes(turn, &agreed);
             }
         }
-        let answer = Collected {
+        if is_apart {
+            let rows = self.unabsorbed_deletions(&request, &findings);
+            self.absorb_deletions(turn, RoundKind::Tombstones, rows);
+        }
+        let mut answer = Collected {
             shard: request.shard,
             round: request.round,
             step: request.step,
@@ -580,7 +617,9 @@ impl Replica {
             findings: findings.into_iter().map(|it| it.0).collect(),
             logged: self.logged_in(request.shard),
         };
-        self.send(turn, from, Message::Collected(answer));
+        // The empty slots of another region do not concern this replica.
+        answer.findings.resize(rows, Finding::Same);
+        self.send(turn, from, Message::Collected(answer, ballots));
     }
 
     /// Whether a collection began too long ago to drop slots or retire rows here. A peer may have copied the slots or rows since, and would

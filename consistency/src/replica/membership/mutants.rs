@@ -42,6 +42,9 @@ impl Replica {
         if self.rules.broken(Mutant::CommittedByNew) {
             return Some(placement.with_new_committers());
         }
+        if self.rules.broken(Mutant::RegionalNotJoint) {
+            return Some(placement.without_regional_joint());
+        }
         let only_old = self.rules.broken(Mutant::OnlyOld);
         (only_old || self.rules.broken(Mutant::OnlyNew))
             .then(|| placement.with_one_quorum(only_old))

@@ -240,8 +240,15 @@ impl Replica {
         }
     }
 
-    /// Whether the current fetch of a shard includes its votes.
-    fn takes_votes(&self, shard: ShardId) -> bool {
+    fn shares_registers(&self, shard: ShardId, peer: NodeId) -> bool {
+        !self.votes_apart(shard, peer) || self.rules.broken(Mutant::RemoteVotesCopied)
+    }
+
+    /// Whether the current fetch of a shard includes the votes of this peer.
+    fn takes_votes(&self, shard: ShardId, peer: NodeId) -> bool {
+        if !self.shares_registers(shard, peer) {
+            return false;
+        }
         if self.is_lost() {
             return !self.is_hidden(shard) && !self.rules.broken(Mutant::ReadmittedWithoutVotes);
         }
@@ -263,7 +270,7 @@ impl Replica {
             left,
             peer,
             round: self.fresh_round(),
-            votes: match self.takes_votes(shard) {
+            votes: match self.takes_votes(shard, peer) {
                 true => votes,
                 false => Votes::None,
             },
@@ -329,7 +336,13 @@ impl Replica {
         {
             return;
         }
-        let taken = match self.adopt_votes(turn, &page.votes) {
+        // In stored format 1, a holder sends its votes unrequested.
+        let votes = if self.shares_registers(shard, from) {
+            &page.votes[..]
+        } else {
+            &[]
+        };
+        let taken = match self.adopt_votes(turn, votes) {
             Ok(taken) => taken,
             Err(damage) => return drop(self.handle_damage(turn, damage)),
         };

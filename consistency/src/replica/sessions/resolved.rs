@@ -178,6 +178,10 @@ impl Replica {
     ) -> Result<Resolved, Refusal> {
         let mut resolved = self.resolved_here(now, keyspace)?;
         resolved.is_strong = level == ChangeLevel::Strong;
+        if resolved.is_strong && self.topology.is_regional(keyspace) {
+            let why = "the regions of this keyspace do not agree on one order of writes; read its changes at level eventual or stable";
+            return Err(Refusal::not_applied(Reason::LevelNotSupported, why));
+        }
         if resolved.is_strong {
             let shards = resolved.shards.iter().copied();
             let cut_off = shards.filter(|it| !self.is_strong_available(now.monotonic, *it));

@@ -49,6 +49,9 @@ const OVERLOADED: &str =
 const READ_ONLY: &str = "this region is read-only for the keyspace and cannot reach a region that accepts writes; try \
     another region, or read at level session or eventual";
 
+const NOT_IN_REGION: &str = "level regional needs a replica of the key in this region, and this node cannot reach one; check that \
+    the region holds the keyspace, or retry later";
+
 const NOT_UPGRADED: &str = "this node does not hold a replica of the key, and cannot forward a descending scan until \
     every node reads stored format 3; try another node, or finish the upgrade";
 
@@ -130,7 +133,14 @@ impl Replica {
                 return None;
             }
             Level::Session | Level::Strong => {
-                let mut seen = request.context.iter();
+                // A regional request must not depend on another region.
+                let is_regional = request.level == Level::Strong
+                    && self.is_regional(shard)
+                    && !self.rules.broken(Mutant::RegionalWaitsForToken);
+                let mut seen = request
+                    .context
+                    .iter()
+                    .filter(|it| !is_regional || it.0 == self.me.region);
                 let (region, hlc) = seen.find(|it| !self.covers_region(shard, it.0, it.1))?;
                 let is_local_read = request.level == Level::Session && request.command.is_read();
                 Awaited::writes(region, hlc, is_local_read)
@@ -453,6 +463,7 @@ impl Replica {
             _ if self.is_removed() => REMOVED,
             Some(_) if !self.peers_understand(&job.request.command) => NOT_UPGRADED,
             Some((_, _, node)) => return self.forward(turn, id, node),
+            None if job.request.level == Level::Strong && self.is_regional(shard) => NOT_IN_REGION,
             None if placement.readers().contains(self.me.node) => READ_ONLY,
             None => {
                 "this node does not hold a replica of the key and cannot reach a node that does; try another node"

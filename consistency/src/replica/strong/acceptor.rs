@@ -156,7 +156,10 @@ impl Replica {
             .shards
             .get(&shard)
             .filter(|it| it.voters().contains(self.me.node));
-        let Some(epoch) = held.map(|it| it.epoch).filter(|_| self.votes()) else {
+        let Some(epoch) = held
+            .map(|it| it.epoch)
+            .filter(|_| self.votes_in(turn.now.monotonic, shard))
+        else {
             return false;
         };
         if vote.epoch < epoch && !self.rules.broken(Mutant::EpochsCountedTogether) {

@@ -7,8 +7,6 @@
 //! A session token *covers* an entry if it makes the session's later requests wait for that entry. A *receipt* is the part of a reply that
 //! reports the guarantee achieved and the cost of the request.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use crate::clock::Hlc;
@@ -22,7 +20,7 @@ use crate::register::StrongValue;
 use crate::register::intent::{IntentAnswer, IntentStep};
 use crate::request::{Found, Level, Path, Receipt};
 use crate::session::Context;
-use crate::unstable::{Action, Answer, Outcome, Reason, Refusal, Reply};
+use crate::unstable::{Action, Answer, Outcome, Reason, Refusal, Reply, Request};
 use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
@@ -66,7 +64,12 @@ impl Replica {
                 self.strong_receipt(row.shard(), &proposal.votes, trips, proposal.path);
             (receipt.absorbed, receipt.merged) = (proposal.absorbed, proposal.absorbed);
             let outcome = if is_locked { &Outcome::Locked } else { outcome };
-            let result = answer(job, outcome, proposal, &context).map(|answer| Reply {
+            let answer =
+                match self.may_have_lost(row.shard(), step, value) && *outcome == Outcome::Read {
+                    true => Ok(Answer::Intent(IntentAnswer::Forgotten)),
+                    false => answer(job, outcome, proposal, &context),
+                };
+            let result = answer.map(|answer| Reply {
                 answer,
                 level: Level::Strong,
                 context,
@@ -121,7 +124,7 @@ impl Replica {
         let regions = held.map_or_else(Vec::new, |h| h.voters().regions_reached(|n| votes.has(n)));
         let far = held.is_some_and(|h| h.voters().regions().len() > 1);
         Receipt {
-            staleness: Some(Duration::ZERO),
+            staleness: self.quorum_staleness(shard),
             replicas: votes.nodes().iter().copied().collect(),
             regions: regions.clone(),
             durable_regions: regions,
@@ -199,7 +202,7 @@ impl Replica {
             }
             return;
         }
-        let hlc = self.clock.tick(turn.now);
+        let hlc = self.entry_time(turn, &state);
         let entry = Entry {
             hlc,
             deps: value.deps.clone(),
@@ -231,9 +234,18 @@ impl Replica {
             .into_iter()
             .map(|(job, mut result)| {
                 raise(&mut result, self.me.region, hlc);
+                // A strong write is already stored in a majority of regions.
+                let is_local_write = |it: &&Request| {
+                    result.is_ok() && !it.command.is_read() && self.is_regional(row.shard())
+                };
+                let request = self
+                    .jobs
+                    .get(&job)
+                    .map(|it| &it.request)
+                    .filter(is_local_write);
                 PendingReply {
                     job,
-                    ack_regions: 0,
+                    ack_regions: request.map_or(0, |it| it.ack_regions),
                     result,
                 }
             })

@@ -570,7 +570,7 @@ impl Replica {
             value_type: value_type.unwrap_or(ValueType::Register),
             floor: self.watermark_of(row.shard()),
             dedup_sessions: self.batches.caps.strong_sessions,
-            rules: self.rules,
+            rules: self.rules_in(row.shard()),
         }
     }
 

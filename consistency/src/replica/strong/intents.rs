@@ -145,7 +145,9 @@ impl Replica {
         delegates.retain(|row, _| rows.contains_key(row));
         for (row, intents) in &mut rows {
             let may_recover = || {
-                self.votes() && self.serves(row.shard()) && self.quorum_reachable(now, row.shard())
+                self.votes_in(now, row.shard())
+                    && self.serves(row.shard())
+                    && self.quorum_reachable(now, row.shard())
             };
             for intent in intents.iter_mut().filter(|it| is_due(it) && may_recover()) {
                 if attempts.len() >= self.batches.recovered_rows
@@ -197,7 +199,8 @@ impl Replica {
             .get(&(row.clone(), id))
             .cloned()
             .or(value);
-        let may_log = self.votes() && self.region_reachable(turn.now.monotonic, row.shard());
+        let may_log = self.votes_in(turn.now.monotonic, row.shard())
+            && self.region_reachable(turn.now.monotonic, row.shard());
         let Some(value) = value.filter(|_| may_log) else {
             return false;
         };
@@ -213,7 +216,7 @@ impl Replica {
         );
         reply.hlc = self.reply_hlc(turn);
         reply.context = value.deps.clone();
-        reply.receipt.staleness = Some(Duration::ZERO);
+        reply.receipt.staleness = self.quorum_staleness(row.shard());
         self.publish(turn, job, row, &value, intent, reply);
         true
     }
@@ -236,7 +239,7 @@ impl Replica {
             return self.refuse(turn, job, Reason::NotHere, why);
         }
         self.begun(job);
-        let hlc = self.clock.tick(turn.now);
+        let hlc = self.entry_time(turn, &state);
         let entry = Entry {
             hlc,
             deps: value.deps.clone(),
@@ -320,6 +323,7 @@ pub(super) fn step_answer(step: &IntentStep, value: &StrongValue) -> Answer {
         | IntentStep::Prepare(_)
         | IntentStep::Finish { .. }
         | IntentStep::Withdraw(_)
+        | IntentStep::RejectRetries(_)
         | IntentStep::Claim(_) => None,
     };
     Answer::Intent(

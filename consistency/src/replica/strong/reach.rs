@@ -60,7 +60,7 @@ impl Replica {
     /// Whether a quorum of a shard's voters is reachable and voting. That is enough to read a value that is already logged here.
     pub(crate) fn voters_reachable(&self, now: Duration, shard: ShardId) -> bool {
         let votes = |node: NodeId| match node == self.me.node {
-            true => self.votes(),
+            true => self.votes_in(now, shard),
             false => {
                 let peer = self.peers.get(&node);
                 peer.is_some_and(|peer| peer.is_voting(now))

@@ -305,15 +305,18 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             without: Vec::new(),
             logged: Vec::new(),
         }),
-        Message::Collect(_) => Message::Collected(Collected {
-            shard,
-            round: 1,
-            step: Step::Agree,
-            findings: Vec::new(),
-            promised: ballot,
-            logged: Vec::new(),
-        }),
-        Message::Collected(_) => Message::AskShare {
+        Message::Collect(_) => Message::Collected(
+            Collected {
+                shard,
+                round: 1,
+                step: Step::Agree,
+                findings: Vec::new(),
+                promised: ballot,
+                logged: Vec::new(),
+            },
+            Vec::new(),
+        ),
+        Message::Collected(..) => Message::AskShare {
             row: vote().row,
             amount: 1,
         },

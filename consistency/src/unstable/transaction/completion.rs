@@ -91,8 +91,18 @@ impl<H: Host> Steps<'_, H> {
             true => Vec::new(),
             false => self.each(&rows, inspect).await?,
         };
-        let is_prepared =
-            !found.contains(&IntentAnswer::Absent) && !self.broken(Mutant::RecoveryAlwaysAborts);
+        let is_forgotten = found.contains(&IntentAnswer::Forgotten);
+        if is_forgotten {
+            // The attempt may have published some rows, which a retry would write again.
+            self.each(
+                from_ref(&attempt.record),
+                IntentStep::RejectRetries(attempt.id),
+            )
+            .await?;
+        }
+        let is_prepared = !is_forgotten
+            && !found.contains(&IntentAnswer::Absent)
+            && !self.broken(Mutant::RecoveryAlwaysAborts);
         let commit = committed || is_prepared;
         // Publish even after a decision, because the coordinator's entries may have been lost with its disk.
         if commit && !self.broken(Mutant::RecoveryDoesNotPublish) {

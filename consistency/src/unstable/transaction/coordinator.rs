@@ -55,6 +55,11 @@ pub async fn transact(
         || (host.random(), host.random() as u32),
         |it| (it.session, it.seq),
     );
+    // Each region has its own record, because the outcome in another region says nothing about this region's rows.
+    let session = session
+        ^ call
+            .region
+            .map_or(0, |it| xxhash_rust::xxh3::xxh3_64(&[it.0]));
     let record = match TransactionRecord::new(call, session, seq) {
         Ok(record) => record,
         Err(refusal) => {
@@ -210,7 +215,8 @@ impl<H: Host> Coordinator<'_, H> {
                 let needs_claims = validations >= VALIDATIONS_UNCLAIMED
                     && self.attempts == 0
                     && claimed_at.is_none_or(|it| self.steps.host.now() > it + CLAIM_RENEWAL);
-                match self.turn.take() {
+                // The rows of a regional keyspace have no strong versions to wait for.
+                match self.turn.take().filter(|_| self.call.region.is_none()) {
                     Some((at, turn)) => self.steps.wait_for_turn(self.row(at), turn).await,
                     None if needs_claims => {
                         claimed_at = Some(self.steps.host.now());

@@ -65,7 +65,7 @@ const MEMORY_WITHIN: Duration = Duration::from_secs(1800);
 const MEMORY_CLIENTS: usize = 32;
 
 /// The unit of latencies.
-pub(super) const MS: &str = "ms";
+pub(crate) const MS: &str = "ms";
 /// The unit of comparisons with a peer.
 const TIMES: &str = "times";
 
@@ -131,7 +131,7 @@ pub struct Bar {
 
 /// The limit that a measurement must meet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Threshold {
+pub(crate) struct Threshold {
     /// Whether `bound` is a maximum; otherwise it is a minimum.
     pub(super) at_most: bool,
     pub(super) bound: f64,
@@ -139,7 +139,7 @@ pub(super) struct Threshold {
 }
 
 impl Threshold {
-    pub(super) fn at_most(bound: f64, unit: &'static str) -> Threshold {
+    pub(crate) fn at_most(bound: f64, unit: &'static str) -> Threshold {
         Threshold {
             at_most: true,
             bound,
@@ -157,7 +157,7 @@ impl Threshold {
 }
 
 impl Bar {
-    pub(super) fn new(
+    pub(crate) fn new(
         name: String,
         threshold: Threshold,
         measured: Option<f64>,

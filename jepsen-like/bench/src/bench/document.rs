@@ -13,7 +13,7 @@ use super::sweep::Series;
 use super::{Database, Run, Setup};
 
 /// The version of the format. Fields are added, never changed.
-pub(super) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// The JSON output of `bench`: the fields of a [`Document`], and the fields that were added after its release.
 #[derive(Clone, Debug, Serialize)]

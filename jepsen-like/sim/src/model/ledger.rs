@@ -141,9 +141,11 @@ impl Ledger {
         self.lineage(newest).any(|b| b == ballot)
     }
 
-    /// S3 and S6, over all chosen values.
-    pub(super) fn check_chain(&mut self) {
-        let broken = self.broken_link().or_else(|| self.effects_miscounted());
+    /// S3 and S6, over all chosen values. Regional writes do not raise the strong version, so only linearizability shows a repeated one.
+    pub(super) fn check_chain(&mut self, is_regional: bool) {
+        let broken = self
+            .broken_link()
+            .or_else(|| self.effects_miscounted().filter(|_| !is_regional));
         if let Some(what) = broken {
             self.violated(|| what);
         }

@@ -80,6 +80,11 @@ impl World {
     pub(super) fn write_eventually(&mut self, client: usize, at: usize) {
         let k = self.history.eventual.len();
         let hlc = self.tick(at);
+        // Another region has not seen this node's row, and its clock can be ahead or behind.
+        let written = match self.shape.is_regional {
+            true => Hlc((hlc.0 + self.random.below(17)).saturating_sub(8)),
+            false => hlc,
+        };
         let node = &self.nodes[at];
         let before = node.record.as_ref().map(|record| &record.state);
         let seq = self.logs.get(&node.origin).map_or(0, Vec::len) as u64 + 1;
@@ -89,7 +94,7 @@ impl World {
         };
         let state = match self.shape.value_type {
             ValueType::Counter => counted(before, node.origin, 1 << k),
-            _ => Some(registered(before, hlc, dot, EVENTUAL + k as Version)),
+            _ => Some(registered(before, written, dot, EVENTUAL + k as Version)),
         };
         let Some(state) = state else {
             return;

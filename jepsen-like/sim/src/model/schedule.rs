@@ -29,7 +29,10 @@ pub(super) struct Outcome {
 /// Runs the schedule of a seed.
 pub(super) fn run(seed: u64, rules: Rules, readable: bool) -> Option<Outcome> {
     let mut random = Random::new(seed);
-    let shape = Shape::drawn(&mut random);
+    let mut shape = Shape::drawn(&mut random);
+    shape.is_regional = seed.is_multiple_of(3)
+        && shape.per_region == 1
+        && shape.value_type == hansa_consistency::topology::ValueType::Register;
     let mut world = World::new(shape, random, rules, readable)?;
     let steps = STEPS * (1 + world.nodes.len() as u64) / 4;
     for _ in 0..steps {
@@ -166,7 +169,7 @@ impl World {
         for at in 0..self.nodes.len() {
             self.read_eventually(at);
         }
-        self.ledger.check_chain();
+        self.ledger.check_chain(self.shape.is_regional);
         let causes = causes::broken(&self.history);
         if let Some(what) = causes.or_else(|| causes::lacks_eventual(&self.history)) {
             self.ledger.violated(|| what);

@@ -17,6 +17,7 @@ use super::world::{Body, Envelope, Shape, World};
 /// reason.
 pub(super) fn commit_above_accepted(rules: Rules) -> Option<String> {
     let shape = Shape {
+        is_regional: false,
         regions: 3,
         per_region: 1,
         value_type: ValueType::Counter,

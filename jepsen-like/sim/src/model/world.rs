@@ -49,6 +49,8 @@ pub(super) struct Shape {
     pub(super) wipes: u64,
     /// The maximum number of eventual writes.
     pub(super) eventual: usize,
+    /// Whether the acceptors are the replicas of one region of a regional keyspace. Eventual writes then come from other regions.
+    pub(super) is_regional: bool,
 }
 
 impl Shape {
@@ -61,6 +63,7 @@ impl Shape {
             _ => (3, 1),
         };
         Shape {
+            is_regional: false,
             regions,
             per_region,
             value_type: match register {
@@ -189,7 +192,11 @@ impl World {
                 .push(NodeId(at as u16));
         }
         Some(World {
-            rules,
+            rules: if shape.is_regional {
+                rules.regional()
+            } else {
+                rules
+            },
             shape,
             random,
             now: 0,

@@ -52,6 +52,8 @@ pub enum Focus {
     Indexes,
     /// Clients put, delete and swap a few values under unique indexes, with the faults of `transactions`, while old rows are registered.
     Unique,
+    /// All regions compare-and-set, delete and transact the same rows of a regional keyspace, with the faults of `transactions`.
+    Regional,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -162,7 +164,7 @@ impl Focus {
 
     /// Whether the checks of change streams know the writes of the runs' clients.
     pub(crate) fn suits_readers(self) -> bool {
-        !self.uses_reference_model() && self != Focus::Indexes
+        !self.uses_reference_model() && !matches!(self, Focus::Indexes | Focus::Regional)
     }
 
     /// Sets up the run of a seed.
@@ -186,6 +188,9 @@ impl Focus {
             Focus::Outages => outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
             Focus::Unique => transactions::setup_unique(profile(&transactions::SHAPES), random),
+            Focus::Regional => {
+                transactions::setup_regional(profile(&transactions::REGIONAL_SHAPES), random)
+            }
             Focus::Indexes => indexes::setup(profile(&indexes::SHAPES), random),
             Focus::Backups => match seed % 3 {
                 0 => backup_shapes::idle_regions(profile(&[Shape::Evicting])).into(),

@@ -168,7 +168,13 @@ impl Invariants {
 
     fn is_quorum(&self, topology: &Topology, shard: ShardId, votes: &Tally) -> bool {
         let mut all = self.earlier.iter().map(|it| &**it).chain([topology]);
-        all.any(|it| votes.reached(&it.voters(shard)))
+        all.any(|it| match it.is_regional(shard.keyspace) {
+            true => !it
+                .voters(shard)
+                .regions_reached(|node| votes.has(node))
+                .is_empty(),
+            false => votes.reached(&it.voters(shard)),
+        })
     }
 
     /// Checks that the replicas in a strong operation's receipt form a quorum.

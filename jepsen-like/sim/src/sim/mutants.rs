@@ -330,6 +330,15 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::RestoreByLogTime
         | Mutant::RestoreDoesNotCount
         | Mutant::IntentsNotRecovered => Some(Focus::Transactions),
+        Mutant::RegionalRaisesVersion
+        | Mutant::RegionalKeepsClock
+        | Mutant::RemoteBallotCounts
+        | Mutant::RemoteVotesCopied
+        | Mutant::RemoteWriteSupersedesIntent
+        | Mutant::RegionalForwardedElsewhere
+        | Mutant::RegionalNotJoint
+        | Mutant::LostRegionRepeatsRequests
+        | Mutant::RegionalWriteNeverLate => Some(Focus::Regional),
         Mutant::StrongScanQuorumOne
         | Mutant::StrongScanListsOwnRows
         | Mutant::StrongScanIgnoresDifference

@@ -22,11 +22,13 @@
 //! 4. `hosts.rs`: the coordinators and recoveries on the nodes, and their faults.
 //! 5. The files in the table, and `report.rs`, which counts the events that the runs must reach.
 //! 6. `unique.rs`: the workload and the further invariants of unique indexes.
+//! 7. `regional.rs`: the clients and the invariants of a regional keyspace.
 
 mod clients;
 mod end;
 mod hosts;
 mod ledger;
+mod regional;
 mod replies;
 mod report;
 mod restores;
@@ -47,10 +49,13 @@ use self::clients::{Client, ClientRequest};
 pub(super) use self::end::{finish, report};
 use self::hosts::Hosts;
 pub(super) use self::ledger::Ledger;
+use self::regional::Regional;
 use self::replies::SessionRead;
 pub(crate) use self::report::{Counts, Report};
 pub(super) use self::restores::check_restores;
-pub(super) use self::setup::{SHAPES, Settings, setup, setup_unique};
+pub(super) use self::setup::{
+    REGIONAL_SHAPES, SHAPES, Settings, setup, setup_regional, setup_unique,
+};
 use self::unique::Unique;
 use self::workload::Workload;
 use super::world::{Scheduled, World};
@@ -63,6 +68,8 @@ pub(super) struct Transactions {
     workload: Workload,
     /// Present if the clients write rows under unique indexes, instead of lists or accounts.
     unique: Option<Unique>,
+    /// Present if the clients of a regional keyspace replace all other clients.
+    regional: Option<Regional>,
     clients: Vec<Client>,
     /// All requests so far. A request's position is its number.
     requests: Vec<ClientRequest>,
@@ -126,6 +133,9 @@ impl World {
         self.transactions = Some(Box::new(Transactions {
             workload: Workload::new(seed, &settings, self.shards()),
             unique: settings.unique.map(|it| Unique::new(it, self.shards())),
+            regional: settings
+                .is_regional
+                .then(|| Regional::new(settings.keys, self.shards())),
             clients: (0..settings.clients).map(Client::new).collect(),
             requests: Vec::new(),
             hosts: Hosts::default(),
@@ -150,6 +160,13 @@ impl World {
 
     pub(super) fn on_client_event(&mut self, event: ClientEvent) {
         self.with_transactions(|it, world| match event {
+            ClientEvent::Act(client) if it.settings.is_regional => it.act_in_region(world, client),
+            ClientEvent::Reply(call, result) if it.settings.is_regional => {
+                it.regional_transacted(world, call, &result)
+            }
+            ClientEvent::Timeout(call) if it.settings.is_regional => {
+                it.regional_failed(world, call, None)
+            }
             ClientEvent::Act(client) => it.act(world, client),
             ClientEvent::Reply(call, result) => it.transact_answered(world, call, *result),
             ClientEvent::Timeout(call) => it.retry(world, call, "no reply"),
@@ -182,6 +199,9 @@ impl World {
         self.with_transactions(|it, world| match it.pending.remove(&number) {
             Some(Receiver::Step(process, position)) => {
                 it.step_answered(world, process, position, result.clone())
+            }
+            Some(Receiver::Plain(call)) if it.settings.is_regional => {
+                it.regional_answered(world, call, result)
             }
             Some(Receiver::Plain(call)) => it.plain_answered(world, call, result),
             Some(Receiver::Session(read)) => it.check_session_read(world, &read, result),

@@ -4,15 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use hansa_proto::v1::pipe_request::Body;
+use hansa_proto::v1::{Level, ScanRequest};
 use serde::{Deserialize, Serialize};
-
 use tokio::time::sleep;
 
 use super::Catalog;
-use super::rows::{self, Kind};
+use super::rows::{self, Kind, REGIONAL_KEYSPACE};
 use crate::error::{Error, Result};
 use crate::limits::REQUEST_WITHIN;
-use crate::native::{Native, lock};
+use crate::native::{Native, PAGE_ROWS_MAX, at};
 use crate::table::{Index, Status, Table};
 
 /// The pauses while an index is being built, and after an error.
@@ -26,11 +28,36 @@ pub(crate) struct DeletedTable {
     pub(crate) deleted_ms: u64,
 }
 
+impl Table {
+    /// Whether the table has neither items nor stream records.
+    pub(crate) async fn is_empty(&self, native: &Native) -> Result<bool> {
+        let scan = Body::Scan(ScanRequest {
+            keyspace: self.keyspace.clone(),
+            key_prefix: self.row_prefix().into(),
+            ..Default::default()
+        });
+        let mut token = Bytes::new();
+        loop {
+            let page = native
+                .page(&scan, token, PAGE_ROWS_MAX, at(Level::Strong))
+                .await?;
+            if !page.rows.is_empty() || page.next.is_empty() {
+                return Ok(page.rows.is_empty());
+            }
+            token = page.next;
+        }
+    }
+}
+
 impl Catalog {
     /// Starts to complete the table's changes in the background, unless there are none or this node is already completing them.
     pub(crate) fn complete(self: &Arc<Catalog>, table: &Table) {
         let has_work = table.is_changing() || !self.missing_indexes(table).is_empty();
-        if !has_work || !lock(&self.completing).insert(table.generation.clone()) {
+        if !has_work
+            || !self
+                .completing
+                .send_if_modified(|it| it.insert(table.generation.clone()))
+        {
             return;
         }
         let (catalog, name, generation) = (
@@ -58,19 +85,23 @@ impl Catalog {
                     }
                 }
             }
-            lock(&catalog.completing).remove(&generation);
+            catalog
+                .completing
+                .send_if_modified(|it| it.remove(&generation));
         });
     }
 
     /// Like [`Self::complete`], but also waits.
     pub(crate) async fn await_completion(self: &Arc<Catalog>, table: &Table) {
         // A task that is about to end may not have seen this change, so start again after it.
-        let is_running = lock(&self.completing).contains(&table.generation);
+        let mut completing = self.completing.subscribe();
+        let is_running = completing.borrow().contains(&table.generation);
         for _ in 0..=usize::from(is_running) {
             self.complete(table);
-            while table.is_changing() && lock(&self.completing).contains(&table.generation) {
-                sleep(POLL_EVERY / 10).await;
-            }
+            // This fails only if the sender is dropped.
+            let _ = completing
+                .wait_for(|it| !table.is_changing() || !it.contains(&table.generation))
+                .await;
         }
     }
 
@@ -105,6 +136,13 @@ impl Catalog {
             rows::write(&native, Kind::Deleted, generation, &deleted, Duration::ZERO).await?;
             return self.replace(&native, name, &version, None).await;
         }
+        if table.is_moving {
+            self.finish_move(&mut next).await?;
+            // The next step builds the indexes in the new keyspace.
+            self.replace(&Native::new(&self.node), name, &version, Some(&next))
+                .await?;
+            return Ok(false);
+        }
         self.advance_indexes(&mut next).await?;
         for stream in next.streams.iter_mut().filter(|it| !it.is_enabled) {
             // Writes that began before the announcement can still commit.
@@ -122,6 +160,38 @@ impl Catalog {
                 .replace(&Native::new(&self.node), name, &version, Some(&next))
                 .await?;
         Ok(is_stored && !next.is_changing())
+    }
+
+    /// Moves a table whose writes are paused to the regional keyspace. If a write has preceded the pause, cancels the move instead.
+    async fn finish_move(&self, table: &mut Table) -> Result<()> {
+        // Writes that began before the announcement can still be acknowledged.
+        sleep(REQUEST_WITHIN).await;
+        table.is_moving = false;
+        if !table.is_empty(&Native::new(&self.node)).await? {
+            tracing::warn!(
+                table = table.name,
+                "a DynamoDB table got an item before it could become regional; it stays strong, without the new replicas"
+            );
+            table.replicas.clear();
+            return Ok(());
+        }
+        let old = self
+            .node
+            .index_names(&table.keyspace, &table.index_prefix())?;
+        if !old.is_empty() {
+            self.node
+                .change_indexes(&table.keyspace, &[], &old, REQUEST_WITHIN)
+                .await?;
+        }
+        (table.keyspace, table.is_regional) = (REGIONAL_KEYSPACE.to_owned(), true);
+        for index in table
+            .indexes
+            .iter_mut()
+            .filter(|it| it.status == Status::Active)
+        {
+            index.status = Status::Creating;
+        }
+        Ok(())
     }
 
     async fn advance_indexes(&self, table: &mut Table) -> Result<()> {

@@ -7,186 +7,165 @@
 //! A node writes its row before it first reads the version. An announcement that does not find the row has therefore raised the version
 //! before that read. Leases use the monotonic clock, so they assume only that clocks run at similar rates.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+#[cfg(test)]
+mod simulation;
 
-use bytes::Bytes;
-use hansa_proto::v1::Level;
-use tokio::time::{sleep, timeout};
+use std::sync::Mutex;
+use std::time::Duration;
 
-use super::rows::{self, Kind, address};
-use super::{CONFIRM_WITHIN, Catalog};
-use crate::error::{Error, Result};
-use crate::native::{Native, at, lock};
-use crate::table::Table;
+use tokio::time::{Instant, sleep, timeout};
 
-const LEASE: Duration = Duration::from_secs(6);
-const RENEW_EVERY: Duration = Duration::from_secs(1);
+use crate::error::Result;
+use crate::native::lock;
+
+pub(super) const LEASE: Duration = Duration::from_secs(6);
+pub(super) const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// Allows for different clock rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(200);
 
 /// How often a node looks for a new version in its local replica, and an announcement looks for acknowledgments.
-const POLL_EVERY: Duration = Duration::from_millis(50);
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// A reload also finds the changes that are not announced, such as new tables and restored rows.
 const RELOAD_EVERY: Duration = Duration::from_secs(20);
 
 /// The time after which the row of a stopped node no longer delays announcements. A node trusts its row for half as long.
-const ACKNOWLEDGMENT_LASTS: Duration = Duration::from_secs(600);
+pub(super) const ACKNOWLEDGMENT_LASTS: Duration = Duration::from_secs(600);
+
+/// One node's linearizable access to the catalog. A write that fails may still be applied later.
+pub(super) trait Host {
+    async fn version(&self) -> Result<u64>;
+    /// Returns the new version.
+    async fn raise_version(&self) -> Result<u64>;
+    /// Replaces this node's copy of the tables.
+    async fn reload(&self) -> Result<()>;
+    /// Writes this node's row, which expires after [`ACKNOWLEDGMENT_LASTS`].
+    async fn acknowledge(&self, version: u64) -> Result<()>;
+    /// The versions in the rows of all nodes.
+    async fn acknowledgments(&self) -> Result<Vec<u64>>;
+
+    fn is_broken(&self, _: Mutant) -> bool {
+        false
+    }
+}
+
+/// A deliberate bug that the simulation must find.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Mutant {
+    LeaseWithoutRow,
+    TrustsExpiredRow,
+    LeaseFromEndOfRead,
+    NewVersionNotLoaded,
+    AnnouncementEndsEarly,
+}
+
+/// The lease of one node.
+#[derive(Default)]
+pub(super) struct Lease {
+    status: Mutex<Status>,
+    renewal: tokio::sync::Mutex<Renewal>,
+}
 
 #[derive(Default)]
-pub(super) struct Renewal {
+struct Status {
+    valid_until: Option<Instant>,
+    attempted_at: Option<Instant>,
+    is_cut_off: bool,
+}
+
+#[derive(Default)]
+struct Renewal {
     /// The loaded version, and the time at which it was loaded.
     loaded: Option<(u64, Instant)>,
     acknowledged_at: Option<Instant>,
-    attempted_at: Option<Instant>,
 }
 
-fn is_older(time: Option<Instant>, age: Duration) -> bool {
-    time.is_none_or(|it| it.elapsed() >= age)
+impl Renewal {
+    async fn acknowledge(&mut self, host: &impl Host, version: u64) -> Result<()> {
+        let began = Instant::now();
+        host.acknowledge(version).await?;
+        self.acknowledged_at = Some(began);
+        Ok(())
+    }
 }
 
-async fn version(native: &Native, level: Level) -> Result<(u64, Bytes)> {
-    let read = native.get(&address(Kind::Version, ""), at(level)).await?;
-    Ok((read.header.fence, read.etag))
-}
-
-impl Catalog {
-    pub(super) fn has_lease(&self) -> bool {
-        lock(&self.copy)
+impl Lease {
+    pub(super) fn is_valid(&self) -> bool {
+        lock(&self.status)
             .valid_until
             .is_some_and(|it| Instant::now() < it)
     }
 
-    /// Obtains a lease for a request. Nothing of the request has been applied, even if the outcome of an acknowledgment is unknown.
-    pub(super) async fn await_lease(&self, native: &Native) -> Result<()> {
-        let renewed = timeout(2 * CONFIRM_WITHIN, async {
-            let mut renewal = self.renewal.lock().await;
-            if self.has_lease() {
-                Ok(())
-            } else {
-                self.renew(native, &mut renewal).await
-            }
-        });
-        match renewed.await {
-            _ if self.has_lease() => Ok(()),
-            Ok(Err(error)) if !error.may_have_applied() => Err(error),
-            _ => Err(Error::timed_out()),
-        }
+    /// Whether the last attempt to read the version has failed.
+    pub(super) fn is_cut_off(&self) -> bool {
+        lock(&self.status).is_cut_off
     }
 
-    async fn renew(&self, native: &Native, renewal: &mut Renewal) -> Result<()> {
-        renewal.attempted_at = Some(Instant::now());
-        let registered = match is_older(renewal.acknowledged_at, ACKNOWLEDGMENT_LASTS / 2) {
-            true => self.acknowledge(native, renewal, 0).await,
-            false => Ok(()),
+    /// The time since the last renewal began.
+    pub(super) fn since_attempt(&self) -> Option<Duration> {
+        lock(&self.status).attempted_at.map(|it| it.elapsed())
+    }
+
+    /// Waits for any renewal in progress, and starts another if `is_needed` then returns true.
+    pub(super) async fn renew_if(
+        &self,
+        host: &impl Host,
+        is_needed: impl FnOnce() -> bool,
+    ) -> Result<()> {
+        let mut renewal = self.renewal.lock().await;
+        if !is_needed() {
+            return Ok(());
+        }
+        lock(&self.status).attempted_at = Some(Instant::now());
+        let has_row = renewal.acknowledged_at.is_some_and(|it| {
+            it.elapsed() < ACKNOWLEDGMENT_LASTS / 2 || host.is_broken(Mutant::TrustsExpiredRow)
+        });
+        let registered = match has_row || host.is_broken(Mutant::LeaseWithoutRow) {
+            true => Ok(()),
+            false => renewal.acknowledge(host, 0).await,
         };
-        let began = Instant::now();
-        let read = version(&native.limited_to(LEASE / 2), Level::Strong).await;
-        lock(&self.copy).is_cut_off = read.is_err();
-        let (current, _) = read?;
-        let must_reload = renewal
-            .loaded
-            .is_none_or(|(loaded, at)| loaded != current || at.elapsed() >= RELOAD_EVERY);
+        let mut began = Instant::now();
+        let read = host.version().await;
+        lock(&self.status).is_cut_off = read.is_err();
+        let current = read?;
+        if host.is_broken(Mutant::LeaseFromEndOfRead) {
+            began = Instant::now();
+        }
+        let must_reload = renewal.loaded.is_none_or(|(loaded, at)| {
+            (loaded != current && !host.is_broken(Mutant::NewVersionNotLoaded))
+                || at.elapsed() >= RELOAD_EVERY
+        });
         if must_reload {
-            self.reload(rows::list(native, Kind::Table, Level::Strong).await?);
+            host.reload().await?;
             renewal.loaded = Some((current, began));
         }
         // A node that cannot write gets no lease, but its eventual reads still follow the catalog.
         registered?;
-        lock(&self.copy).valid_until = Some(began + LEASE);
+        lock(&self.status).valid_until = Some(began + LEASE);
         if must_reload {
-            self.acknowledge(native, renewal, current).await?;
+            renewal.acknowledge(host, current).await?;
         }
         Ok(())
     }
+}
 
-    fn reload(&self, tables: Vec<Table>) {
-        let tables = tables
-            .into_iter()
-            .map(|it| (it.name.clone(), Arc::new(it)))
-            .collect();
-        let mut copy = lock(&self.copy);
-        (copy.tables, copy.reloads) = (tables, copy.reloads + 1);
-    }
-
-    async fn acknowledge(
-        &self,
-        native: &Native,
-        renewal: &mut Renewal,
-        version: u64,
-    ) -> Result<()> {
-        let began = Instant::now();
-        rows::write(
-            &native.limited_to(LEASE / 2),
-            Kind::Node,
-            &self.node.name(),
-            &version,
-            ACKNOWLEDGMENT_LASTS,
-        )
-        .await?;
-        renewal.acknowledged_at = Some(began);
-        Ok(())
-    }
-
-    /// Returns when no node starts a write with a definition from before this call.
-    pub(super) async fn announce(&self) -> Result<()> {
-        let announced = rows::write(
-            &Native::new(&self.node),
-            Kind::Version,
-            "",
-            &(),
-            Duration::ZERO,
-        )
-        .await?
-        .fence;
-        let acknowledged = async {
-            loop {
-                sleep(POLL_EVERY).await;
-                let versions =
-                    rows::list::<u64>(&Native::new(&self.node), Kind::Node, Level::Strong).await;
-                if versions.is_ok_and(|all| all.iter().all(|it| *it >= announced)) {
-                    return;
-                }
-            }
-        };
-        // After a timeout, the leases of the remaining nodes have ended.
-        let _ = timeout(LEASE + LEASE_MARGIN, acknowledged).await;
-        Ok(())
-    }
-
-    /// Renews the lease until the future is dropped. A cluster without tables gets no writes from this.
-    pub(crate) async fn keep_lease(self: Arc<Catalog>) {
-        while !self.is_in_use().await {
-            sleep(RENEW_EVERY / 4).await;
-        }
-        let mut seen = None;
+/// Returns when no node has a lease on a copy from before this call.
+pub(super) async fn announce(host: &impl Host) -> Result<()> {
+    let announced = host.raise_version().await?;
+    let acknowledged = async {
         loop {
-            let native = Native::new(&self.node);
-            let local = version(&native, Level::Eventual).await.ok();
-            let mut renewal = self.renewal.lock().await;
-            if (local != seen || is_older(renewal.attempted_at, RENEW_EVERY))
-                && let Err(Error { message, .. }) = self.renew(&native, &mut renewal).await
-            {
-                tracing::debug!(
-                    message,
-                    "cannot confirm the definitions of the DynamoDB tables; retrying"
-                );
-            }
-            drop(renewal);
-            seen = local;
             sleep(POLL_EVERY).await;
+            let versions = host.acknowledgments().await;
+            if versions.is_ok_and(|all| all.iter().all(|it| *it >= announced)) {
+                return;
+            }
         }
-    }
-
-    async fn is_in_use(&self) -> bool {
-        if self.node.check_serving().is_err() {
-            return false;
-        }
-        let tables =
-            rows::list::<Table>(&Native::new(&self.node), Kind::Table, Level::Eventual).await;
-        tables.is_ok_and(|it| !it.is_empty())
-            || !self.known_tables().is_empty()
-            || self.renewal.lock().await.attempted_at.is_some()
-    }
+    };
+    let limit = match host.is_broken(Mutant::AnnouncementEndsEarly) {
+        true => LEASE - RENEW_EVERY,
+        false => LEASE + LEASE_MARGIN,
+    };
+    // After a timeout, the leases of the remaining nodes have ended.
+    let _ = timeout(limit, acknowledged).await;
+    Ok(())
 }

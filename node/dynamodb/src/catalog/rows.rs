@@ -19,6 +19,9 @@ pub const KEYSPACE: &str = "dynamodb-catalog";
 /// The keyspace of the tables that do not select another one.
 pub const DEFAULT_KEYSPACE: &str = "dynamodb";
 
+/// The keyspace of the tables that get eventually consistent replicas.
+pub const REGIONAL_KEYSPACE: &str = "dynamodb-regional";
+
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
     /// A table's definition, by name.

@@ -1,5 +1,6 @@
 //! DynamoDB's JSON form of attribute values. Parsing also validates and normalizes them.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -12,10 +13,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Item, Scalar, Value, too_deep};
 use crate::error::{Error, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter};
-use crate::limits::{ITEM_BYTES_MAX, NESTING_MAX};
+use crate::limits::{COLLECTIONS_MAX, ITEM_BYTES_MAX, NESTING_MAX};
 
 /// Serde passes errors as text. This prefix marks those that are a `ValidationException`.
 const INVALID_MARK: &str = "\0";
+
+thread_local! {
+    /// The maps and sets that [`parse`] has built so far. Derived deserializers cannot pass such a counter along.
+    static COLLECTIONS: Cell<Option<usize>> = const { Cell::new(None) };
+}
 
 /// Parses a JSON object that can contain attribute values.
 pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
@@ -23,7 +29,23 @@ pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
         json.trim_ascii_start().starts_with(b"{"),
         Error::new(SERIALIZATION, "expected a JSON object")
     );
-    serde_json::from_slice(json).map_err(translate)
+    COLLECTIONS.set(Some(0));
+    let parsed = serde_json::from_slice(json);
+    COLLECTIONS.set(None);
+    parsed.map_err(translate)
+}
+
+fn count_collection(value: Value) -> Result<Value> {
+    if let (Value::Map(_) | Value::Set(_), Some(count)) = (&value, COLLECTIONS.get()) {
+        ensure!(
+            count < COLLECTIONS_MAX,
+            invalid(format!(
+                "A request can contain at most {COLLECTIONS_MAX} maps and sets; send fewer items"
+            ))
+        );
+        COLLECTIONS.set(Some(count + 1));
+    }
+    Ok(value)
 }
 
 fn translate(error: serde_json::Error) -> Error {
@@ -210,7 +232,10 @@ impl<'de> Visitor<'de> for ValueVisitor {
                 "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
             ))
         };
-        found.unwrap_or_else(empty).map_err(pass)
+        found
+            .unwrap_or_else(empty)
+            .and_then(count_collection)
+            .map_err(pass)
     }
 }
 

@@ -136,3 +136,20 @@ fn nesting_is_limited() {
     assert_eq!(nested(32), Err(too_deep()));
     assert_eq!(nested(100_000), Err(too_deep()));
 }
+
+#[test]
+fn parsing_stops_before_a_request_expands_without_bound() {
+    // No input is complete, so only an early stop gives these errors.
+    let error = |json: String| parse::<Item>(json.as_bytes()).unwrap_err().message;
+    let long_list = format!(
+        r#"{{"a":{{"L":[{}"#,
+        r#"{"S":"0123456789"},"#.repeat(50_000)
+    );
+    assert!(error(long_list).contains("Item size"));
+    let many_maps = format!(
+        "{{{}",
+        r#""a":{"M":{}},"#.repeat(crate::limits::COLLECTIONS_MAX + 1)
+    );
+    assert!(error(many_maps).contains("maps and sets"));
+    assert!(parse::<Item>(br#"{"a":{"M":{}}}"#).is_ok());
+}

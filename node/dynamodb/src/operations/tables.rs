@@ -3,6 +3,7 @@
 
 pub(super) mod create;
 pub(super) mod describe;
+mod replicas;
 mod request;
 mod schema;
 pub(super) mod tags;

@@ -179,7 +179,8 @@ impl Write {
 }
 
 /// The rows that record a client's token. One is in a keyspace of the transaction, so it is available whenever the items are. Another is in
-/// the keyspace `dynamodb` if that involves no further region, so that the token is also recognized for items of other keyspaces.
+/// the keyspace `dynamodb` or `dynamodb-regional` if that involves no further region, so that the token is also recognized for items of
+/// other keyspaces.
 fn token_rows(call: &Call<'_>, token: &str, mutations: &[Mutation]) -> Vec<Address> {
     let used: BTreeSet<&str> = mutations
         .iter()
@@ -190,12 +191,11 @@ fn token_rows(call: &Call<'_>, token: &str, mutations: &[Mutation]) -> Vec<Addre
             .node
             .keyspace(name)
             .ok()
-            .map(|it| (it.regions, it.voters))
+            .map(|it| (it.regions, it.voters, it.is_regional))
     };
-    let shared = used
-        .iter()
-        .all(|it| placement(it) == placement(DEFAULT_KEYSPACE))
-        .then_some(DEFAULT_KEYSPACE);
+    let shared = [DEFAULT_KEYSPACE, rows::REGIONAL_KEYSPACE]
+        .into_iter()
+        .find(|shared| used.iter().all(|it| placement(it) == placement(shared)));
     let keyspaces: BTreeSet<&str> = used.first().copied().into_iter().chain(shared).collect();
     // No table's name has a `#`.
     let key = Bytes::from(format!("#token/{}/{token}", call.client.name()));
@@ -211,7 +211,10 @@ fn token_rows(call: &Call<'_>, token: &str, mutations: &[Mutation]) -> Vec<Addre
 
 pub(super) async fn write(call: &Call<'_>, mut request: Request<Write>) -> Result<Response> {
     let (items, mut consumed, wants_collections) = request.take_items()?;
-    let digest = sha256(&rows::encode(&items)?).into();
+    let digest = match request.client_request_token {
+        Some(_) => sha256(&rows::encode(&items)?).into(),
+        None => Bytes::new(),
+    };
     let parsed = items
         .into_iter()
         .zip(1..)

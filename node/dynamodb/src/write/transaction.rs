@@ -66,6 +66,9 @@ pub(crate) fn unless_canceled<T>(results: Vec<Result<T>>) -> Result<Vec<T>> {
 
 /// Converts the failure of a native transaction whose first rows are `count` items.
 pub(crate) fn error_of(failure: Failure, count: usize) -> Error {
+    if failure.reason == "LEVEL_NOT_SUPPORTED" {
+        return invalid("A transaction cannot combine regional tables with other tables");
+    }
     let locked: Vec<usize> = failure
         .failed_items()
         .iter()

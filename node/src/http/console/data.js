@@ -2,7 +2,7 @@
 import { kv } from "./api.js";
 import { describeRows, load, newList, offerMore, typedRange } from "./pages.js";
 import { change, changesOf, closeComparison, compare, offerWrites } from "./query.js";
-import { address, byId, content, count, element, fill, link, linkButton, offer, onSubmit, preview, row, say, tag, text, time } from "./view.js";
+import { address, byId, content, count, element, fill, link, linkButton, offer, offerQuorumLevel, onSubmit, preview, row, say, tag, text, time } from "./view.js";
 
 /** The pause in typing after which the key list is filtered, in milliseconds. */
 const TYPING_PAUSE = 250;
@@ -74,7 +74,7 @@ function columns(rows) {
   const actions = (it) => {
     const where = { keyspace: name, key: it.key, sort: it.sort, element: it.element, field: it.field };
     const inspect = linkButton("Inspect", async () => {
-      await compare(where);
+      await compare(listed, where);
       byId("comparison").scrollIntoView({ block: "nearest" });
     });
     const changes = changesOf(listed, where).map((label) => linkButton(label, () => change(label, listed, where, showChange)));
@@ -185,7 +185,7 @@ async function openKey(opened, sort, isLinked) {
     byId("range-on").value = "members";
     relabelSort();
   } else if (!members && isLinked && (sort !== undefined || !hasSortKeys)) {
-    compare({ keyspace: keyspace.name, key, sort: sort ?? "" });
+    compare(keyspace, { keyspace: keyspace.name, key, sort: sort ?? "" });
   }
 }
 
@@ -211,6 +211,7 @@ export function browse(name, opened, sort) {
   }
   const isNew = next.name !== keyspace?.name || next.type !== keyspace.type;
   keyspace = next;
+  for (const id of ["read-level", "level"]) offerQuorumLevel(id, next);
   if (isNew) {
     byId("prefix").value = "";
     listKeys();

@@ -1,7 +1,7 @@
 // Throughput and latency of each level, worked out from two looks at /metrics.
 import { fill, row, shape, time } from "./view.js";
 
-const LEVELS = ["eventual", "session", "bounded", "sla", "strong"];
+const LEVELS = ["eventual", "session", "bounded", "sla", "regional", "strong"];
 /** Looks at /metrics are kept for so long, seconds. */
 const KEPT = 120;
 /** Figures are those of so many seconds. */

@@ -2,7 +2,7 @@
 import { call } from "./api.js";
 import { gauge } from "./nodes.js";
 import { closeSearch, fieldName, listDuplicates, openSearch } from "./search.js";
-import { byId, count, element, fill, linkButton, offer, onSubmit, preview, row, say } from "./view.js";
+import { byId, count, element, fill, linkButton, offer, offerQuorumLevel, onSubmit, preview, row, say } from "./view.js";
 
 const TYPES = ["string", "number", "bytes", "base64"];
 /** The largest number of `match` fields, and of `order` fields. */
@@ -76,6 +76,7 @@ export async function listIndexes() {
   byId("new-index").hidden = !selected;
   byId("map-field-label").hidden = byId("map-field").disabled = selected?.type !== "map";
   if (!selected) return fill("index-list", [], "Only register and map keyspaces can have indexes, and the cluster has none.");
+  offerQuorumLevel("search-level", selected);
   const number = (requested += 1);
   const reply = await indexes({ keyspace }).catch((error) => ({ indexes: [], error }));
   if (number <= shown) return;

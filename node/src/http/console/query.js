@@ -1,8 +1,6 @@
 // Operations on one row: the same read at every level, writes, and the editor.
 import { kv } from "./api.js";
-import { PREVIEW, byId, content, element, offer, preview, projection, row, say, tag, text, time } from "./view.js";
-
-const LEVELS = ["eventual", "session", "strong"];
+import { PREVIEW, byId, content, element, offer, preview, projection, quorumLevel, row, say, tag, text, time } from "./view.js";
 
 /** The writes of each keyspace type: a label, the request field that takes the input, and the type of a map's field. */
 const OPERATIONS = {
@@ -55,14 +53,14 @@ async function confirmOverwrite({ keyspace, key, sort }, level) {
 }
 
 /** Reads one row at every level. `where` has the fields of a GetRequest. */
-export async function compare(where) {
+export async function compare(keyspace, where) {
   const mine = (latest = {});
   byId("compared").replaceChildren(...rowName(where));
   byId("answers").replaceChildren();
   byId("whole-value").hidden = true;
   byId("comparison").hidden = false;
   // One after the other, so that the reads do not delay each other.
-  for (const level of LEVELS) {
+  for (const level of ["eventual", "session", quorumLevel(keyspace)]) {
     try {
       const [reply, took] = await timed("get", where, level);
       if (mine !== latest) return;
@@ -147,9 +145,9 @@ function toDraft(bytes) {
   return { draft: btoa(Array.from(new TextEncoder().encode(bytes), (it) => String.fromCharCode(it)).join("")), isBase64: true };
 }
 
-/** Reads a row at level strong. `msLeft` returns its remaining time to live, which does not depend on the browser's clock. */
-async function readForChange(where) {
-  const reply = await kv("get", where, "strong");
+/** Reads a row from a quorum. `msLeft` returns its remaining time to live, which does not depend on the browser's clock. */
+async function readForChange(keyspace, where) {
+  const reply = await kv("get", where, quorumLevel(keyspace));
   const expiresAt = Date.now() + Number(reply.expires_at_ms) - Number(BigInt(reply.header.server_hlc) >> 16n);
   const msLeft = reply.expires_at_ms === "0" ? undefined : () => Math.max(TTL_MIN, expiresAt - Date.now());
   const hidesFields = !where.field && Boolean(projection(reply));
@@ -172,7 +170,7 @@ export async function change(label, keyspace, where, changed) {
   /** Reads the row, and returns whether it can be changed. */
   const load = async (showsValues) => {
     try {
-      stored = await readForChange(where);
+      stored = await readForChange(keyspace, where);
       if (mine !== editing) return false;
       if (!stored.found) throw new Error("The row no longer exists.");
       if (isEdit && stored.hidesFields) throw new Error("You can read only some fields of this row. It cannot be edited here, because saving would delete the hidden fields.");
@@ -197,11 +195,11 @@ export async function change(label, keyspace, where, changed) {
   const write = () => {
     if (!stored) return DELETIONS[type](where);
     const request = { ...where, expect_etag: stored.etag };
-    if (!isEdit) return ["compare_and_set", request, "strong"];
+    if (!isEdit) return ["compare_and_set", request, quorumLevel(keyspace)];
     const draft = isBase64 ? byId("draft").value.replace(/\s/g, "") : byId("draft").value;
     if (draft === "" && !confirmEmpty()) return undefined;
     if (!byId("keep-label").hidden && byId("keep").checked) request.ttl_ms = stored.msLeft();
-    return ["compare_and_set", { ...request, value: isBase64 ? { base64: draft } : draft }, "strong"];
+    return ["compare_and_set", { ...request, value: isBase64 ? { base64: draft } : draft }, quorumLevel(keyspace)];
   };
 
   byId("editor-form").onsubmit = async (event) => {

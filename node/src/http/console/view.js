@@ -58,6 +58,14 @@ export function offer(id, options) {
   if (options.some(([value]) => value === selected)) list.value = selected;
 }
 
+/** The level at which a keyspace accepts conditional writes. */
+export const quorumLevel = (keyspace) => (keyspace.regional ? "regional" : "strong");
+
+/** Makes that level the last option of a list of levels. */
+export function offerQuorumLevel(id, keyspace) {
+  byId(id).lastElementChild.textContent = quorumLevel(keyspace);
+}
+
 /** A button that looks like a link. */
 export const linkButton = (label, onclick) => Object.assign(element("button", "link", label), { onclick });
 

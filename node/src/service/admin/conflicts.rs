@@ -210,7 +210,7 @@ impl Edge {
         let names = self.names();
         let (node, strong): (NodeId, bool) = match stamp.tag {
             Tag::Entry(dot) => (dot.origin.node, false),
-            Tag::Strong(ballot, _) => (ballot.origin.node, true),
+            Tag::Strong(ballot, _) => (ballot.origin.node, !stamp.is_regional()),
         };
         // A row that was restored from a backup may name a node of another cluster.
         let region = names.node_names(node).map(|node| node.region);

@@ -18,10 +18,12 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::topology::{Mixing, ValueType};
+use hansa_proto::v1;
 use tokio::time::timeout;
 
 pub use self::operations::{LoggedPage, LoggedValue, TransactionRow};
 use super::needs::levels;
+pub use super::serve::word as level_name;
 use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
@@ -53,6 +55,8 @@ impl Client {
 pub struct KeyspaceFacts {
     /// Whether the keyspace has registers that only strong writes change, and has no time to live, parts or subject keys.
     pub has_plain_strong_registers: bool,
+    /// Whether the keyspace offers level `regional` in place of `strong`.
+    pub is_regional: bool,
 
     /// The number of shards.
     pub shards: u32,
@@ -66,7 +70,7 @@ pub struct KeyspaceFacts {
 pub struct Admitted {
     edge: Arc<Edge>,
     principal: Principal,
-    keyspace: Option<KeyspaceId>,
+    keyspace: KeyspaceId,
     command: &'static str,
     level: &'static str,
     outcome: &'static str,
@@ -84,10 +88,15 @@ impl Drop for Admitted {
     fn drop(&mut self) {
         let edge = &self.edge;
         edge.requests.serving.fetch_sub(1, Ordering::SeqCst);
-        edge.count(&self.principal, self.command, self.keyspace, self.outcome);
+        edge.count(
+            &self.principal,
+            self.command,
+            Some(self.keyspace),
+            self.outcome,
+        );
         if self.outcome != "abandoned" {
             edge.metrics.operation(
-                self.keyspace,
+                Some(self.keyspace),
                 (self.command, self.level),
                 self.outcome,
                 self.began.elapsed(),
@@ -153,6 +162,7 @@ impl LocalNode {
                 && names.parts(id).next().is_none()
                 && names.keys_of(id).is_none()
                 && !names.holds_keys(id),
+            is_regional: names.topology().is_regional(id),
 
             shards: policy.shards.into(),
             regions: names.holder_names(id),
@@ -216,24 +226,28 @@ impl LocalNode {
     }
 
     /// Admits one item of a request, which needs the permissions `verbs` for the partition key or key prefix `key`. `command` and
-    /// `level` are the names of the equivalent native request.
+    /// `level` are those of the equivalent native request.
     pub fn admit(
         &self,
         client: &Client,
         command: &'static str,
-        level: &'static str,
+        level: v1::Level,
         keyspace: &str,
         key: &[u8],
         verbs: &[Verb],
     ) -> Result<Admitted, Failure> {
         let (edge, names, principal) = (&self.0, self.0.names(), &client.0);
         let id = self.keyspace_id(&names, keyspace)?;
+        let level = match level {
+            v1::Level::Strong if names.topology().is_regional(id) => "regional",
+            other => level_name(other),
+        };
         // As in `serve.rs`, count the request before checking whether the node is drained.
         edge.requests.serving.fetch_add(1, Ordering::SeqCst);
         let mut admitted = Admitted {
             edge: Arc::clone(edge),
             principal: principal.clone(),
-            keyspace: Some(id),
+            keyspace: id,
             command,
             level,
             outcome: "abandoned",

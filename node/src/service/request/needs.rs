@@ -104,7 +104,7 @@ pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = O
     let level = match level {
         "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
         "session" => Some(GrantLevel::Session),
-        "strong" => Some(GrantLevel::Strong),
+        "strong" | "regional" => Some(GrantLevel::Strong),
         // The request either has ranked preferences, whose levels are checked separately, or is rejected later.
         _ => None,
     };
@@ -206,7 +206,7 @@ fn each_verb<E>(
 
 fn level_of(wish: &v1::Wish) -> GrantLevel {
     match wish.level() {
-        v1::Level::Strong => GrantLevel::Strong,
+        v1::Level::Strong | v1::Level::Regional => GrantLevel::Strong,
         v1::Level::Session => GrantLevel::Session,
         v1::Level::Eventual
         | v1::Level::Bounded

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::needs::{each_need, levels};
 use super::projection::Projection;
 use super::slow::FinishedRequest;
-use super::{parts, repeated};
+use super::{parts, regional, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Credentials, Principal};
 use crate::failure::Failure;
@@ -155,12 +155,17 @@ impl Edge {
                 self.permit(&principal, need)
             })?;
             principal.spend(self.driver.monotonic())?;
+            for keyspace in id.iter().chain(&further) {
+                regional::check_level(&names, *keyspace, &body, level, options.as_ref())?;
+            }
+            regional::check_retry(&names, self.region(), options.as_ref())?;
+            let needs_quorum = matches!(level, "strong" | "regional");
             if request_context.batch_capacity.is_none() {
-                self.assign_first_node(repeated::options(&mut body), level == "strong")?;
+                self.assign_first_node(repeated::options(&mut body), needs_quorum)?;
             }
             let known = known_etag(&body, options.as_ref())?;
             let (stretch, hides_total) = (stretch?, self.hides_total(&principal, id, &body));
-            if level == "strong" {
+            if needs_quorum {
                 self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
                     .await;
             }
@@ -174,6 +179,11 @@ impl Edge {
                 (Reply::Update(update), _) if hides_total => update.total = None,
                 (Reply::Get(row), _) if known == Some(&row.etag) => row.content = None,
                 _ => {}
+            }
+            if command != "consumers"
+                && let Some((id, header)) = id.zip(header_of(&mut reply))
+            {
+                regional::name_level(&names, id, header);
             }
             Ok(reply)
         };
@@ -398,7 +408,7 @@ impl Edge {
         // Count the request as in progress before checking whether the node accepts clients. If an operator drains the node concurrently,
         // either the drain counts this request, or this request is rejected.
         let _serving = Serving::begin(&self.requests.serving);
-        let result = match self.check_accepts_clients() {
+        let mut result = match self.check_accepts_clients() {
             Err(closed) if !self.is_retry_of_local_attempt(options) => Err(closed),
             _ if let Err(witness) = self.check_not_witness(names) => Err(witness),
             _ => request
@@ -406,7 +416,7 @@ impl Edge {
                 .map_err(|it| self.confirm_unknown_keyspace(names, it)),
         };
         let outcome = outcome(&result);
-        let header = result.as_ref().ok().and_then(header_of);
+        let header = result.as_mut().ok().and_then(header_of).map(|it| &*it);
         // Label the metrics with the level that the reply reports, if there is a reply. For a read with ranked consistency preferences,
         // that is the level that was achieved.
         let level = header.map_or(level, |it| word(it.level()));
@@ -553,7 +563,8 @@ fn level_name(
     }
 }
 
-fn word(level: v1::Level) -> &'static str {
+/// The name of a level in metrics and headers.
+pub fn word(level: v1::Level) -> &'static str {
     match level {
         v1::Level::Eventual => "eventual",
         v1::Level::Session => "session",
@@ -561,6 +572,7 @@ fn word(level: v1::Level) -> &'static str {
         v1::Level::Bounded => "bounded",
         v1::Level::Sla => "sla",
         v1::Level::Stable => "stable",
+        v1::Level::Regional => "regional",
         v1::Level::Unspecified => "unknown",
     }
 }
@@ -617,26 +629,26 @@ fn further_keyspaces(
         .collect()
 }
 
-fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
+pub(crate) fn header_of(reply: &mut Reply) -> Option<&mut v1::ReplyHeader> {
     match reply {
-        Reply::Get(it) => it.header.as_ref(),
-        Reply::Put(it) => it.header.as_ref(),
-        Reply::Delete(it) => it.header.as_ref(),
-        Reply::Clear(it) => it.header.as_ref(),
-        Reply::CompareAndSet(it) => it.header.as_ref(),
-        Reply::Update(it) => it.header.as_ref(),
-        Reply::Atomic(it) => it.header.as_ref(),
-        Reply::Transact(it) => it.header.as_ref(),
-        Reply::Scan(it) => it.header.as_ref(),
-        Reply::BatchGet(it) => it.header.as_ref(),
-        Reply::BatchWrite(it) => it.header.as_ref(),
-        Reply::Members(it) => it.header.as_ref(),
-        Reply::QueryIndex(it) => it.header.as_ref(),
-        Reply::Changes(it) => it.header.as_ref(),
-        Reply::Pull(it) => it.header.as_ref(),
-        Reply::Ack(it) => it.header.as_ref(),
-        Reply::Consumers(it) => it.header.as_ref(),
-        Reply::Overlap(it) => it.header.as_ref(),
+        Reply::Get(it) => it.header.as_mut(),
+        Reply::Put(it) => it.header.as_mut(),
+        Reply::Delete(it) => it.header.as_mut(),
+        Reply::Clear(it) => it.header.as_mut(),
+        Reply::CompareAndSet(it) => it.header.as_mut(),
+        Reply::Update(it) => it.header.as_mut(),
+        Reply::Atomic(it) => it.header.as_mut(),
+        Reply::Transact(it) => it.header.as_mut(),
+        Reply::Scan(it) => it.header.as_mut(),
+        Reply::BatchGet(it) => it.header.as_mut(),
+        Reply::BatchWrite(it) => it.header.as_mut(),
+        Reply::Members(it) => it.header.as_mut(),
+        Reply::QueryIndex(it) => it.header.as_mut(),
+        Reply::Changes(it) => it.header.as_mut(),
+        Reply::Pull(it) => it.header.as_mut(),
+        Reply::Ack(it) => it.header.as_mut(),
+        Reply::Consumers(it) => it.header.as_mut(),
+        Reply::Overlap(it) => it.header.as_mut(),
         Reply::Indexes(_) | Reply::Hello(_) | Reply::Error(_) => None,
     }
 }

@@ -28,7 +28,11 @@ impl Edge {
         request: &v1::SetDefaultLevelRequest,
     ) -> Result<v1::SetDefaultLevelReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let level = wanted(target, &request.level)?;
+        let level = wanted(
+            target,
+            self.names().topology().is_regional(target.id),
+            &request.level,
+        )?;
         let about = level.map_or("topology", Level::name).to_owned();
         let set = |newest: Chosen| match newest.level(&request.keyspace) == level {
             true => Ok(newest),
@@ -154,7 +158,7 @@ fn levels_in(version: &Configuration) -> Option<Result<Chosen, Failure>> {
 }
 
 /// Parses the level in a request. `None` restores the default from the topology file.
-fn wanted(target: Target, word: &str) -> Result<Option<Level>, Failure> {
+fn wanted(target: Target, is_regional: bool, word: &str) -> Result<Option<Level>, Failure> {
     if word.is_empty() {
         return Ok(None);
     }
@@ -163,7 +167,11 @@ fn wanted(target: Target, word: &str) -> Result<Option<Level>, Failure> {
                        level to restore the default from the topology";
         return Err(Failure::invalid("level", message));
     };
-    if target.is_strong_only() && level != Level::Strong {
+    if is_regional && level == Level::Strong {
+        let message = "this keyspace has regional quorums, so it does not offer level strong; use eventual or session";
+        return Err(Failure::invalid("level", message));
+    }
+    if !is_regional && target.is_strong_only() && level != Level::Strong {
         let message = "this keyspace accepts only strong writes, so its default level must be \
                        strong; to read at a weaker level, set the level in the read request";
         return Err(Failure::invalid("level", message));

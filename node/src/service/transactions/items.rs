@@ -133,13 +133,16 @@ fn check_returnable(
 }
 
 fn check_options(options: &v1::RequestOptions) -> Result<(), Failure> {
-    if !matches!(options.level(), v1::Level::Unspecified | v1::Level::Strong) {
+    if !matches!(
+        options.level(),
+        v1::Level::Unspecified | v1::Level::Strong | v1::Level::Regional
+    ) {
         return Err(Failure::level_not_supported(
-            "a transaction always runs at level strong; omit the level",
+            "a transaction runs at level strong, or at level regional in regional keyspaces; omit the level, or use regional",
         ));
     }
     if options.ack_regions > 0 {
-        let message = "this option does not apply to a transaction, which a majority of regions always stores; omit it";
+        let message = "this option does not apply to a transaction; omit it";
         return Err(Failure::invalid("options.ack_regions", message));
     }
     Ok(())

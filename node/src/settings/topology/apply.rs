@@ -156,6 +156,10 @@ impl Names {
                     .to_owned(),
             ));
         }
+        if !reuse.writes_format_4 && !next.regional.is_subset(&self.decided().regional) {
+            return Err(ChangeRefused("regional quorums require stored format 4, which the cluster does not write yet; upgrade and start all nodes, \
+                 remove any `format_max` setting, and try again".to_owned()));
+        }
         let dropped = self.numbers().dropped;
         let dropped = dropped.followed_by(self.decided(), &mut next, purge, now_ms)?;
         let next = self
@@ -297,7 +301,7 @@ fn fits(old: &Names, new: &Names, next: &TopologySpec) -> Result<(), ChangeRefus
     }
     for ((before, after), it) in before.iter().zip(after).zip(new.keyspaces()) {
         let becomes = before.mixing != after.mixing && after.mixing == Mixing::StrongOnly;
-        if becomes && it.default_level != Level::Strong {
+        if becomes && it.default_level != Level::Strong && !next.regional.contains(&it.name) {
             return Err(ChangeRefused(format!(
                 "keyspace `{}` would become strong_only and reject every write that uses the default level; also set its \
                  `default_level` to `strong`",

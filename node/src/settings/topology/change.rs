@@ -125,6 +125,12 @@ impl TopologySpec {
             field("shards", keyspace.shards),
             field("default_level", &keyspace.default_level),
             field("mixing", &keyspace.mixing),
+            (
+                "quorum",
+                self.regional
+                    .contains(&keyspace.name)
+                    .then(|| "region".to_owned()),
+            ),
             ("ttl", ttl.map(|it| Span(it).to_string())),
             ("residency", own.restricted.then(|| "restricted".to_owned())),
             // Quoted, because this is the only field that can hold arbitrary text.

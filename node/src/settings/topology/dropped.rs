@@ -31,6 +31,8 @@ struct Keyspace {
     encrypted_by: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     read_only: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_regional: bool,
     /// When the keyspace is due to be purged, in Unix milliseconds. `None` once it is purged.
     kept_until_ms: Option<u64>,
     /// The topology epoch in which the keyspace was purged, if it was recorded.
@@ -55,6 +57,7 @@ impl Keyspace {
             restricted: false,
             encrypted_by: None,
             read_only: BTreeSet::new(),
+            is_regional: false,
             kept_until_ms: None,
             purged_in_epoch: None,
         }
@@ -154,6 +157,8 @@ impl Dropped {
             settings.regions.retain(is_there);
             if it.kept_until_ms.is_some() {
                 all.protections.extend(it.protection());
+                all.regional
+                    .extend(it.is_regional.then(|| settings.name.clone()));
             } else {
                 settings.name += &format!("#{}", it.number);
                 settings.regions.clear();
@@ -209,10 +214,11 @@ impl Dropped {
                     restricted: protection.restricted,
                     encrypted_by: protection.encrypted_by,
                     read_only: protection.read_only,
+                    is_regional: all.regional.contains(&settings.name),
                     kept_until_ms: Some(now_ms + DROPPED_KEPT_FOR.as_millis() as u64),
                     purged_in_epoch: None,
                 }),
-                (Some(_), Some(named)) => {
+                (Some(known), Some(named)) => {
                     let wanted = next
                         .protections
                         .get(&named.name)
@@ -220,7 +226,14 @@ impl Dropped {
                         .unwrap_or_default();
                     let mut parts = next.protections.values();
                     let gets_parts = parts.any(|it| it.part_of.as_ref() == Some(&named.name));
-                    check_restorable(settings, &protection, named, &wanted, gets_parts)?;
+                    let changes_quorum = known.is_regional != next.regional.contains(&named.name);
+                    check_restorable(
+                        settings,
+                        &protection,
+                        named,
+                        &wanted,
+                        gets_parts || changes_quorum,
+                    )?;
                 }
                 (None, Some(_)) => {}
             }
@@ -287,16 +300,16 @@ fn check_restorable(
     protected: &Protection,
     is: &KeyspaceSettings,
     wanted: &Protection,
-    gets_parts: bool,
+    changes_parts_or_quorum: bool,
 ) -> Result<(), ChangeRefused> {
     let fits = (&was.value_type, was.shards) == (&is.value_type, is.shards)
         && (&protected.encrypted_by, &None) == (&wanted.encrypted_by, &wanted.part_of)
         && protected.restricted <= wanted.restricted
-        && !gets_parts;
+        && !changes_parts_or_quorum;
     fits.then_some(()).ok_or_else(|| {
         ChangeRefused::new(format!(
             "the dropped keyspace `{name}` still has data; to restore the keyspace, define it as before (type {}, {} \
-             shards, the same residency and encryption, no parts), or to delete that data permanently and reuse the name, run `hansa topology apply \
+             shards, the same quorum, residency and encryption, no parts), or to delete that data permanently and reuse the name, run `hansa topology apply \
              --purge {name}` first",
             was.value_type,
             was.shards,

@@ -34,6 +34,8 @@ pub struct TopologySpec {
     pub witnesses: BTreeSet<String>,
     /// The zones of the nodes.
     pub zones: Zones,
+    /// The keyspaces in which each region has its own quorums: `quorum = "region"`.
+    pub regional: BTreeSet<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -169,18 +171,31 @@ struct KeyspaceFile {
     shards: Option<u16>,
     /// Consistency level for requests that do not specify a level: `eventual`, `session` or `strong`.
     ///
-    /// Default: `eventual` (`strong` if `mixing` is `strong_only` or `type` is `bundle`)
+    /// Default: `eventual` (`strong` if `type` is `bundle`, or if `mixing` is `strong_only` and `quorum` is `global`)
     default_level: Option<String>,
     /// How strong writes and weaker writes interact. `strong_wins` accepts writes at every level, and a strong write
     /// wins over concurrent weaker writes. `strong_only` rejects writes at the levels `eventual` and `session`.
     ///
     /// Default: `strong_wins` (`strong_only` if `type` is `keys`)
     mixing: Option<String>,
+    /// The replicas that decide a compare-and-set or a transaction. With `global`, they are a majority of the regions, and
+    /// the keyspace offers the level `strong`. With `region`, each region decides alone, and the keyspace offers the level
+    /// `regional` instead. Only the type `register` can have `region`. It cannot be changed after the keyspace is created.
+    ///
+    /// Default: `global`
+    quorum: Option<Quorum>,
     /// Time to live of each register, counter, set element and map field, measured from its last update. Use a whole
     /// number with `s`, `m`, `h` or `d`, from `1s` to `3650d`. Only for the types `register`, `counter`, `set` and `map`.
     ///
     /// Default: values do not expire
     ttl: Option<String>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Quorum {
+    Global,
+    Region,
 }
 
 /// A region that holds a keyspace.
@@ -259,7 +274,10 @@ impl TopologySpec {
             serves: self.witnesses.contains(&it.name).then_some(false),
             nodes: Some(Nodes::Listed(NodeEntry::list(&it.nodes, &self.zones))),
         };
-        let keyspace = |it: &KeyspaceSettings| KeyspaceFile::of(it, self.protection(&it.name));
+        let keyspace = |it: &KeyspaceSettings| KeyspaceFile {
+            quorum: self.regional.contains(&it.name).then_some(Quorum::Region),
+            ..KeyspaceFile::of(it, self.protection(&it.name))
+        };
         let text = toml::to_string(&TopologyFile {
             cluster_id: self.topology.cluster_id.clone(),
             epoch: self.topology.epoch,
@@ -284,6 +302,7 @@ impl TopologySpec {
         let mut problems = self.topology.problems_with_witnesses(&self.witnesses);
         problems.extend(protection::problems(&self.topology, &self.protections));
         problems.extend(zones::problems(&self.topology, &self.zones));
+        problems.extend(super::regional::problems(self));
         let mut regions = self.topology.regions.iter();
         if !self.witnesses.is_empty() && regions.all(|it| self.witnesses.contains(&it.name)) {
             let what = "every region is a witness";
@@ -325,6 +344,7 @@ impl From<TopologySettings> for TopologySpec {
             protections: Protections::new(),
             witnesses: BTreeSet::new(),
             zones: Zones::new(),
+            regional: BTreeSet::new(),
         }
     }
 }
@@ -353,6 +373,11 @@ impl TopologyFile {
         let witnesses = witnesses.map(|it| it.name.clone()).collect();
         let protections = self.keyspaces.iter().filter_map(KeyspaceFile::protection);
         let protections = protections.collect();
+        let regional = self
+            .keyspaces
+            .iter()
+            .filter(|it| it.quorum == Some(Quorum::Region));
+        let regional = regional.map(|it| it.name.clone()).collect();
         let (mut regions, mut zones) = (Vec::new(), Zones::new());
         for (at, RegionFile { name, nodes, .. }) in self.regions.into_iter().enumerate() {
             let entries = match nodes {
@@ -380,6 +405,7 @@ impl TopologyFile {
             protections,
             witnesses,
             zones,
+            regional,
         })
     }
 }
@@ -401,6 +427,7 @@ impl KeyspaceFile {
             shards: Some(keyspace.shards),
             default_level: Some(keyspace.default_level.clone()),
             mixing: Some(keyspace.mixing.clone()),
+            quorum: None,
             ttl: keyspace.ttl.clone(),
             residency: own.restricted.then_some(Residency::Restricted),
             prefix: own.part_of.is_some().then_some(own.prefix),
@@ -435,6 +462,7 @@ impl KeyspaceFile {
         let mixing = self.mixing.unwrap_or_else(|| mixing_name(usual).to_owned());
         // Strong-only keyspaces and bundles default to level strong, because they would reject every eventual write.
         let level = match (mixing.as_str(), self.value_type.as_str()) {
+            _ if self.quorum == Some(Quorum::Region) => Level::Eventual,
             ("strong_only", _) | (_, "bundle") => Level::Strong,
             _ => Level::Eventual,
         };

@@ -160,6 +160,11 @@ impl Names {
         for (region, zones) in regions {
             topology.set_zones(region, zones.into_values());
         }
+        for (id, it) in (0..).map(KeyspaceId).zip(&stored.topology.keyspaces) {
+            if stored.regional.contains(&it.name) {
+                topology.set_regional(id);
+            }
+        }
         Ok(Names {
             decided: described.clone(),
             described: described.clone(),
@@ -671,6 +676,9 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
                 out.bytes(region.as_bytes());
             }
         }
+        if spec.regional.contains(&keyspace.name) {
+            out.bytes(b"quorum=region");
+        }
         hash(out)
     });
     std::iter::once(hash(places)).chain(keyspaces).collect()
@@ -731,5 +739,9 @@ fn digest(described: &TopologySpec) -> u128 {
         out.bytes(node.as_bytes());
         out.bytes(zone.as_bytes());
     }
+    described
+        .regional
+        .iter()
+        .for_each(|it| out.bytes(it.as_bytes()));
     xxhash_rust::xxh3::xxh3_128(&out.finish())
 }

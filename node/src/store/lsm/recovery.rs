@@ -241,6 +241,7 @@ impl Db {
             checkpoint: Mutex::new(checkpoint),
             buffers: Mutex::default(),
             work: Mutex::new(work),
+            releasing: Mutex::default(),
             work_changed: Default::default(),
             droppable: trees.droppable,
             failure: Default::default(),

@@ -298,6 +298,8 @@ impl Db {
         while self.snapshots.oldest_seqno() < newest && began.elapsed() < patience {
             std::thread::sleep(Duration::from_millis(2));
         }
+        // Another thread may have taken the replaced tables, and not yet deleted their files.
+        let releasing = lock(&self.releasing);
         let oldest = self.snapshots.oldest_seqno();
         for family in Family::ALL
             .into_iter()
@@ -310,6 +312,7 @@ impl Db {
             drop((versions, replaced));
             freed.map_err(|it| failure("deleting replaced tables", it))?;
         }
+        drop(releasing);
         let mut work = lock(&self.work);
         let memtables: Vec<_> = work
             .memtables

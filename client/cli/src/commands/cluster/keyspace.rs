@@ -126,6 +126,14 @@ async fn hot_keys(reach: &ConnectionOptions, output: Output) -> Result<Code, Fai
     )
 }
 
+fn quorum(keyspace: &KeyspaceInfo) -> &'static str {
+    if keyspace.regional {
+        "region"
+    } else {
+        "global"
+    }
+}
+
 fn print(output: Output, topology: &TopologyReply) -> Result<(), Failure> {
     let keyspaces = topology.keyspaces.iter();
     if output.is_json() {
@@ -139,6 +147,7 @@ fn print(output: Output, topology: &TopologyReply) -> Result<(), Failure> {
                 "shards": keyspace.shards,
                 "default_level": keyspace.default_level,
                 "mixing": keyspace.mixing,
+                "quorum": quorum(keyspace),
                 "ttl_ms": keyspace.ttl_ms,
                 "restricted": keyspace.restricted,
                 "part_of": keyspace.part_of,
@@ -163,10 +172,11 @@ fn print(output: Output, topology: &TopologyReply) -> Result<(), Failure> {
                 0 => "-".to_owned(),
                 ms => span(ms),
             },
+            quorum(keyspace).to_owned(),
         ]
     };
     let head = [
-        "keyspace", "type", "level", "mixing", "replicas", "shards", "regions", "ttl",
+        "keyspace", "type", "level", "mixing", "replicas", "shards", "regions", "ttl", "quorum",
     ];
     output.report(&head, &keyspaces.map(row).collect::<Vec<_>>())
 }

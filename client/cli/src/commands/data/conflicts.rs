@@ -66,7 +66,7 @@ Examples:
     },
     /// Restore the losing value if the key still has the winning value
     #[command(after_help = "\
-The restore is a new write at level strong, so it replaces the winning value in every region. If the losing write was \
+The restore is a new write at level strong or regional, so it replaces the winning value in every region. If the losing write was \
 a delete, the key is deleted again. A value with a time to live keeps its original expiry time. The conflict remains \
 in the list.
 
@@ -276,12 +276,22 @@ async fn restore(
         Some(left) => call.ttl(left),
         None => call,
     };
-    let written = call.level(Consistency::Strong).await;
+    let written = at_quorum(call).await;
     let written = written.map_err(|error| Failure::Call(error, CONFLICT.to_owned()))?;
     code_after_printing(
         restored(output, &conflict, &written).map_err(Failure::afterwards),
         Code::Ok,
     )
+}
+
+/// Runs a call at level strong, or at level regional in a keyspace that offers only that level.
+async fn at_quorum<R: Send + 'static>(call: hansa_client::Call<R>) -> Result<R, Error> {
+    match call.clone().level(Consistency::Strong).await {
+        Err(error) if error.reason() == "LEVEL_NOT_SUPPORTED" => {
+            call.level(Consistency::REGIONAL).await
+        }
+        outcome => outcome,
+    }
 }
 
 /// Fails if the user may read only some fields of the register. The conflict then lacks the other fields, and restoring its value
@@ -298,7 +308,7 @@ async fn check_whole_values(
         .as_ref()
         .is_err_and(|it| it.reason() == "ACCESS_DENIED")
     {
-        outcome = read.level(Consistency::Strong).await;
+        outcome = at_quorum(read).await;
     }
     match outcome {
         Ok(got) if got.projection.is_none() => Ok(()),

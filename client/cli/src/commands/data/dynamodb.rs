@@ -9,7 +9,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use hansa_client::{Client, Consistency, Expect};
-use hansa_dynamodb::admin::{CATALOG_KEYSPACE, DEFAULT_KEYSPACE, Settings, settings_key};
+use hansa_dynamodb::admin::{
+    CATALOG_KEYSPACE, DEFAULT_KEYSPACE, REGIONAL_KEYSPACE, Settings, settings_key,
+};
 
 use crate::commands::cluster::topology::keyspaces::ensure_strong_registers;
 use crate::connect::client_in;
@@ -25,7 +27,7 @@ pub(crate) const CATALOG_SHARDS: u16 = 1;
 pub(crate) enum DynamodbCommand {
     /// Create the keyspaces of the DynamoDB API, and change its settings
     #[command(after_help = "\
-The command creates the keyspaces dynamodb-catalog and dynamodb if they do not exist, and is safe to repeat. Each node \
+The command creates the keyspaces dynamodb-catalog, dynamodb and dynamodb-regional if they do not exist, and is safe to repeat. Each node \
 serves the API on the address in its setting dynamodb_listen.
 
 Examples:
@@ -52,7 +54,7 @@ pub(crate) struct InitArgs {
     /// Number of replicas in each region, for the keyspaces that the command creates [default: 1]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
-    /// Number of shards of the keyspace dynamodb; cannot be changed later [default: 64]
+    /// Number of shards of the keyspaces dynamodb and dynamodb-regional; cannot be changed later [default: 64]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
     /// Existing keyspace for new tables that do not have the tag hansa:keyspace [default: unchanged, at first dynamodb]
@@ -76,11 +78,17 @@ pub(crate) async fn run(args: &ClusterCommandArgs<DynamodbCommand>) -> Result<Co
 async fn init(reach: &ConnectionOptions, args: &InitArgs, output: Output) -> Result<Code, Failure> {
     let (_, cluster) = ReachableNodes::find(reach).await?;
     let find = |name: &str| cluster.keyspaces.iter().find(|it| it.name == name);
-    if let Some(name) = args.default.as_ref().filter(|it| *it != DEFAULT_KEYSPACE)
+    if let Some(name) = args
+        .default
+        .as_ref()
+        .filter(|it| ![DEFAULT_KEYSPACE, REGIONAL_KEYSPACE].contains(&it.as_str()))
         && !find(name).is_some_and(|it| {
             it.r#type == "register"
                 && it.mixing == "strong_only"
                 && it.ttl_ms == 0
+                && it.encrypted_by.is_empty()
+                && it.part_of.is_empty()
+                && cluster.keyspaces.iter().all(|it| it.part_of != *name)
                 && name != CATALOG_KEYSPACE
         })
     {
@@ -91,9 +99,11 @@ async fn init(reach: &ConnectionOptions, args: &InitArgs, output: Output) -> Res
     let keyspaces = [
         (
             CATALOG_KEYSPACE,
+            "global",
             find(CATALOG_KEYSPACE).is_none().then_some(CATALOG_SHARDS),
         ),
-        (DEFAULT_KEYSPACE, args.shards),
+        (DEFAULT_KEYSPACE, "global", args.shards),
+        (REGIONAL_KEYSPACE, "region", args.shards),
     ];
     let code = ensure_strong_registers(reach, &keyspaces, args.replicas, output).await?;
     if args.default.is_some() || args.plain_index_keys {

@@ -17,7 +17,9 @@ use crate::terminal::output::{self, Output, OutputOptions};
 use crate::terminal::parse::duration;
 use crate::terminal::text::micros;
 
-const LEVELS: [&str; 5] = ["eventual", "session", "bounded", "sla", "strong"];
+const LEVELS: [&str; 6] = [
+    "eventual", "session", "bounded", "sla", "regional", "strong",
+];
 /// Moves the cursor to the top left corner and clears the terminal.
 const CLEAR: &[u8] = b"\x1b[H\x1b[J";
 

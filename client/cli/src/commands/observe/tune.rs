@@ -71,6 +71,8 @@ struct LevelLatencies {
     session: Option<Duration>,
     /// `None` if a majority of the keyspace's regions is not reachable.
     strong: Option<Duration>,
+    /// `None` unless the keyspace is regional and this region holds it.
+    regional: Option<Duration>,
     /// The measured latency of the keyspace's requests in this region, over all levels.
     now: Option<Duration>,
 }
@@ -196,7 +198,11 @@ impl ClusterMeasurements {
                 region: region.clone(),
                 eventual: away.map(|away| away + local),
                 session: away.map(|away| away + local),
-                strong: strong.map(|trip| trip + local),
+                strong: strong
+                    .filter(|_| !keyspace.regional)
+                    .map(|trip| trip + local),
+                regional: (keyspace.regional && keyspace.regions.contains(region))
+                    .then(|| took(("level", "regional")).unwrap_or(local)),
                 now: took(("keyspace", &keyspace.name)),
             }
         };
@@ -244,12 +250,15 @@ impl ClusterMeasurements {
             "session ms",
             "strong ms",
         ];
+        let has_regional = keyspaces.iter().any(|it| it.regional);
+        head.extend(has_regional.then_some("regional ms"));
         let then = self.level.as_ref().map(|level| format!("as {level}"));
         head.extend(then.as_deref());
         let rows = all.iter().flat_map(|(keyspace, prices, ..)| {
             prices.iter().map(|it| {
                 let mut row = vec![keyspace.name.clone(), it.region.clone(), ms(it.now)];
                 row.extend([it.eventual, it.session, it.strong].map(shown_price));
+                row.extend(has_regional.then(|| shown_price(it.regional)));
                 row.extend(self.level.as_ref().map(|level| {
                     let (now, then) = (it.at(&keyspace.default_level), it.at(level));
                     difference(now, then)
@@ -316,6 +325,7 @@ fn shown(
         json!({
             "region": it.region, "now_us": micros(it.now), "eventual_us": micros(it.eventual),
             "session_us": micros(it.session), "strong_us": micros(it.strong),
+            "regional_us": micros(it.regional),
         })
     };
     json!({
@@ -386,6 +396,22 @@ mod tests {
         of.iter()
             .map(|(region, ms)| ((*region).to_owned(), *ms))
             .collect()
+    }
+
+    #[test]
+    fn regional_keyspace_needs_no_other_region_and_refuses_strong() {
+        let mut seen = seen();
+        seen.topology.keyspaces[0].regional = true;
+        assert!(strong(&seen).iter().all(|it| it.1.is_none()));
+        for region in ["us", "eu"] {
+            seen.change(&WhatIf::Lose(region.to_owned())).unwrap();
+        }
+        let keyspace = &seen.topology.keyspaces[0];
+        assert_eq!(
+            seen.prices(keyspace)[0].regional.map(|it| it.as_millis()),
+            Some(1)
+        );
+        assert_eq!(advice::of(keyspace, seen.used(keyspace)).level, "session");
     }
 
     #[test]

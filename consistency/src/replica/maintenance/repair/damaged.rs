@@ -205,6 +205,7 @@ impl Replica {
             false => Some(Record::from_record(theirs).ok()?),
         };
         if let Some(record) = &mut record {
+            record.chosen = self.own_ballot(shard, record.chosen);
             // This replica may have retired the tombstone before the peer did. The tombstone must stay retired, or it
             // would win over a new write to the row.
             let is_old = |since| since < turn.now.oldest_kept(self.retention.deleted);
@@ -234,7 +235,16 @@ impl Replica {
                         // could give a wrong row.
                         return None;
                     }
-                    record = Some(Record::apply(record, region, &entry, change, self.rules).0);
+                    record = Some(
+                        Record::apply(
+                            record,
+                            region,
+                            &entry,
+                            &self.with_own_ballot(change),
+                            self.rules,
+                        )
+                        .0,
+                    );
                 }
             }
         }

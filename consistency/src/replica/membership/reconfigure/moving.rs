@@ -174,7 +174,7 @@ pub(crate) fn placed_at(
 ) -> BTreeMap<ShardId, Arc<Placement>> {
     let (mut known, mut placed) = (BTreeSet::<Arc<Placement>>::new(), BTreeMap::new());
     for shard in topology.shards() {
-        let placement = Placement::of(topology, moves, shard);
+        let placement = Placement::seen_by(me, topology, moves, shard);
         if placement.holders().contains(me) {
             let shared = known.get(&placement).cloned();
             let shared = shared.unwrap_or_else(|| Arc::new(placement));
@@ -203,7 +203,7 @@ impl Replica {
 
     /// The replicas of a shard, whether or not this node holds it.
     pub(crate) fn placement_of(&self, shard: ShardId) -> Placement {
-        Placement::of(&self.topology, self.moves(), shard)
+        Placement::seen_by(self.me.node, &self.topology, self.moves(), shard)
     }
 
     /// Whether this node serves client writes to a shard.
@@ -219,9 +219,13 @@ impl Replica {
     /// Which replicas of its shard may serve a request.
     pub(crate) fn role_for(&self, request: &Request) -> fn(&Placement) -> &Voters {
         let writes = self.rules.broken(Mutant::ReadOnlyWrites);
-        match request.level != Level::Strong && (request.command.is_read() || writes) {
-            true => Placement::readers,
-            false => Placement::servers,
+        match request.level {
+            Level::Strong if self.rules.broken(Mutant::RegionalForwardedElsewhere) => {
+                Placement::servers
+            }
+            Level::Strong => Placement::coordinators,
+            _ if request.command.is_read() || writes => Placement::readers,
+            _ => Placement::servers,
         }
     }
 
@@ -433,6 +437,7 @@ impl Replica {
                     added.push(shard);
                 }
             }
+            self.note_regional_placement(turn, shard);
             changed.push(shard);
         }
         for (node, peer) in &mut self.peers {

@@ -464,6 +464,14 @@ impl Replica {
         early.max(answered.then_some(self.membership.held_back.until))
     }
 
+    /// Whether the startup check has had no result in time, and the store has the data of an earlier start.
+    pub(crate) fn uses_unconfirmed_store(&self, now: Duration) -> bool {
+        matches!(self.membership.standing, Standing::Asking { .. })
+            && now >= self.membership.held_back.until
+            && (self.membership.opened_sequence > 1
+                || self.rules.broken(Mutant::EmptyStoreVotesAlone))
+    }
+
     pub(crate) fn serve_held_back(&mut self, turn: &mut Turn<'_>) {
         for id in std::mem::take(&mut self.membership.held_back.jobs) {
             turn.emit(InternalEvent::Ready(id));
@@ -495,6 +503,7 @@ impl Replica {
         if !self
             .all_voters()
             .all(|voters| voters.reached(sure) || is_vouched_for(voters))
+            || !self.region_confirms_store(|it| it.reached(sure) || it.nodes().all(has_told))
         {
             return;
         }

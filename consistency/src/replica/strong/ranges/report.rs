@@ -51,7 +51,12 @@ impl Replica {
         request: &RangeRequest,
         own: Option<&[ListedRow]>,
     ) {
-        if !self.votes() {
+        if !request
+            .query
+            .shards()
+            .iter()
+            .all(|it| self.votes_in(turn.now.monotonic, *it))
+        {
             return;
         }
         if !request

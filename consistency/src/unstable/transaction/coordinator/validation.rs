@@ -21,9 +21,15 @@ impl<H: Host> Coordinator<'_, H> {
         let (first, mut values) = (positions.start, vec![Observed::default(); positions.len()]);
         let is_read = |at: &usize| self.targets.get(*at).is_none_or(|it| it.reads);
         let mut read: Vec<usize> = positions.filter(is_read).collect();
+        // A session read can wait for another region.
+        let level = if self.call.region.is_some() {
+            Level::Eventual
+        } else {
+            Level::Session
+        };
         let get = |at: &usize| {
             let command = Command::Get(self.row(*at).clone());
-            self.in_session(Request::new(command, Level::Session, self.call.deadline))
+            self.in_session(Request::new(command, level, self.call.deadline))
         };
         let requests = read.iter().map(get).collect();
         let results = self.steps.send(requests).await;
@@ -84,7 +90,8 @@ impl<H: Host> Coordinator<'_, H> {
                 self.outdated
                     .extend(strong.is_some().then(|| (row.clone(), etag.clone())));
             }
-            // An eventual write or an expiry takes effect only when a strong operation returns it, so it needs two rounds.
+            // An eventual write or an expiry takes effect only when a strong operation returns it, so it needs two rounds. So does a
+            // regional write, which may come from another region.
             let is_weak = !etag.is_empty() && fence_of(etag).is_none();
             is_ordered &= !is_weak
                 || self.confirmed.get(&row) == strong.as_ref()

@@ -10,6 +10,7 @@ use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, History, Outcome, Transaction};
 
 use super::clients::{ClientRequest, Method};
+use super::regional::{self, Kind, Status};
 use super::report::Count;
 use super::setup::collects_early;
 use super::unique::Unique;
@@ -38,6 +39,65 @@ pub(in crate::sim) fn finish(world: &mut World) {
     {
         return;
     }
+    match world
+        .transactions
+        .as_ref()
+        .is_some_and(|it| it.settings.is_regional)
+    {
+        true => finish_regional(world),
+        false => finish_global(world),
+    }
+    // The repair test erases rows, and needs an idle cluster. If a row is erased while it is being collected, its slot stays, and the other
+    // replicas keep its tombstone. The last check of the run reports a clean-up that does not end.
+    if world.profile.move_us == 0 && collects_early(&world.profile) {
+        world.run_until(world.now_us + EXPIRED_US);
+        await_cleanup(world);
+    }
+}
+
+/// Checks the final rows of a regional keyspace, and that each region can still commit.
+fn finish_regional(world: &mut World) {
+    crate::sim::converge(world, world.now_us + QUIET_US);
+    world.with_transactions(|it, world| it.regional.as_mut().map(|it| it.check_final_rows(world)));
+    let rows = world
+        .transactions
+        .as_ref()
+        .map_or(0, |it| it.settings.keys as usize);
+    for region in Vec::from_iter(world.topology().voting_regions(regional::KEYSPACE)) {
+        let last = |world: &World| {
+            world
+                .transactions
+                .as_ref()?
+                .regional
+                .as_ref()?
+                .operations
+                .last()
+                .cloned()
+        };
+        // The first request can report a lost session. The deleted rows are only checked, so that their tombstones remain.
+        let commits = (0..FINAL_REQUESTS_MAX).any(|_| {
+            world.with_transactions(|it, world| {
+                it.start_in_region(
+                    world,
+                    0,
+                    region,
+                    Kind::Transact(rows / 2),
+                    (0..rows).collect(),
+                )
+            });
+            await_quiet(world) && last(world).is_some_and(|it| it.status == Status::Done)
+        });
+        if !commits {
+            let text = format!(
+                "R4: a transaction failed in the healed cluster: {:?}",
+                last(world)
+            );
+            world.with_transactions(|it, _| it.violations.push(text));
+        }
+    }
+}
+
+fn finish_global(world: &mut World) {
     let nodes: Vec<NodeId> = world
         .topology()
         .regions
@@ -73,12 +133,6 @@ pub(in crate::sim) fn finish(world: &mut World) {
             }
         });
     }
-    // The repair test erases rows, and needs an idle cluster. If a row is erased while it is being collected, its slot stays, and the other
-    // replicas keep its tombstone. The last check of the run reports a clean-up that does not end.
-    if world.profile.move_us == 0 && collects_early(&world.profile) {
-        world.run_until(world.now_us + EXPIRED_US);
-        await_cleanup(world);
-    }
 }
 
 /// Waits until no request, process or intent remains. Returns `false` after a violation.
@@ -105,6 +159,13 @@ fn activity(world: &World) -> Option<String> {
         .iter()
         .find(|it| it.complete_ns.is_none());
     let open = open.map(|it| format!("a client still waits for {}", it.note));
+    let mut regional = transactions.regional.iter().flat_map(|it| &it.operations);
+    let open = open.or_else(|| {
+        Some(format!(
+            "a client still waits for {:?}",
+            regional.find(|it| it.status == Status::Open)?
+        ))
+    });
     open.or_else(|| transactions.hosts.unfinished(world))
         .or_else(|| stored_intent(world))
 }
@@ -161,7 +222,7 @@ fn demand(
     None
 }
 
-/// Ends a run's transactions, and adds their violations. Returns `None` if the run has no transactions.
+/// Ends a run's transactions, and adds their violations. Returns `None` if the run has only regional transactions, or none.
 pub(in crate::sim) fn report(
     world: &mut World,
     violations: &mut Vec<(String, String)>,
@@ -215,6 +276,16 @@ pub(in crate::sim) fn report(
             .iter()
             .map(|it| (it.kind.to_owned(), it.render(&history))),
     );
+    if let Some(regional) = transactions.regional {
+        violations.extend(
+            regional
+                .check()
+                .into_iter()
+                .take(3)
+                .map(|it| ("regional".to_owned(), it)),
+        );
+        return None;
+    }
     transactions.counts.add(Count::Run);
     Some(Report {
         history,

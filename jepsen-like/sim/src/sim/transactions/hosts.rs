@@ -106,12 +106,21 @@ impl Transactions {
                     .or_default()
                     .pop()
                     .unwrap_or_default();
-                let operation = self.requests[id.request].operation.clone();
-                let evaluator = move |values: &[Observed]| operation.evaluate(values);
-                (
-                    Role::Coordinator(id),
-                    Process::transact(call, ids, evaluator, seed, world.rules()),
-                )
+                let process = match &self.regional {
+                    Some(regional) => Process::transact(
+                        call,
+                        ids,
+                        regional.evaluator(id.request),
+                        seed,
+                        world.rules(),
+                    ),
+                    None => {
+                        let operation = self.requests[id.request].operation.clone();
+                        let evaluator = move |values: &[Observed]| operation.evaluate(values);
+                        Process::transact(call, ids, evaluator, seed, world.rules())
+                    }
+                };
+                (Role::Coordinator(id), process)
             }
             HostEvent::Recover(attempt) => {
                 let is_same = |it: &Hosted| {
@@ -155,7 +164,7 @@ impl Transactions {
         match hosted.process.resume(now, results) {
             Next::Send(requests) => {
                 hosted.results = vec![None; requests.len()];
-                self.observe_round(world, role, &requests);
+                self.observe_round(world, host.node, role, &requests);
                 self.send_round(world, number, host.node, requests);
             }
             Next::Sleep(time) => world.schedule_at_host(
@@ -178,7 +187,7 @@ impl Transactions {
     }
 
     /// Records prepares and decisions, and plans hasty recoveries.
-    fn observe_round(&mut self, world: &mut World, role: Role, requests: &[Request]) {
+    fn observe_round(&mut self, world: &mut World, host: NodeId, role: Role, requests: &[Request]) {
         let mut is_recovered = None;
         for request in requests {
             match (role, &request.command) {
@@ -198,7 +207,14 @@ impl Transactions {
                             rows: vec![row.clone()],
                             timeout: Duration::from_millis(prepare.owner.timeout_ms.into()),
                         };
-                        let (delay_us, node) = (self.delay_us() / 3, self.any_node(world));
+                        let (delay_us, node) = match self.settings.is_regional {
+                            true => (
+                                self.delay_us() / 300,
+                                self.node_in(world, world.nodes[&host].region)
+                                    .unwrap_or(host),
+                            ),
+                            false => (self.delay_us() / 3, self.any_node(world)),
+                        };
                         world.schedule_at_host(delay_us, node, HostEvent::Recover(attempt));
                     }
                 }

@@ -40,6 +40,27 @@ pub(in crate::sim) const SHAPES: [Shape; 23] = [
     Shape::TailLosing,
 ];
 
+/// A regional keyspace has no read-only regions.
+pub(in crate::sim) const REGIONAL_SHAPES: [Shape; 17] = [
+    Shape::Neighbours,
+    Shape::Moving,
+    Shape::TailLosing,
+    Shape::Forgetting,
+    Shape::Sealing,
+    Shape::Torn,
+    Shape::Evicting,
+    Shape::Crashing,
+    Shape::Lossy,
+    Shape::Flapping,
+    Shape::Away,
+    Shape::Pairs,
+    Shape::Late,
+    Shape::Forgetful,
+    Shape::Astray,
+    Shape::Wandering,
+    Shape::Busy,
+];
+
 /// The parameters of the transactions in a run.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Settings {
@@ -50,6 +71,8 @@ pub(in crate::sim) struct Settings {
     pub(super) is_bank: bool,
     /// Present if the workload of unique indexes replaces both.
     pub(super) unique: Option<unique::Settings>,
+    /// Whether the workload of a regional keyspace replaces all others.
+    pub(super) is_regional: bool,
     /// The number of accounts, or of lists that are in use at a time.
     pub(super) keys: u64,
     /// The number of keyspaces that the keys alternate between, 1 or 2.
@@ -123,6 +146,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         think_us: profile.load_us / pick(&[15, 40, 100]),
         is_bank,
         unique: None,
+        is_regional: false,
         keys: pick(if is_bank { &[3, 8, 12] } else { &[4, 12, 24] }),
         keyspaces: if is_bank { pick(&[1, 2, 2]) } else { 2 },
         record_ttl: Duration::from_millis(match collects_early(&profile) {
@@ -156,6 +180,24 @@ pub(in crate::sim) fn setup_unique(profile: Profile, random: &mut Random) -> Set
     setup
 }
 
+/// Like [`setup`], with the workload of a regional keyspace.
+pub(in crate::sim) fn setup_regional(profile: Profile, random: &mut Random) -> Setup {
+    let replicas = profile.replicas;
+    let mut setup = setup(profile, random);
+    let profile = &mut setup.profile;
+    (profile.replicas, profile.configure_us) = (replicas, 0);
+    (profile.readers, profile.read_only, profile.adds_keyspaces) = (false, false, false);
+    if let Some(settings) = &mut setup.transactions {
+        (settings.is_regional, settings.is_bank, settings.forwards) = (true, false, false);
+        settings.clients = usize::from(profile.regions) * 2;
+        (settings.keys, settings.think_us) = (
+            2 << random.below(4),
+            profile.load_us / random.between(4, 20),
+        );
+    }
+    setup
+}
+
 /// Whether tombstones and expired records are collected during the run.
 pub(super) fn collects_early(profile: &Profile) -> bool {
     profile.retention.deleted < Retention::default().deleted
@@ -167,16 +209,20 @@ impl Settings {
         self.is_bank || self.unique.is_some_and(|it| it.has_old_rows)
     }
 
-    /// Reduces a topology to two keyspaces. The second has maps, or the registers of the unique indexes.
+    /// Reduces a topology to two keyspaces. The second has maps, or the registers of the other workloads.
     pub(in crate::sim) fn adapt(&self, topology: &mut Topology) {
         topology.keyspaces.truncate(2);
         let second = &mut topology.keyspaces[1];
         (second.value_type, second.mixing) = match self.unique {
             Some(_) => (ValueType::Register, Mixing::StrongOnly),
+            None if self.is_regional => (ValueType::Register, Mixing::StrongWins),
             None => (ValueType::Map, Mixing::StrongWins),
         };
         if self.forwards {
             second.regions.pop();
+        }
+        if self.is_regional {
+            topology.set_regional(super::regional::KEYSPACE);
         }
     }
 }

@@ -309,6 +309,9 @@ impl Transactions {
         row: &Row,
         prepare: &Prepare,
     ) {
+        if self.unique.is_none() {
+            return;
+        }
         let action = self.requests[number].operation.action;
         let is_indexed = matches!(action, Some(Action::Write | Action::Swap)) && !row.is_internal();
         if is_indexed && prepare.write.is_some() && prepare.expect.is_none() {

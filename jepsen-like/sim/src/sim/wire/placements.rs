@@ -37,9 +37,14 @@ impl Placements {
         self.newest().map_or(0, |it| it.version)
     }
 
-    fn placement(&self, shard: ShardId, version: u64) -> Option<Placement> {
+    fn placement(&self, node: NodeId, shard: ShardId, version: u64) -> Option<Placement> {
         let known = self.0.get(&version)?;
-        Some(Placement::of(&known.topology, &known.moves, shard))
+        Some(Placement::seen_by(
+            node,
+            &known.topology,
+            &known.moves,
+            shard,
+        ))
     }
 
     /// Whether two nodes are known to be in different regions.
@@ -66,7 +71,8 @@ impl Placements {
     /// the node was rolled back.
     pub(super) fn kept_shard(&self, node: NodeId, shard: ShardId, one: u64, other: u64) -> bool {
         let keeps = |it: Placement| it.holders().contains(node) && !it.is_learner(node);
-        one == other || between(one, other).all(|it| self.placement(shard, it).is_some_and(keeps))
+        one == other
+            || between(one, other).all(|it| self.placement(node, shard, it).is_some_and(keeps))
     }
 
     /// Whether a node may have collected a shard's tombstones without a message between two versions, because any other replica was
@@ -90,8 +96,16 @@ impl Placements {
     }
 
     /// Whether these nodes are a quorum of a shard's voters in this version or in an earlier version.
-    pub(super) fn is_quorum(&self, nodes: &Tally, shard: ShardId, version: u64) -> bool {
-        let mut placements = (0..=version).rev().map(|it| self.placement(shard, it));
+    pub(super) fn is_quorum(
+        &self,
+        proposer: NodeId,
+        nodes: &Tally,
+        shard: ShardId,
+        version: u64,
+    ) -> bool {
+        let mut placements = (0..=version)
+            .rev()
+            .map(|it| self.placement(proposer, shard, it));
         placements.any(|placement| placement.is_none_or(|it| nodes.reached(it.voters())))
     }
 }

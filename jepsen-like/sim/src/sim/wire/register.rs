@@ -213,7 +213,7 @@ impl Register {
         promisers.count(check.sent.node);
         if !check
             .placements
-            .is_quorum(&promisers, row.shard(), check.sent.version)
+            .is_quorum(check.sent.node, &promisers, row.shard(), check.sent.version)
         {
             let nodes = promisers.nodes();
             let problem = format!(

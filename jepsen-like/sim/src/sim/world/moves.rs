@@ -255,7 +255,9 @@ impl World {
             self.schedule(starts_us, Scheduled::Restart(id));
         }
         let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
+        given_up.clone().for_each(|it| self.note_votes_reset(*it));
         self.moves.given_up.extend(given_up);
+        self.note_departed_regions(&known.topology);
         self.follow_numbers(&known);
         self.renewals.configured(&known);
         self.invariants.placed(&self.topology);
@@ -327,6 +329,9 @@ impl World {
     /// Records that a disk lost these durable entries. Copies on a new replica do not count yet, because the move may be rolled
     /// back.
     pub fn lose(&mut self, id: NodeId, lost: Vec<LostEntry>) {
+        if self.nodes.get(&id).is_some_and(|it| it.lost_data) {
+            self.note_votes_reset(id);
+        }
         if let Some(indexes) = &mut self.indexes
             && self.nodes.get(&id).is_some_and(|it| it.lost_data)
         {

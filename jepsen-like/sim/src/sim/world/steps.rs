@@ -55,6 +55,9 @@ impl World {
             .note(now * 1000, std::mem::take(&mut node.forgotten));
         self.retired.note(now * 1000, retired_by(&node.written));
         self.invariants.transactions.logged(&node.logged);
+        if let Some(transactions) = &mut self.transactions {
+            transactions.note_logged(&node.logged);
+        }
         self.late
             .logged(now * 1000, &std::mem::take(&mut node.logged));
         if let Some(work) = work {
@@ -157,6 +160,9 @@ impl World {
             }
             Effect::Note(note) => {
                 *self.notes.entry(note).or_default() += 1;
+                if matches!(note, Note::DataLost | Note::Readmitted) {
+                    self.note_votes_reset(from);
+                }
                 if note == Note::Configured {
                     self.follow_configuration(from);
                 }

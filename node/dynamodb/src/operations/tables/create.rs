@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
+use hansa_node::unstable::endpoint::KeyspaceFacts;
 use hansa_proto::v1::Level;
 
 use super::request::TableRequest;
@@ -80,9 +81,9 @@ pub(super) async fn settings(call: &Call<'_>) -> Result<Settings> {
         .unwrap_or_default())
 }
 
-fn check_keyspace(call: &Call<'_>, name: &str) -> Result<()> {
+pub(super) fn check_keyspace(call: &Call<'_>, name: &str) -> Result<KeyspaceFacts> {
     match call.service.node.keyspace(name) {
-        Ok(facts) if facts.has_plain_strong_registers && name != rows::KEYSPACE => Ok(()),
+        Ok(facts) if facts.has_plain_strong_registers && name != rows::KEYSPACE => Ok(facts),
         Err(failure) if failure.reason == "NOT_HERE" => Err(failure.into()),
         _ => Err(invalid(format!(
             "Keyspace `{name}` does not exist or cannot hold tables; use a strong_only register keyspace without `ttl`, parts or `encrypted_by`, such as one from `hansa keyspace create NAME --type register --mixing strong_only`"
@@ -101,7 +102,7 @@ pub(in crate::operations) async fn create_table(
         .get(tags::KEYSPACE_TAG)
         .or(settings.default_keyspace.as_ref());
     table.keyspace = selected.map_or(DEFAULT_KEYSPACE, String::as_str).to_owned();
-    check_keyspace(call, &table.keyspace)?;
+    table.is_regional = check_keyspace(call, &table.keyspace)?.is_regional;
     let create = async {
         schema::check_native_indexes(call, &table, &settings)?;
         call.service

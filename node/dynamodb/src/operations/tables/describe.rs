@@ -139,11 +139,20 @@ fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json 
     });
     if !table.replicas.is_empty() {
         object["GlobalTableVersion"] = json!("2019.11.21");
-        object["MultiRegionConsistency"] = json!("STRONG");
+        object["MultiRegionConsistency"] = json!(if table.is_regional || table.is_moving {
+            "EVENTUAL"
+        } else {
+            "STRONG"
+        });
+        let status = if table.is_moving {
+            Status::Creating
+        } else {
+            Status::Active
+        };
         object["Replicas"] = table
             .replicas
             .iter()
-            .map(|it| json!({"RegionName": it, "ReplicaStatus": "ACTIVE"}))
+            .map(|it| json!({"RegionName": it, "ReplicaStatus": status}))
             .collect();
     }
     with_capacity(object, &table.capacity, table.status)

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::create::settings;
 use super::describe::{self, Named, required_name};
+use super::replicas;
 use super::request::{Action, IndexRequest, TableRequest, Throughput, Units, text};
 use super::schema::{self, Attributes};
 use crate::call::{Call, Response};
@@ -23,6 +24,7 @@ fn check_usable(table: &Table) -> Result<()> {
     let state = match table.status {
         Status::Creating => "created",
         Status::Deleting => "deleted",
+        Status::Updating if table.is_moving => "updated",
         Status::Active | Status::Updating => return Ok(()),
     };
     Err(Error::new(
@@ -109,6 +111,8 @@ pub(in crate::operations) async fn update_table(
         call.definition(Some(name)).await?,
         settings(call).await?,
     );
+    check_usable(&table)?;
+    let may_move = replicas::check_move(call, &table, &request).await?;
     let change = |table: &mut Table| {
         check_usable(table)?;
         let before = table.clone();
@@ -137,7 +141,7 @@ pub(in crate::operations) async fn update_table(
         update_indexes(table, actions, &attributes)?;
         schema::check_billing(table)?;
         schema::check_native_indexes(call, table, &settings)?;
-        update_replicas(call, table, &request)?;
+        replicas::update(call, table, &request, may_move)?;
         if table.streams != before.streams || actions.iter().any(|it| it.update.is_none()) {
             table.status = Status::Updating;
         }
@@ -225,54 +229,6 @@ fn update_indexes(
             )
         )
     );
-    Ok(())
-}
-
-/// Records replicas. The keyspace decides where a table is stored, so this only checks that it agrees with the request.
-fn update_replicas(call: &Call<'_>, table: &mut Table, request: &TableRequest) -> Result<()> {
-    for action in request.replica_updates.iter().flatten() {
-        let (keyspace, facts) = (
-            &table.keyspace,
-            call.service.node.keyspace(&table.keyspace)?,
-        );
-        match (&action.create, &action.update, &action.delete) {
-            (Some(replica), None, None) => {
-                let region = text(&replica.region_name).to_owned();
-                ensure!(
-                    request.multi_region_consistency.as_deref() == Some("STRONG"),
-                    invalid(
-                        "Hansa's tables are strongly consistent across regions; set MultiRegionConsistency to STRONG"
-                    )
-                );
-                ensure!(
-                    facts.voters.contains(&region),
-                    invalid(format!(
-                        "Region `{region}` does not vote for keyspace `{keyspace}`; use one of {}, or add the region with `hansa topology apply`",
-                        facts.voters.join(", ")
-                    ))
-                );
-                ensure!(
-                    !table.replicas.contains(&region),
-                    invalid(format!(
-                        "The table already has a replica in region {region}"
-                    ))
-                );
-                table.replicas.push(region);
-            }
-            (None, None, Some(replica)) => {
-                let region = text(&replica.region_name);
-                let at = table.replicas.iter().position(|it| it == region);
-                table.replicas.remove(at.ok_or_else(|| {
-                    invalid(format!("The table has no replica in region {region}"))
-                })?);
-            }
-            _ => {
-                return Err(invalid(
-                    "A replica update must have either Create or Delete, because Hansa's replicas have no settings of their own",
-                ));
-            }
-        }
-    }
     Ok(())
 }
 

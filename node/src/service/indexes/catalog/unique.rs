@@ -52,6 +52,10 @@ impl Definition {
             format!(
                 "keyspace `{name}` has parts, whose values must stay in their own regions; use a keyspace without parts"
             )
+        } else if names.topology().is_regional(id) {
+            format!(
+                "keyspace `{name}` has regional quorums, so two regions could accept the same value; use a keyspace with global quorums"
+            )
         } else if names.keys_of(id).is_some() {
             format!("keyspace `{name}` has `encrypted_by`; use a keyspace without it")
         } else if policy.mixing != Mixing::StrongOnly {

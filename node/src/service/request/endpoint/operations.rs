@@ -21,7 +21,8 @@ use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::residency::permits;
 
-use crate::service::request::serve::about;
+use crate::service::request::regional::name_level;
+use crate::service::request::serve::{about, header_of};
 
 /// An endpoint stores items in a larger form than that in which it limits them, and also reads their previous stream records.
 const READ_BYTES_MAX: usize = 6 * TRANSACTION_BYTES_MAX;
@@ -101,17 +102,17 @@ impl LocalNode {
     }
 
     /// Runs a read, a write, a scan or an index query in a keyspace without parts. The request waits in the queue of `client`.
+    /// Level `strong` means `regional` in a regional keyspace, and the reply names the level served.
     pub fn call(
         &self,
         client: Option<&Client>,
         body: Body,
     ) -> BoxFuture<'_, Result<Reply, Failure>> {
         let served = async move {
-            let (edge, id) = (&self.0, Some(self.local_keyspace(about(&body).1)?));
-
-            match body {
+            let (edge, id) = (&self.0, self.local_keyspace(about(&body).1)?);
+            let mut reply = match body {
                 Body::CompareAndSet(request) => {
-                    edge.compare_and_set_or_read(id, request, None)
+                    edge.compare_and_set_or_read(Some(id), request, None)
                         .boxed()
                         .await
                 }
@@ -122,8 +123,15 @@ impl LocalNode {
                         .await
                         .map(Reply::QueryIndex)
                 }
-                body => edge.call_in(id, body, None, edge.batch_capacity()).await,
+                body => {
+                    edge.call_in(Some(id), body, None, edge.batch_capacity())
+                        .await
+                }
+            }?;
+            if let Some(header) = header_of(&mut reply) {
+                name_level(&edge.names(), id, header);
             }
+            Ok(reply)
         };
         caller(client).scope(served).boxed()
     }
@@ -151,6 +159,7 @@ impl LocalNode {
                     writes: it.may_write,
                 });
             }
+            let first = targets.first().map(|it| it.row.shard().keyspace);
             let call = Call {
                 read_bytes_max: READ_BYTES_MAX,
                 ..Call::new(targets, edge.after(within))
@@ -161,7 +170,10 @@ impl LocalNode {
                     Ok(evaluate(values))
                 })
                 .await?;
-            let header = edge.header_at(v1::Level::Strong, &committed.reply);
+            let mut header = edge.header_at(v1::Level::Strong, &committed.reply);
+            if let Some(id) = first {
+                name_level(&edge.names(), id, &mut header);
+            }
             Ok((committed.read, header))
         };
         caller(client).scope(served).boxed()

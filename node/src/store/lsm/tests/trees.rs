@@ -95,7 +95,7 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Data);
     let on_disk = || table_files(&store, Family::Data).iter().sum::<u64>();
-    let live = on_disk();
+    let live = store.db.tree(Family::Data).disk_space();
     // Two overlapping runs, which the drain merges into small tables. The first and the last row stay as they are.
     write_table(
         &store,

@@ -44,6 +44,9 @@ pub(crate) struct CreateKeyspaceArgs {
     /// Whether writes of all levels are accepted, or only strong writes [default: strong_wins]
     #[arg(long, value_name = "HOW", value_parser = ["strong_wins", "strong_only"])]
     mixing: Option<String>,
+    /// Whether a majority of regions decides conditional writes (level strong), or each region alone (level regional); cannot be changed later [default: global]
+    #[arg(long, value_name = "SCOPE", value_parser = ["global", "region"])]
+    quorum: Option<String>,
     /// Regions that store the keyspace, separated by commas [default: all regions]
     #[arg(long, value_name = "LIST")]
     regions: Option<String>,
@@ -133,6 +136,7 @@ impl CreateKeyspaceArgs {
             ("ttl", self.ttl.map(|it| Span(it).to_string())),
             ("default_level", self.default_level.clone()),
             ("mixing", self.mixing.clone()),
+            ("quorum", self.quorum.clone()),
             ("regions", self.regions.clone()),
             ("replicas", self.replicas.map(|it| it.to_string())),
             ("shards", self.shards.map(|it| it.to_string())),
@@ -168,10 +172,11 @@ impl CreateKeyspaceArgs {
     }
 }
 
-/// Creates `strong_only` register keyspaces in one change, each with its number of shards. An existing keyspace must have the given settings.
+/// Creates `strong_only` register keyspaces in one change, each with its quorum and its number of shards. An existing keyspace must have
+/// the given settings.
 pub(crate) async fn ensure_strong_registers(
     reach: &ConnectionOptions,
-    keyspaces: &[(&str, Option<u16>)],
+    keyspaces: &[(&str, &str, Option<u16>)],
     replicas: Option<u16>,
     output: Output,
 ) -> Result<Code, Failure> {
@@ -181,13 +186,14 @@ pub(crate) async fn ensure_strong_registers(
     };
     commit(reach, waiting, output, |current| {
         let mut all = KeyspaceChange::default();
-        for (name, shards) in keyspaces {
+        for (name, quorum, shards) in keyspaces {
             let args = CreateKeyspaceArgs {
                 name: (*name).to_owned(),
                 value_type: "register".to_owned(),
                 ttl: None,
                 default_level: None,
                 mixing: Some("strong_only".to_owned()),
+                quorum: Some((*quorum).to_owned()),
                 regions: None,
                 replicas,
                 shards: *shards,

@@ -56,7 +56,7 @@ struct Import<'a> {
 async fn target(client: &Client, table: &str) -> Result<ImportTarget, Failure> {
     let missing = || {
         Failure::local(format!(
-            "there is no table {table:?}; run `hansa dynamodb init`, and create the table with `aws dynamodb create-table`"
+            "table {table:?} does not exist; run `hansa dynamodb init`, and create the table with `aws dynamodb create-table`"
         ))
     };
     let stored = match client
@@ -68,6 +68,14 @@ async fn target(client: &Client, table: &str) -> Result<ImportTarget, Failure> {
         read => read?,
     };
     ImportTarget::new(stored.bytes().ok_or_else(missing)?).map_err(Failure::local)
+}
+
+fn level_of(target: &ImportTarget) -> Consistency {
+    if target.is_regional() {
+        Consistency::REGIONAL
+    } else {
+        Consistency::Strong
+    }
 }
 
 pub(super) async fn run(
@@ -147,7 +155,7 @@ impl Import<'_> {
         let stored = self
             .client
             .get(&keyspace, key.clone())
-            .level(Consistency::Strong)
+            .level(level_of(&self.target))
             .await?;
         let mut finished: u64 = stored
             .bytes()
@@ -187,7 +195,7 @@ impl Import<'_> {
             finished += count;
             self.client
                 .put(&keyspace, key.clone(), finished.to_string())
-                .level(Consistency::Strong)
+                .level(level_of(&self.target))
                 .await?;
         }
         Ok(())
@@ -197,7 +205,14 @@ impl Import<'_> {
         self.has_sent = true;
         let sending: JoinSet<_> = batches
             .into_iter()
-            .map(|it| send(self.client.clone(), self.target.keyspace().to_owned(), it))
+            .map(|it| {
+                send(
+                    self.client.clone(),
+                    self.target.keyspace().to_owned(),
+                    level_of(&self.target),
+                    it,
+                )
+            })
             .collect();
         let imported = sending
             .join_all()
@@ -227,12 +242,17 @@ impl Import<'_> {
 }
 
 /// Writes a batch, and returns the number of items that were absent.
-async fn send(client: Client, keyspace: String, mut items: Vec<BatchItem>) -> Result<u64, Error> {
+async fn send(
+    client: Client,
+    keyspace: String,
+    level: Consistency,
+    mut items: Vec<BatchItem>,
+) -> Result<u64, Error> {
     let (mut imported, mut advanced_at) = (0, Instant::now());
     while !items.is_empty() {
         let sent = client
             .batch_write(&keyspace, items.clone())
-            .level(Consistency::Strong)
+            .level(level)
             .deadline(BATCH_WITHIN)
             .await;
         let results = sent.map_or_else(|error| vec![Err(error); items.len()], |it| it.results);

@@ -19,7 +19,7 @@ use crate::terminal::text::Encoding;
 /// Options of every `kv` and `index` command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KvOptions {
-    /// Consistency level: eventual, session or strong. Reads also accept a staleness bound, such as bounded=2s, or a
+    /// Consistency level: eventual, session, regional or strong. Reads also accept a staleness bound, such as bounded=2s, or a
     /// list of levels in order of preference, each with an optional latency limit, such as
     /// strong@80ms,session,bounded=2s [default: the keyspace's default level]
     #[arg(long, global = true, value_name = "LEVEL", value_parser = wanted, env = "HANSA_LEVEL")]

@@ -25,7 +25,7 @@ impl RequestedLevel {
     }
 }
 
-const ADVICE: &str = "expected eventual, session, strong, or a staleness bound such as bounded=2s; a read also \
+const ADVICE: &str = "expected eventual, session, regional, strong, or a staleness bound such as bounded=2s; a read also \
      accepts a list in order of preference, with optional latency limits, such as \
      strong@80ms,session,bounded=2s";
 

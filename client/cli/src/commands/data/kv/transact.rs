@@ -21,10 +21,12 @@ const ABSENT: &str = "\\absent";
 pub(super) async fn run(work: &KvContext<'_>, path: &Path) -> Result<Code, Failure> {
     if !matches!(
         work.options.level,
-        None | Some(RequestedLevel::One(Consistency::Strong))
+        None | Some(RequestedLevel::One(
+            Consistency::Strong | Consistency::REGIONAL
+        ))
     ) {
         return Err(Failure::local(
-            "a transaction always runs at level strong: remove --level, or unset HANSA_LEVEL",
+            "a transaction runs at level strong or regional: remove --level, or unset HANSA_LEVEL",
         ));
     }
     let items = request::read(path, work.encoding)?;
@@ -33,6 +35,9 @@ pub(super) async fn run(work: &KvContext<'_>, path: &Path) -> Result<Code, Failu
         None => work.client.transact(),
     };
     call = call.items(items.iter().map(|it| it.item.clone()));
+    if work.options.level == Some(RequestedLevel::One(Consistency::REGIONAL)) {
+        call = call.regional();
+    }
     if let Some(context) = &work.trace {
         call = call.traceparent(context);
     }

@@ -2,16 +2,19 @@
 
 use std::path::Path;
 
-use hansa_dynamodb::admin::{CATALOG_KEYSPACE, DEFAULT_KEYSPACE};
+use hansa_dynamodb::admin::{CATALOG_KEYSPACE, DEFAULT_KEYSPACE, REGIONAL_KEYSPACE};
 
 use super::ports::Ports;
 use super::shape::{REGIONS, Shape};
 use crate::commands::data::dynamodb::CATALOG_SHARDS;
 use crate::terminal::hint::quoted;
 
-/// The names and the shards of the keyspaces.
-pub(super) const KEYSPACES: [(&str, u16); 2] =
-    [(CATALOG_KEYSPACE, CATALOG_SHARDS), (DEFAULT_KEYSPACE, 8)];
+/// The names, the shards and the quorums of the keyspaces.
+pub(super) const KEYSPACES: [(&str, u16, &str); 3] = [
+    (CATALOG_KEYSPACE, CATALOG_SHARDS, "global"),
+    (DEFAULT_KEYSPACE, 8, "global"),
+    (REGIONAL_KEYSPACE, 8, "region"),
+];
 
 /// The user for whom a demo with access rules suggests creating an access key.
 pub(super) const USER: &str = "dynamodb";

@@ -174,9 +174,12 @@ impl Files {
             topology += &keyspace(shape, name, value_type);
             let _ = writeln!(topology, "shards = {EMPTY_KEYSPACE_SHARDS}");
         }
-        for (name, shards) in dynamodb::KEYSPACES {
+        for (name, shards, quorum) in dynamodb::KEYSPACES {
             topology += &keyspace(shape, name, "register");
-            let _ = writeln!(topology, "shards = {shards}\nmixing = \"strong_only\"");
+            let _ = writeln!(
+                topology,
+                "shards = {shards}\nmixing = \"strong_only\"\nquorum = \"{quorum}\""
+            );
         }
         write(self.path.join("topology.toml"), topology)?;
         for node in 0..shape.nodes() {

@@ -33,7 +33,10 @@ const RULES: &str = r#"
 roles.shop = [{ may = ["read", "write"], keyspace = "carts", prefix = "eu/" }]
 roles.auditor = [{ may = ["audit", "metrics"] }]
 roles.monitoring = [{ may = ["metrics"] }]
-roles.dynamodb = [{ may = ["read", "write", "tables"], keyspace = "dynamodb" }]
+roles.dynamodb = [
+  { may = ["read", "write", "tables"], keyspace = "dynamodb" },
+  { may = ["read", "write", "tables"], keyspace = "dynamodb-regional" },
+]
 users.dynamodb.roles = ["dynamodb"]
 users.shop.roles = ["shop"]
 users.auditor.roles = ["auditor"]

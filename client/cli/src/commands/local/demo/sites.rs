@@ -159,8 +159,10 @@ fn with_roles(mut rules: Json) -> Json {
             {"may": ["status", "metrics", "operate", "audit", "access"]},
         ]);
         rules["users"]["anonymous"] = json!({"roles": ["admin"]});
-        rules["roles"][dynamodb::USER] =
-            json!([{"may": ["read", "write", "tables"], "keyspace": "dynamodb"}]);
+        rules["roles"][dynamodb::USER] = json!(
+            ["dynamodb", "dynamodb-regional"]
+                .map(|it| json!({"may": ["read", "write", "tables"], "keyspace": it}))
+        );
         rules["users"][dynamodb::USER] = json!({"roles": [dynamodb::USER]});
     }
     if rules["roles"][ROLE].is_null() {

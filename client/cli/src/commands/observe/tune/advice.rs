@@ -28,6 +28,12 @@ pub(super) fn of(keyspace: &KeyspaceInfo, used: KeyspaceUsage) -> Advice {
         level,
         why: why.to_owned(),
     };
+    if keyspace.regional {
+        return advice(
+            "session",
+            "level regional is never a default; to lose no update, write each key in one region",
+        );
+    }
     if keyspace.mixing == "strong_only" {
         return advice("strong", "this keyspace accepts only strong writes");
     }

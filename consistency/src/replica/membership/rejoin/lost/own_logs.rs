@@ -76,6 +76,9 @@ impl Replica {
                 self.adopt_epoch(turn, *shard, told.epoch);
             }
         }
+        for shard in votes.shards.keys() {
+            self.reject_lost_request_ids(turn, *shard, votes.lost_before);
+        }
         // Continue the *store sequence*, this node's count of writes, above any value that the lost store can have reached. The shard
         // epochs that this recovery chose are clock values, and are such a bound. Peers received them in the vote requests, so they
         // recognize the old disk as outdated if it returns.

@@ -9,6 +9,7 @@ use crate::configuration::Stage;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
+use crate::limits::DEADLINE_MAX_MS;
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
@@ -81,6 +82,13 @@ impl Replica {
         let State::Register(register) = state else {
             return false;
         };
+        if register.marker.is_regional() {
+            // The stamp does not name the write's entry, which can be later than the stamp by the duration of a request.
+            let logged_by = register.marker.hlc.plus_ms(DEADLINE_MAX_MS);
+            let eviction = self.eviction_of(register.marker.writer());
+            return eviction.is_some_and(|it| it.known < it.at.min(logged_by))
+                && !self.rules.broken(Mutant::RegionalWriteNeverLate);
+        }
         let Tag::Entry(dot) = register.marker.tag else {
             return false;
         };

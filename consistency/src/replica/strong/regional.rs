@@ -1,0 +1,168 @@
+//! Regional keyspaces, in which each region runs the strong register among its own replicas.
+//!
+//! The core has one level for all operations that need consensus, `Level::Strong`. Clients call that level `regional` if the keyspace is
+//! regional. A value that another region has chosen arrives through the log, and is absorbed like an eventual write.
+//! `docs/internals/regional.md` lists the rules and their files.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use crate::clock::Hlc;
+use crate::key::{NodeId, RegionId, ShardId};
+use crate::mutants::{Mutant, Rules};
+use crate::quorum::{ReplicaSet, Voters};
+use crate::record::Change;
+use crate::register::StrongValue;
+use crate::register::intent::IntentStep;
+use crate::replica::Replica;
+use crate::replica::step::Turn;
+use crate::request::Level;
+use crate::unstable::{Reason, Refusal, Request};
+use crate::value::State;
+use crate::version::Ballot;
+
+impl Replica {
+    pub(crate) fn is_regional(&self, shard: ShardId) -> bool {
+        self.topology.is_regional(shard.keyspace)
+    }
+
+    /// The rules for applying batches to the rows of a shard.
+    pub(super) fn rules_in(&self, shard: ShardId) -> Rules {
+        match self.is_regional(shard) {
+            true => self.rules.regional(),
+            false => self.rules,
+        }
+    }
+
+    /// The staleness bound of a quorum's answer. The quorum of one region proves nothing about the writes of other regions.
+    pub(super) fn quorum_staleness(&self, shard: ShardId) -> Option<Duration> {
+        (!self.is_regional(shard)).then_some(Duration::ZERO)
+    }
+
+    /// Corrects an error message that assumes a quorum of regions.
+    pub(crate) fn explain_regional(&self, request: &Request, refusal: &mut Refusal) {
+        if !self.is_regional(request.command.shard()) {
+            return;
+        }
+        refusal.message = match refusal.reason {
+  Reason::QuorumUnreachable if request.level == Level::Strong => "this node cannot reach a majority of the key's voting replicas in its region; retry later \
+     in the same region, with the same request id".into(),
+  _ => refusal.message.replace("level strong", "level regional"),
+ };
+    }
+
+    /// Whether a node's votes on a shard belong to the registers of another region.
+    pub(crate) fn votes_apart(&self, shard: ShardId, node: NodeId) -> bool {
+        self.is_regional(shard) && self.topology.region_of(node) != Some(self.me.region)
+    }
+
+    /// The region of a node that [votes apart](Replica::votes_apart).
+    pub(crate) fn region_apart(&self, shard: ShardId, node: NodeId) -> Option<RegionId> {
+        self.topology
+            .region_of(node)
+            .filter(|_| self.votes_apart(shard, node))
+    }
+
+    /// Returns a chosen ballot, or `Ballot::ZERO` if it proves nothing about this region's register.
+    pub(crate) fn own_ballot(&self, shard: ShardId, chosen: Ballot) -> Ballot {
+        let is_remote = self.votes_apart(shard, chosen.origin.node)
+            && !self.rules.broken(Mutant::RemoteBallotCounts);
+        if is_remote { Ballot::ZERO } else { chosen }
+    }
+
+    /// Returns a change without the ballot of another region's register.
+    pub(crate) fn with_own_ballot<'a>(&self, change: &'a Change) -> Cow<'a, Change> {
+        match self.own_ballot(change.row.shard(), change.chosen) {
+            chosen if chosen == change.chosen => Cow::Borrowed(change),
+            chosen => Cow::Owned(Change {
+                chosen,
+                ..change.clone()
+            }),
+        }
+    }
+
+    /// Issues the timestamp of an entry with this state. The regional writes of a batch have consecutive timestamps, which can be a few
+    /// ticks ahead of the clock.
+    pub(super) fn entry_time(&mut self, turn: &Turn<'_>, state: &State) -> Hlc {
+        if let Some(stamp) = state.stamp().filter(|it| it.is_regional()) {
+            self.clock.raise(stamp.hlc);
+        }
+        self.clock.tick(turn.now)
+    }
+
+    /// Whether this node may vote in a shard.
+    ///
+    /// No peer depends on the votes of a region's only replica. After a restart in an isolated region, that replica therefore stops
+    /// waiting for the startup check at the same time as eventual writes do.
+    pub(crate) fn votes_in(&self, now: Duration, shard: ShardId) -> bool {
+        let is_alone = || {
+            let held = self.shards.get(&shard);
+            held.is_some_and(|it| {
+                it.placement.stage().is_none() && it.voters().nodes().eq([self.me.node])
+            })
+        };
+        self.votes() || (self.is_regional(shard) && self.uses_unconfirmed_store(now) && is_alone())
+    }
+
+    /// Whether the voters of each regional shard of this node have confirmed its store. No other region has seen its votes there.
+    pub(crate) fn region_confirms_store(&self, have_confirmed: impl Fn(&Voters) -> bool) -> bool {
+        let regional = self.tally.examples().filter(|it| self.is_regional(*it));
+        let voters = regional.filter_map(|it| Some(self.shards.get(&it)?.placement.coordinators()));
+        voters
+            .filter(|it| it.contains(self.me.node))
+            .all(have_confirmed)
+            || self.rules.broken(Mutant::RegionDoesNotConfirmStore)
+    }
+
+    /// Whether a step is an inspection whose intent this region may have lost.
+    pub(super) fn may_have_lost(
+        &self,
+        shard: ShardId,
+        step: Option<&IntentStep>,
+        value: &StrongValue,
+    ) -> bool {
+        matches!(step, Some(IntentStep::Inspect(id)) if value.intent(*id).is_none() && value.may_have_forgotten(*id))
+            && self.is_regional(shard)
+            && !self.rules.broken(Mutant::LostIntentAllowsRetry)
+    }
+
+    /// Rejects a regional request that could miss the writes that this region acknowledged while it was evicted.
+    pub(crate) fn admit_regional(&self, request: &Request, shard: ShardId) -> Result<(), Refusal> {
+        if self.awaits_late_writes()
+            && request.level == Level::Strong
+            && self.is_regional(shard)
+            && !self.rules.broken(Mutant::RegionalBeforeLateWrites)
+        {
+            let why = "this node is still merging the writes that it accepted while its region was evicted; retry later";
+            return Err(Refusal::not_applied(Reason::AwaitingReadmission, why));
+        }
+        Ok(())
+    }
+
+    /// Gives an unknown outcome to the retries of the requests from before `lost`, because this region may have lost their IDs.
+    pub(crate) fn reject_lost_request_ids(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        lost: Hlc,
+    ) {
+        if self.is_regional(shard)
+            && !self.rules.broken(Mutant::LostRegionRepeatsRequests)
+            && let Some(mut watermarks) = self.shards.get(&shard).map(|it| it.watermarks)
+        {
+            watermarks.slots.issued = watermarks.slots.issued.max(lost);
+            self.keep_watermarks(turn, shard, watermarks);
+        }
+    }
+
+    /// Handles a new placement. A regional shard may be moving to replicas that have no predecessor in their region to copy votes from.
+    pub(crate) fn note_regional_placement(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let is_gone = |set: &ReplicaSet| set.nodes.iter().all(|it| self.moves().gives_up(*it));
+        let held = self.shards.get(&shard).filter(|_| self.is_regional(shard));
+        let sets = held.and_then(|it| it.placement.sets_near(self.me.node));
+        if sets.is_some_and(|it| it.old.as_ref().is_none_or(is_gone)) {
+            let now = self.clock.moment(turn.now);
+            self.reject_lost_request_ids(turn, shard, now);
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Keeps the levels `strong` and `regional` apart. The core and the handlers treat both as one level, and use the keyspace's quorum.
+
+use hansa_consistency::key::{KeyspaceId, RegionId};
+use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_proto::v1;
+use hansa_proto::v1::pipe_request::Body;
+
+use crate::failure::Failure;
+use crate::settings::Names;
+
+/// Rejects a request for one of the two levels in a keyspace that offers the other. `level` names the request's level or its default.
+pub(super) fn check_level(
+    names: &Names,
+    keyspace: KeyspaceId,
+    body: &Body,
+    level: &str,
+    options: Option<&v1::RequestOptions>,
+) -> Result<(), Failure> {
+    // For these requests, the level is that of a definition in the system keyspace.
+    if matches!(
+        body,
+        Body::Indexes(_) | Body::Consumers(_) | Body::Pull(_) | Body::Ack(_)
+    ) {
+        return Ok(());
+    }
+    let prefers = |level| options.is_some_and(|it| it.wishes.iter().any(|it| it.level() == level));
+    let has_strong_items = || {
+        options.is_none_or(|it| it.level() == v1::Level::Unspecified)
+            && matches!(body, Body::BatchWrite(it) if it.items.iter().any(|it| it.expect.is_some()))
+    };
+    let name = || names.keyspace_name(keyspace);
+    let message = match names.topology().is_regional(keyspace) {
+        // A change stream has levels of its own.
+        _ if matches!(body, Body::Changes(_)) => return Ok(()),
+        true if level == "strong" || prefers(v1::Level::Strong) || has_strong_items() => format!(
+            "keyspace `{}` has regional quorums, so it offers neither level strong nor locks; request level regional, which is \
+             linearizable only within one region, or use another keyspace",
+            name()
+        ),
+        false if level == "regional" || prefers(v1::Level::Regional) => format!(
+            "keyspace `{}` does not offer level regional; request level strong, or use a keyspace that was created with \
+             `quorum = \"region\"`",
+            name()
+        ),
+        _ => return Ok(()),
+    };
+    Err(Failure::level_not_supported(message))
+}
+
+/// Rejects the retry of a regional write whose first attempt went to another region. This region would apply it again.
+pub(super) fn check_retry(
+    names: &Names,
+    region: RegionId,
+    options: Option<&v1::RequestOptions>,
+) -> Result<(), Failure> {
+    let options = options.filter(|it| it.level() == v1::Level::Regional);
+    let retry = options
+        .and_then(|it| it.request_id.as_ref())
+        .filter(|it| it.attempt > 0);
+    let first = retry.and_then(|it| names.topology().region_of(names.node(&it.first_node)?));
+    let Some(first) = first.filter(|it| *it != region) else {
+        return Ok(());
+    };
+    let message = format!(
+        "only region `{}` knows whether it has applied the first attempt; send the retry there, or read the key to check",
+        names.region_name(first)
+    );
+    Err(Failure::from_refusal(
+        names.cluster(),
+        Refusal::maybe_applied(Reason::UnknownOutcome, message),
+    ))
+}
+
+/// Makes a reply from a regional keyspace name its level, and no bound on the writes of other regions.
+pub(super) fn name_level(names: &Names, keyspace: KeyspaceId, header: &mut v1::ReplyHeader) {
+    if header.level() == v1::Level::Strong && names.topology().is_regional(keyspace) {
+        header.set_level(v1::Level::Regional);
+        if let Some(receipt) = &mut header.receipt {
+            receipt.staleness_ms = None;
+        }
+    }
+}

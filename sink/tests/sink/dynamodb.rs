@@ -1,0 +1,125 @@
+//! Undoing changes to a table of the DynamoDB API, and its deletion.
+
+use serde_json::{Value as Json, json};
+
+use crate::restore::{back_up, check, mark, until_rows, url_at};
+use crate::world::{World, until};
+
+/// A node without access rules accepts any well-formed signature.
+const SIGNATURE: &str = "AWS4-HMAC-SHA256 Credential=dummy/20260101/us-east-1/dynamodb/aws4_request, \
+                         SignedHeaders=host;x-amz-date, Signature=0";
+
+/// Sends a request about the table `Orders`, and returns the response or the error.
+async fn call(world: &World, operation: &str, mut request: Json) -> Json {
+    let service = match operation {
+        "DescribeStream" | "GetShardIterator" | "GetRecords" => "DynamoDBStreams",
+        _ => "DynamoDB",
+    };
+    request["TableName"] = "Orders".into();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let sent = client
+        .post(url_at(world, 900))
+        .header("content-type", "application/x-amz-json-1.0")
+        .header("x-amz-target", format!("{service}_20120810.{operation}"))
+        .header("x-amz-date", "20260101T000000Z")
+        .header("authorization", SIGNATURE)
+        .body(request.to_string());
+    serde_json::from_slice(&sent.send().await.unwrap().bytes().await.unwrap()).unwrap()
+}
+
+fn item(id: &str, state: &str) -> Json {
+    json!({"id": {"S": id}, "s": {"S": state}})
+}
+
+async fn put(world: &World, id: &str, state: &str) {
+    let request = json!({"Item": item(id, state)});
+    until("a put", async || {
+        call(world, "PutItem", request.clone()).await == json!({})
+    })
+    .await;
+}
+
+/// Waits until the table and its index have only this item.
+async fn until_only(world: &World, expected: Json) {
+    for request in [
+        json!({"ConsistentRead": true}),
+        json!({"IndexName": "by-state"}),
+    ] {
+        until("the item", async || {
+            call(world, "Scan", request.clone()).await["Items"] == json!([expected])
+        })
+        .await;
+    }
+}
+
+/// The states of item `a` in the stream, up to the state `last`.
+async fn streamed_states(world: &World, last: &str) -> Vec<Json> {
+    let arn = call(world, "DescribeTable", json!({})).await["Table"]["LatestStreamArn"].take();
+    let described = call(world, "DescribeStream", json!({"StreamArn": arn})).await;
+    let (mut iterators, mut states) = (Vec::new(), Vec::new());
+    for shard in described["StreamDescription"]["Shards"].as_array().unwrap() {
+        let start = json!({"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"});
+        iterators.push(call(world, "GetShardIterator", start).await["ShardIterator"].take());
+    }
+    until("the stream", async || {
+        for iterator in &mut iterators {
+            let page = call(world, "GetRecords", json!({"ShardIterator": iterator})).await;
+            if let Some(records) = page["Records"].as_array() {
+                let images = records.iter().map(|it| &it["dynamodb"]["NewImage"]);
+                states.extend(
+                    images
+                        .filter(|it| it["id"]["S"] == "a")
+                        .map(|it| it["s"]["S"].clone()),
+                );
+                *iterator = page["NextShardIterator"].clone();
+            }
+        }
+        states.contains(&last.into())
+    })
+    .await;
+    states
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_brings_back_items_and_a_deleted_table() {
+    let world = &World::start(false).await;
+    let key = |name| json!([{"AttributeName": name, "KeyType": "HASH"}]);
+    let table = json!({
+        "BillingMode": "PAY_PER_REQUEST",
+        "AttributeDefinitions": (["id", "s"].map(|it| json!({"AttributeName": it, "AttributeType": "S"}))),
+        "KeySchema": key("id"),
+        "GlobalSecondaryIndexes": [{"IndexName": "by-state", "KeySchema": key("s"), "Projection": {"ProjectionType": "ALL"}}],
+        "StreamSpecification": {"StreamEnabled": true, "StreamViewType": "NEW_IMAGE"},
+    });
+    let _backup = back_up(world, &["dynamodb-catalog", "dynamodb"], "").await;
+    let created = call(world, "CreateTable", table).await;
+    assert!(created["TableDescription"].is_object(), "{created}");
+    let undo = |keyspace: &str, from: &str, to: &str| {
+        check(
+            world,
+            0,
+            format!("undo archive {keyspace} --from {from} --to {to} --yes"),
+            "",
+        );
+    };
+
+    put(world, "a", "open").await;
+    let from = mark().await;
+    put(world, "a", "damaged").await;
+    put(world, "b", "damaged").await;
+    undo("dynamodb", &from, &mark().await);
+    until_only(world, item("a", "open")).await;
+    put(world, "a", "paid").await;
+    assert_eq!(
+        streamed_states(world, "paid").await,
+        ["open", "damaged", "paid"]
+    );
+
+    let from = mark().await;
+    call(world, "DeleteTable", json!({})).await;
+    until_rows(world, "dynamodb", &[]).await;
+    let to = mark().await;
+    undo("dynamodb-catalog", &from, &to);
+    undo("dynamodb", &from, &to);
+    until_only(world, item("a", "paid")).await;
+}
