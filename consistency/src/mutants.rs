@@ -1035,6 +1035,10 @@ rules! {
     RegionalBeforeLateWrites: Script("an_evicted_region_keeps_its_regional_writes");
     /// The regional writes of an evicted region are dropped after a collection, as if a quorum of regions had stored them.
     RegionalWriteNeverLate: Script("an_evicted_region_keeps_its_regional_writes");
+    /// A regional tombstone is collected although an evicted region may merge the deleted write again.
+    RegionalTombstoneNotKept: Script("an_evicted_region_does_not_revive_a_deleted_row");
+    /// A row that is repaired from another region loses its ballot, and nothing settles its accepted value again.
+    RepairedRegionalRowNotSettled: Script("a_row_from_another_region_is_settled_again");
 }
 
 /// The variant of the protocol that is in force, including the enabled mutant, if any.

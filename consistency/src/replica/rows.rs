@@ -92,6 +92,7 @@ impl Replica {
             #[cfg(feature = "mutants")]
             let indexed = self.mutate_copied_value(indexed, row, &joined);
             self.store_row(turn, row, indexed, Some(&joined));
+            self.note_replaced_row(turn, row, joined.chosen);
         }
         self.note_copied_row(turn, row, &joined);
         before.is_none_or(|before| before.state != joined.state)

@@ -130,6 +130,9 @@ impl Replica {
             }
             Message::Snapshot(page) => {
                 self.prefetch_received_rows(page, reads);
+                for (row, _) in &page.rows {
+                    self.prefetch_regional_vote(row, reads);
+                }
                 // The last page commits this node's entries that the sender has applied.
                 if let Some(held) = self.shards.get(&page.shard).filter(|_| !page.more) {
                     for origin in held.logs.keys() {
@@ -160,6 +163,12 @@ impl Replica {
             Message::Repair(Repair::Rows { rows, .. }) => {
                 for (row, _) in rows {
                     prefetch_row(row, reads);
+                    self.prefetch_regional_vote(row, reads);
+                }
+            }
+            Message::Repair(Repair::Fetched { rows, .. }) => {
+                for (row, _) in rows {
+                    self.prefetch_regional_vote(row, reads);
                 }
             }
             Message::Repair(Repair::Fetch { rows }) => {
@@ -237,6 +246,13 @@ impl Replica {
         reads.get(Family::Slot, &layout::slot(row, layout::PROMISED));
         if let Some(record) = reads.get(Family::Slot, &layout::slot(row, layout::ACCEPTED)) {
             self.prefetch_request_ids(row, &record, reads);
+        }
+    }
+
+    /// The accepted value that a copied regional row is compared with.
+    fn prefetch_regional_vote(&self, row: &Row, reads: &mut dyn Prefetcher) {
+        if self.is_regional(row.shard()) {
+            self.prefetch_register(row, reads);
         }
     }
 

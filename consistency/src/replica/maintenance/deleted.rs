@@ -179,7 +179,7 @@ impl Replica {
                 && record.state.strong_version() <= COLLECTED_VERSION_MAX
             {
                 first = Some(first.map_or(since, |first| first.min(since)));
-                if since < before {
+                if since < before && !self.guards_against_late_write(shard, &record) {
                     rows.push((row, record));
                 }
             }

@@ -21,6 +21,9 @@ use crate::unstable::{Reason, Refusal, Request};
 use crate::value::State;
 use crate::version::Ballot;
 
+const NO_QUORUM: &str = "this node cannot reach a majority of the key's voting replicas in its region; retry later in the same region, \
+                         with the same request id";
+
 impl Replica {
     pub(crate) fn is_regional(&self, shard: ShardId) -> bool {
         self.topology.is_regional(shard.keyspace)
@@ -45,10 +48,9 @@ impl Replica {
             return;
         }
         refusal.message = match refusal.reason {
-  Reason::QuorumUnreachable if request.level == Level::Strong => "this node cannot reach a majority of the key's voting replicas in its region; retry later \
-     in the same region, with the same request id".into(),
-  _ => refusal.message.replace("level strong", "level regional"),
- };
+            Reason::QuorumUnreachable if request.level == Level::Strong => NO_QUORUM.into(),
+            _ => refusal.message.replace("level strong", "level regional"),
+        };
     }
 
     /// Whether a node's votes on a shard belong to the registers of another region.

@@ -134,6 +134,8 @@ pub struct World {
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<Box<Transactions>>,
+    /// The log entries that the checker of a regional keyspace has not seen yet.
+    pub(super) regional_entries: Vec<hansa_consistency::port::Write>,
     /// `None` if the run has no indexes.
     pub(super) indexes: Option<Box<Indexes>>,
     /// The log entries that disks lost.
@@ -271,6 +273,7 @@ impl World {
             fences: Fences::default(),
             readers: None,
             transactions: None,
+            regional_entries: Vec::new(),
             indexes: None,
             losses: Losses::default(),
             late: Late::default(),

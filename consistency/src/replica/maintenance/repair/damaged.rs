@@ -168,6 +168,7 @@ impl Replica {
             self.store_row(turn, &row, IndexedValue::default(), record.as_ref());
             if let Some(record) = &record {
                 self.note_copied_row(turn, &row, record);
+                self.note_replaced_row(turn, &row, record.chosen);
             }
             if !self.rules.broken(Mutant::DamagedRowKeepsEntry) {
                 self.indexes.sweep_after_damage(turn, row.shard().keyspace);

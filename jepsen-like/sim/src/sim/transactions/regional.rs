@@ -504,7 +504,7 @@ impl Transactions {
     }
 
     /// Records the versions in the log entries that a node has written.
-    pub(in crate::sim) fn note_logged(&mut self, writes: &[port::Write]) {
+    fn note_logged(&mut self, writes: &[port::Write]) {
         let Some(regional) = &mut self.regional else {
             return;
         };
@@ -523,6 +523,16 @@ impl Transactions {
 }
 
 impl World {
+    /// Passes log entries to the checker. They wait for the next step if a client has borrowed the checker to cause this one.
+    pub(in crate::sim) fn note_regional_entries(&mut self, entries: Vec<port::Write>) {
+        if self.topology().is_regional(KEYSPACE) {
+            self.regional_entries.extend(entries);
+        }
+        if let Some(transactions) = &mut self.transactions {
+            transactions.note_logged(&std::mem::take(&mut self.regional_entries));
+        }
+    }
+
     /// Starts a new period in a region.
     fn note_region_reset(&mut self, region: RegionId) {
         if let Some(regional) = self

@@ -55,11 +55,9 @@ impl World {
             .note(now * 1000, std::mem::take(&mut node.forgotten));
         self.retired.note(now * 1000, retired_by(&node.written));
         self.invariants.transactions.logged(&node.logged);
-        if let Some(transactions) = &mut self.transactions {
-            transactions.note_logged(&node.logged);
-        }
-        self.late
-            .logged(now * 1000, &std::mem::take(&mut node.logged));
+        let logged = std::mem::take(&mut node.logged);
+        self.late.logged(now * 1000, &logged);
+        self.note_regional_entries(logged);
         if let Some(work) = work {
             self.plan_interruption(id, work);
         }

@@ -5,6 +5,7 @@
 //! new store, row by row (`eventual/merge.rs`).
 
 use super::{LateWrites, MERGED};
+use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, ShardId};
@@ -12,11 +13,18 @@ use crate::layout;
 use crate::limits::DEADLINE_MAX_MS;
 use crate::mutants::Mutant;
 use crate::port::Family;
+use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
 use crate::value::State;
 use crate::version::{Dot, Tag};
+
+/// Whether the other regions may lack a regional write of an evicted region. Its stamp does not name its entry, which can be later than the
+/// stamp by the duration of a request.
+fn may_be_late(eviction: &Eviction, written: Hlc) -> bool {
+    eviction.known < eviction.at.min(written.plus_ms(DEADLINE_MAX_MS))
+}
 
 impl Replica {
     /// Whether this store may lack writes that this node acknowledged before its region was evicted.
@@ -83,10 +91,8 @@ impl Replica {
             return false;
         };
         if register.marker.is_regional() {
-            // The stamp does not name the write's entry, which can be later than the stamp by the duration of a request.
-            let logged_by = register.marker.hlc.plus_ms(DEADLINE_MAX_MS);
             let eviction = self.eviction_of(register.marker.writer());
-            return eviction.is_some_and(|it| it.known < it.at.min(logged_by))
+            return eviction.is_some_and(|it| may_be_late(&it, register.marker.hlc))
                 && !self.rules.broken(Mutant::RegionalWriteNeverLate);
         }
         let Tag::Entry(dot) = register.marker.tag else {
@@ -95,6 +101,18 @@ impl Replica {
         let eviction = self.eviction_of(dot.origin.node);
         let since = eviction.is_some_and(|it| register.marker.hlc > it.known);
         since && self.is_late_entry(shard, dot)
+    }
+
+    /// Whether a regional tombstone must stay, because it may have deleted a write that an evicted region will merge as a late write.
+    pub(crate) fn guards_against_late_write(&self, shard: ShardId, tombstone: &Record) -> bool {
+        let may_return = |(region, written)| {
+            let eviction = self.membership.evicted.known.regions.get(&region);
+            self.topology.regions.contains_key(&region)
+                && eviction.is_some_and(|it| may_be_late(it, written))
+        };
+        self.is_regional(shard)
+            && tombstone.touched.iter().any(may_return)
+            && !self.rules.broken(Mutant::RegionalTombstoneNotKept)
     }
 
     /// Whether an entry was written in a region that has been evicted, and never reached this node through the log.
