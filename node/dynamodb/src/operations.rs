@@ -77,6 +77,7 @@ pub(crate) fn handler(target: &str, bytes: usize) -> Result<Handler> {
         "ListTables" => handle!(describe::list_tables),
         "DescribeTimeToLive" => handle!(describe::time_to_live),
         "DescribeContinuousBackups" => handle!(describe::continuous_backups),
+        "UpdateContinuousBackups" => handle!(describe::keep_continuous_backups),
         "DescribeEndpoints" => handle!(describe::endpoints),
         "DescribeLimits" => handle!(describe::limits),
         "TagResource" => handle!(tags::add),

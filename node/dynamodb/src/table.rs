@@ -44,6 +44,8 @@ pub(crate) struct Table {
     pub(crate) class: Option<String>,
     pub(crate) is_protected: bool,
     pub(crate) replicas: Vec<String>,
+    /// The replicas with deletion protection, which is a setting of each region.
+    pub(crate) protected_replicas: Vec<String>,
     /// Whether the keyspace has regional quorums.
     pub(crate) is_regional: bool,
     /// Whether writes are paused, because the table is moving to the regional keyspace.

@@ -54,7 +54,7 @@ pub(crate) struct Images {
 struct Effect {
     /// The new value of the item's row.
     value: Option<Bytes>,
-    /// The JSON of the stream record, which is empty if the table has no stream.
+    /// The JSON of the stream record, which is empty if the table has no stream or the item is unchanged.
     record: Vec<u8>,
 }
 
@@ -110,7 +110,17 @@ impl Mutation {
             && self.table.enabled_stream().is_none()
     }
 
-    /// Returns the images, and the writes unless the item is unchanged.
+    /// Whether a mutation that changes nothing here must still win over the earlier writes that have not arrived from other regions.
+    fn overrides_other_regions(&self, images: &Images) -> bool {
+        self.table.is_regional
+            && match self.change {
+                Change::Put | Change::Delete => true,
+                Change::Update(_) => images.new.is_some(),
+                Change::Expire | Change::Check => false,
+            }
+    }
+
+    /// Returns the images, and the writes if any are needed.
     fn apply(&self, old: Option<Arc<Item>>) -> Result<(Images, Option<Effect>)> {
         if self
             .condition
@@ -133,14 +143,19 @@ impl Mutation {
             Change::Check => old.clone(),
         };
         let images = Images { old, new };
-        if images.old == images.new {
+        let is_unchanged = images.old == images.new;
+        if is_unchanged && !self.overrides_other_regions(&images) {
             return Ok((images, None));
         }
         let value = match &self.encoded {
             Some(encoded) => Some(encoded.clone()),
             None => images.new.as_deref().map(encode).transpose()?,
         };
-        let record = self.record(&images)?;
+        let record = if is_unchanged {
+            Vec::new()
+        } else {
+            self.record(&images)?
+        };
         Ok((images, Some(Effect { value, record })))
     }
 

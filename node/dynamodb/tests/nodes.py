@@ -29,13 +29,14 @@ def eventually(condition, what):
 class Cluster(contextlib.ExitStack):
     """A cluster with one node per region, after `hansa dynamodb init`."""
 
-    def __init__(self, directory, *, secure=False, regions=REGIONS):
+    def __init__(self, directory, *, secure=False, regions=REGIONS, durable=False):
         super().__init__()
         self.regions = regions
         assert "HANSA_BINARY" in os.environ, "set HANSA_BINARY to the path of the hansa program"
         self.binary = Path(os.environ["HANSA_BINARY"]).resolve()
         self.directory = directory
         self.secure = secure
+        self.durable = durable
         self.addresses = {}
         self.processes = {}
         # The developer's own settings and contexts must not reach the nodes or the commands.
@@ -90,7 +91,8 @@ class Cluster(contextlib.ExitStack):
         (self.directory / "topology.toml").write_text(text)
 
     def start(self, region):
-        command = [self.binary, "serve", "--node", f"{region}-1", "--data-dir", region, "--engine", "memory"]
+        command = [self.binary, "serve", "--node", f"{region}-1", "--data-dir", region]
+        command += [] if self.durable else ["--engine", "memory"]
         command += ["--listen", self.address(region, "client"), "--peer-listen", self.address(region, "peer")]
         command += ["--dynamodb-listen", self.address(region, "dynamodb"), "--metrics-listen", "off"]
         command += ["--certs", "certs" if self.secure else "off"]
@@ -108,9 +110,12 @@ class Cluster(contextlib.ExitStack):
             print(f"--- the end of {path.name}", *path.read_text().splitlines()[-10:], sep="\n")
             assert "panicked" not in path.read_text()
 
-    def replace_disk(self, region):
+    def kill(self, region):
         self.processes[region].kill()
         self.processes[region].wait()
+
+    def replace_disk(self, region):
+        self.kill(region)
         shutil.rmtree(self.directory / region)
         self.start(region)
 

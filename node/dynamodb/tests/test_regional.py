@@ -1,5 +1,8 @@
 """Tables in the keyspace `dynamodb-regional`."""
 
+import functools
+
+import boto3
 from nodes import Cluster, eventually
 from support import create_table, definitions, index, item, outcome, read, rejected, values, wait_until_active
 
@@ -15,12 +18,33 @@ def test_region_serves_conditional_writes_and_transactions_alone(tmp_path, key):
     with Cluster(tmp_path) as cluster:
         eu = cluster.client()
         table = create_table(eu, Tags=REGIONAL)
-        cluster.processes["us"].kill()
+        cluster.kill("us")
         put = {"TableName": table, "Item": key, "ConditionExpression": "attribute_not_exists(p)"}
         assert level(eu.put_item(**put)) == "regional"
         assert outcome(eu.put_item, **put) == "ConditionalCheckFailedException"
         eu.transact_write_items(TransactItems=[{"Put": put | {"Item": key | item(r=it)}} for it in (1, 2)])
         assert eu.scan(TableName=table, ConsistentRead=True)["Count"] == 3
+
+
+def test_later_write_wins_although_it_changes_nothing_in_its_region(tmp_path, key):
+    with Cluster(tmp_path, durable=True) as cluster:
+        eu, us, absent = cluster.client(), cluster.client("us"), key | item(r=1)
+        table = create_table(eu, Tags=REGIONAL)
+        eu.put_item(TableName=table, Item=key | item(n=1))
+        eventually(lambda: read(us, table, key), "the replicated item")
+        # A synced write also makes the replicated rows durable.
+        us.put_item(TableName=table, Item=key | item(n=1))
+        cluster.kill("us")
+        for it in (key, absent):
+            eu.put_item(TableName=table, Item=it | item(n=2))
+        cluster.kill("eu")
+        cluster.start("us")
+        update = {"TableName": table, "Key": key, "UpdateExpression": "SET n = :n", **values(n=1)}
+        eventually(lambda: outcome(us.update_item, **update) == "OK", "an update after the restart")
+        us.transact_write_items(TransactItems=[{"Delete": {"TableName": table, "Key": absent}}])
+        cluster.start("eu")
+        eventually(lambda: outcome(eu.scan, TableName=table) == "OK", "a scan after the restart")
+        eventually(lambda: eu.scan(TableName=table)["Items"] == [key | item(n=1)], "the later writes")
 
 
 def test_eventual_replica_moves_an_empty_table_with_its_index(eu, us, key):
@@ -50,3 +74,22 @@ def test_regional_table_never_acts_as_a_strong_table(eu, table, key):
     with rejected(message="regional tables"):
         eu.transact_write_items(TransactItems=[{"Put": {"TableName": it, "Item": key}} for it in (table, regional)])
     assert read(eu, table, key) is None
+
+
+def test_point_in_time_recovery_of_a_replica_can_only_stay_disabled(us, table):
+    def update(enabled):
+        setting = {"PointInTimeRecoveryEnabled": enabled}
+        return outcome(us.update_continuous_backups, TableName=table, PointInTimeRecoverySpecification=setting)
+
+    assert [update(it) for it in (False, True)] == ["OK", "UnknownOperationException"]
+
+
+def test_request_to_a_replica_neither_unprotects_nor_deletes_the_table(cluster, eu):
+    replica = cluster.client("us", factory=functools.partial(boto3.client, region_name="us"))
+    table = create_table(eu, Tags=REGIONAL, DeletionProtectionEnabled=True)
+    eu.update_table(TableName=table, ReplicaUpdates=REPLICA)
+    replica.update_table(TableName=table, DeletionProtectionEnabled=False)
+    described = [it.describe_table(TableName=table)["Table"] for it in (eu, replica)]
+    assert [it["DeletionProtectionEnabled"] for it in described] == [True, False]
+    with rejected(message="all regions"):
+        replica.delete_table(TableName=table)

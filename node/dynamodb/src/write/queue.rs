@@ -222,7 +222,7 @@ impl Queues {
                 .or_insert_with(|| queues.group(&first.address))
                 .clone();
             let Evaluation { value, records, .. } = evaluate(&group, values[0].value.as_ref());
-            let records = value.is_some().then_some(Write {
+            let records = (!records.is_empty()).then_some(Write {
                 value: Some(records),
                 ttl: Some(STREAM_RETENTION),
             });

@@ -66,7 +66,7 @@ pub(crate) fn unless_canceled<T>(results: Vec<Result<T>>) -> Result<Vec<T>> {
 
 /// Converts the failure of a native transaction whose first rows are `count` items.
 pub(crate) fn error_of(failure: Failure, count: usize) -> Error {
-    if failure.reason == "LEVEL_NOT_SUPPORTED" {
+    if failure.reason == "LEVEL_NOT_SUPPORTED" && failure.message.contains("regional") {
         return invalid("A transaction cannot combine regional tables with other tables");
     }
     let locked: Vec<usize> = failure
@@ -154,7 +154,10 @@ impl Transaction {
             .zip(effects)
             .filter(|it| has_stream_row(it.0))
         {
-            let packed = effect.map(|it| records::pack(it.record)).transpose()?;
+            let packed = effect
+                .filter(|it| !it.record.is_empty())
+                .map(|it| records::pack(it.record))
+                .transpose()?;
             writes.push(packed.map(|it| Write {
                 value: Some(it),
                 ttl: Some(STREAM_RETENTION),

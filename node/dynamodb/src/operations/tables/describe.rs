@@ -132,7 +132,7 @@ fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json 
         "TableSizeBytes": bytes,
         "BillingModeSummary": table.capacity.provisioned.is_none().then_some(billing),
         "TableClassSummary": table.class.as_ref().map(|it| json!({"TableClass": it})),
-        "DeletionProtectionEnabled": table.is_protected,
+        "DeletionProtectionEnabled": super::replicas::is_protected(call, table),
         "StreamSpecification": table.enabled_stream().map(|it| json!({"StreamEnabled": true, "StreamViewType": it.view})),
         "LatestStreamLabel": table.streams.last().map(stream_label),
         "LatestStreamArn": table.streams.last().map(|it| stream_arn(call, table, it)),
@@ -257,6 +257,19 @@ pub(in crate::operations) async fn continuous_backups(
         "ContinuousBackupsDescription",
         json!({"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery}),
     ))
+}
+
+/// Accepts only the current setting, which Terraform sends for every new replica.
+pub(in crate::operations) async fn keep_continuous_backups(
+    call: &Call<'_>,
+    request: Json,
+) -> Result<Response> {
+    ensure!(
+        request["PointInTimeRecoverySpecification"]["PointInTimeRecoveryEnabled"] == false,
+        crate::operations::unsupported("UpdateContinuousBackups")
+    );
+    let table_name = request["TableName"].as_str().map(str::to_owned);
+    continuous_backups(call, Named { table_name }).await
 }
 
 pub(in crate::operations) async fn endpoints(call: &Call<'_>, _: IgnoredAny) -> Result<Response> {

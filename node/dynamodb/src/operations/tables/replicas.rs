@@ -12,6 +12,20 @@ use crate::table::{Status, Table};
 
 const USE_TAG: &str = "set MultiRegionConsistency to STRONG, or create the table with the tag hansa:keyspace and the name of a regional keyspace";
 
+pub(super) const DELETES_EVERYWHERE: &str = "DeleteTable would delete the table in all regions; remove this region's replica with UpdateTable";
+
+/// Whether the request is signed for the region of a replica. In DynamoDB, it would concern only that replica.
+pub(super) fn is_addressed(call: &Call<'_>, table: &Table) -> bool {
+    table.replicas.iter().any(|it| it == call.region)
+}
+
+pub(super) fn is_protected(call: &Call<'_>, table: &Table) -> bool {
+    match is_addressed(call, table) {
+        true => table.protected_replicas.iter().any(|it| it == call.region),
+        false => table.is_protected,
+    }
+}
+
 /// Whether the request adds an eventually consistent replica to a strong table. As in DynamoDB, that is the default for the first replica.
 fn makes_regional(table: &Table, request: &TableRequest) -> bool {
     let is_eventual = request
@@ -100,6 +114,12 @@ pub(super) fn update(
             }
             (None, None, Some(replica)) => {
                 let region = text(&replica.region_name);
+                ensure!(
+                    table.protected_replicas.iter().all(|it| it != region),
+                    invalid(format!(
+                        "The replica in region {region} has deletion protection; disable it first"
+                    ))
+                );
                 let at = table.replicas.iter().position(|it| it == region);
                 table.replicas.remove(at.ok_or_else(|| {
                     invalid(format!("The table has no replica in region {region}"))

@@ -115,6 +115,15 @@ pub(in crate::operations) async fn update_table(
     let may_move = replicas::check_move(call, &table, &request).await?;
     let change = |table: &mut Table| {
         check_usable(table)?;
+        if let Some(is_enabled) = request.deletion_protection_enabled
+            && replicas::is_addressed(call, table)
+        {
+            table.protected_replicas.retain(|it| it != call.region);
+            table
+                .protected_replicas
+                .extend(is_enabled.then(|| call.region.to_owned()));
+            return Ok(());
+        }
         let before = table.clone();
         let is_provisioned = request
             .billing_mode
@@ -241,7 +250,11 @@ pub(in crate::operations) async fn delete_table(
         .await?;
     let change = |table: &mut Table| {
         ensure!(
-            !table.is_protected,
+            !replicas::is_addressed(call, table),
+            invalid(replicas::DELETES_EVERYWHERE)
+        );
+        ensure!(
+            !table.is_protected && table.protected_replicas.is_empty(),
             invalid(
                 "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first."
             )
