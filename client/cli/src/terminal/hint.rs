@@ -80,6 +80,19 @@ fn of_level(reason: &str, hansa: &str) -> Option<String> {
     })
 }
 
+/// The next step in a regional keyspace, which only the node's message identifies.
+fn of_regional(error: &Error) -> Option<&'static str> {
+    let mentions = |text| error.message().contains(text);
+    Some(match error.reason() {
+        "STRONG_ONLY" if mentions("level regional") => "repeat the write with --level regional",
+        "NOT_HERE" if mentions("level regional") => "name one of those regions with --region",
+        "QUORUM_UNREACHABLE" if mentions("in the same region") => {
+            "retry when a majority of the region's nodes is running"
+        }
+        _ => return None,
+    })
+}
+
 /// The next step when a row cannot accept the written value.
 fn of_value(reason: &str, hansa: &str) -> Option<String> {
     Some(match reason {
@@ -283,6 +296,9 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
     }
     if let Some(next) = of_certificate(error, &hansa) {
         return next;
+    }
+    if let Some(next) = of_regional(error).filter(|_| error.applied() == Applied::No) {
+        return next.to_owned();
     }
     if let Some(next) = of_transaction(error).or_else(|| of_index(error, &hansa)) {
         return next;

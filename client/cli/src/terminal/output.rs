@@ -416,8 +416,10 @@ fn explanation(receipt: &Receipt) -> String {
     if let Some(node) = &receipt.forwarded_to {
         text += &format!("forwarded  to {node}\n");
     }
+    let is_regional = receipt.level == hansa_client::Consistency::REGIONAL;
     let staleness = match receipt.staleness {
         Some(time) => format!("at most {} ms", time.as_millis()),
+        None if is_regional => "none within the region, and no bound for other regions".to_owned(),
         None => "unknown: this node has never heard from at least one region".to_owned(),
     };
     let trips = receipt.wan_round_trips;
@@ -426,6 +428,7 @@ fn explanation(receipt: &Receipt) -> String {
         .path
         .map_or_else(String::new, |path| format!(" ({})", path.name()));
     let merged = match (receipt.absorbed, receipt.merged) {
+        (true, _) if is_regional => "a write from another region or at a weaker level was absorbed",
         (true, true) => {
             "eventual writes were absorbed into the strong value; a concurrent write was merged"
         }

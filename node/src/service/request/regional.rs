@@ -47,6 +47,29 @@ pub(super) fn check_level(
     Err(Failure::level_not_supported(message))
 }
 
+/// Rejects a regional request in a region that does not store the keyspace. Unlike other `NOT_HERE` errors, this one is permanent.
+pub(super) fn check_region(
+    names: &Names,
+    keyspace: KeyspaceId,
+    region: RegionId,
+) -> Result<(), Failure> {
+    let regions = || names.topology().voting_regions(keyspace);
+    if !names.topology().is_regional(keyspace) || regions().any(|it| it == region) {
+        return Ok(());
+    }
+    let regions: Vec<_> = regions().map(|it| names.region_name(it)).collect();
+    let message = format!(
+        "level regional needs a region that stores the keyspace; set the client's region to {}",
+        regions.join(" or ")
+    );
+    let mut failure = Failure::from_refusal(
+        names.cluster(),
+        Refusal::not_applied(Reason::NotHere, message),
+    );
+    failure.retry_after = None;
+    Err(failure)
+}
+
 /// Rejects the retry of a regional write whose first attempt went to another region. This region would apply it again.
 pub(super) fn check_retry(
     names: &Names,

@@ -157,6 +157,9 @@ impl Edge {
             principal.spend(self.driver.monotonic())?;
             for keyspace in id.iter().chain(&further) {
                 regional::check_level(&names, *keyspace, &body, level, options.as_ref())?;
+                if level == "regional" {
+                    regional::check_region(&names, *keyspace, self.region())?;
+                }
             }
             regional::check_retry(&names, self.region(), options.as_ref())?;
             let needs_quorum = matches!(level, "strong" | "regional");

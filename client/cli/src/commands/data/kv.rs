@@ -81,6 +81,18 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
     {
         eprintln!("{hint}");
     }
+    // The nearest endpoint can differ between two commands.
+    if options
+        .level
+        .as_ref()
+        .is_some_and(RequestedLevel::may_be_regional)
+        && options.region.is_none()
+        && options.reach.endpoints.len() > 1
+    {
+        return Err(Failure::local(
+            "level regional is consistent only within one region: name it with --region, or give one --endpoint",
+        ));
+    }
     let client = client_in(&options.reach, options.region.as_deref(), options.stay).await?;
     let stored = match &options.session {
         Some(path) => Some(StoredSession::open(&client, path).await?),

@@ -16,6 +16,15 @@ pub(crate) enum RequestedLevel {
 }
 
 impl RequestedLevel {
+    pub(crate) fn may_be_regional(&self) -> bool {
+        match self {
+            RequestedLevel::One(level) => *level == Consistency::REGIONAL,
+            RequestedLevel::Best(wishes) => {
+                wishes.iter().any(|it| it.level == Consistency::REGIONAL)
+            }
+        }
+    }
+
     /// Applies the level to a call.
     pub(crate) fn put_into<R>(&self, call: Call<R>) -> Call<R> {
         match self {

@@ -2717,7 +2717,7 @@ export type TransactRequest = Message<"hansa.v1.TransactRequest"> & {
 
   /**
    * The level must be strong, regional or unspecified. With a `request_id`, the transaction applies at most once, and a
-   * retry in any region gets its outcome for ten minutes.
+   * retry gets its outcome for ten minutes: in any region at level strong, or in the same one at level regional.
    *
    * @generated from field: hansa.v1.RequestOptions options = 2;
    */
