@@ -1039,6 +1039,8 @@ rules! {
     RegionalTombstoneNotKept: Script("an_evicted_region_does_not_revive_a_deleted_row");
     /// A row that is repaired from another region loses its ballot, and nothing settles its accepted value again.
     RepairedRegionalRowNotSettled: Script("a_row_from_another_region_is_settled_again");
+    /// A lost node does not repeat its startup check, so it may never learn that its start number is too low.
+    LostNodeAsksOnce: Script("a_lost_node_repeats_its_startup_check");
 }
 
 /// The variant of the protocol that is in force, including the enabled mutant, if any.

@@ -156,6 +156,8 @@ pub(crate) struct Peer {
     pub(crate) lost: bool,
     /// Whether the peer has answered this node's startup check.
     pub(crate) has_answered: bool,
+    /// Whether the peer has reported the highest start number that it knows for this node.
+    pub(crate) has_reported_start: bool,
     /// When this node last sent the startup check to the peer.
     pub(crate) start_check_sent_at: Duration,
     /// Whether the peer had itself lost data when it answered.
@@ -247,6 +249,7 @@ impl Peer {
             votes: false,
             lost: false,
             has_answered: false,
+            has_reported_start: false,
             start_check_sent_at: Duration::ZERO,
             answered_lost: false,
             remembers: false,

@@ -397,10 +397,18 @@ impl Replica {
         let peers = self.peers.iter();
         let overdue = peers.filter(|(_, it)| it.up && now >= it.start_check_sent_at + patience);
         for node in overdue.map(|it| *it.0).collect::<Vec<_>>() {
-            if self.awaits_start_answer(node) {
+            if self.awaits_start_answer(node) || self.may_be_fenced_by(node) {
                 self.send_startup_check(turn, node);
             }
         }
+    }
+
+    /// Whether a peer may be dropping the messages of this lost node, because it knows a higher start number of the lost store.
+    fn may_be_fenced_by(&self, node: NodeId) -> bool {
+        let peer = self.peers.get(&node);
+        self.is_lost()
+            && peer.is_some_and(|it| !it.has_reported_start && it.last_ping.is_some())
+            && !self.rules.broken(Mutant::LostNodeAsksOnce)
     }
 
     /// Handles a peer's response to the startup check.
@@ -414,6 +422,9 @@ impl Replica {
     ) {
         if self.rules.broken(Mutant::IncarnationReused) {
             return;
+        }
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.has_reported_start = true;
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(seen);
         self.check_last_writes(turn, seen);
