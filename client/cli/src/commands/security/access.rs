@@ -22,7 +22,7 @@ mod test;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hansa_client::{Admin, Error, ErrorKind};
 use hansa_node::access::Token;
@@ -119,6 +119,22 @@ async fn newest(nodes: &ReachableNodes) -> Result<(Rules, Admin), Failure> {
     Ok((rules, failover.node().clone()))
 }
 
+/// A node that does not store the rules can forward a read only after a peer's first heartbeat, so this waits for a few heartbeats.
+async fn read_rules(node: Admin, newest: bool) -> Result<(), Error> {
+    let end = Instant::now() + Duration::from_secs(3);
+    loop {
+        let Err(error) = node.access(newest).await else {
+            return Ok(());
+        };
+        match error.retry_after() {
+            Some(pause) if error.reason() == "NOT_HERE" && Instant::now() < end => {
+                tokio::time::sleep(pause).await
+            }
+            _ => return Err(error),
+        }
+    }
+}
+
 /// A cluster and its rules.
 struct ClusterRules {
     nodes: ReachableNodes,
@@ -174,7 +190,7 @@ impl ClusterRules {
     }
 
     async fn query_all(&self, newest: bool) -> RepliesByNode<()> {
-        let query = |node: Admin| async move { node.access(newest).await.map(drop) };
+        let query = |node: Admin| read_rules(node, newest);
         self.nodes.query(|_| true, query).await
     }
 
