@@ -44,6 +44,8 @@ pub(crate) struct Table {
     pub(crate) class: Option<String>,
     pub(crate) is_protected: bool,
     pub(crate) replicas: Vec<String>,
+    /// The AWS region for which the first replica's creation was signed.
+    pub(crate) source_region: String,
     /// The replicas with deletion protection, which is a setting of each region.
     pub(crate) protected_replicas: Vec<String>,
     /// Whether the keyspace has regional quorums.

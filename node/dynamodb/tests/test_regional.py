@@ -91,5 +91,6 @@ def test_request_to_a_replica_neither_unprotects_nor_deletes_the_table(cluster, 
     replica.update_table(TableName=table, DeletionProtectionEnabled=False)
     described = [it.describe_table(TableName=table)["Table"] for it in (eu, replica)]
     assert [it["DeletionProtectionEnabled"] for it in described] == [True, False]
+    assert [it["Replicas"][0]["RegionName"] for it in described] == ["us", "us-east-1"]
     with rejected(message="all regions"):
         replica.delete_table(TableName=table)

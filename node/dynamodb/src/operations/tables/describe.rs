@@ -152,6 +152,14 @@ fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json 
         object["Replicas"] = table
             .replicas
             .iter()
+            // Each region lists the others.
+            .map(|it| {
+                if it == call.region {
+                    &table.source_region
+                } else {
+                    it
+                }
+            })
             .map(|it| json!({"RegionName": it, "ReplicaStatus": status}))
             .collect();
     }

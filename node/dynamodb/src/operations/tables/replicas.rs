@@ -16,7 +16,7 @@ pub(super) const DELETES_EVERYWHERE: &str = "DeleteTable would delete the table 
 
 /// Whether the request is signed for the region of a replica. In DynamoDB, it would concern only that replica.
 pub(super) fn is_addressed(call: &Call<'_>, table: &Table) -> bool {
-    table.replicas.iter().any(|it| it == call.region)
+    table.source_region != call.region && table.replicas.iter().any(|it| it == call.region)
 }
 
 pub(super) fn is_protected(call: &Call<'_>, table: &Table) -> bool {
@@ -153,6 +153,9 @@ fn add(call: &Call<'_>, table: &mut Table, region: String) -> Result<()> {
             "The table already has a replica in region {region}"
         ))
     );
+    if table.replicas.is_empty() {
+        table.source_region = call.region.to_owned();
+    }
     table.replicas.push(region);
     Ok(())
 }
