@@ -1186,7 +1186,7 @@ pub struct TransactRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<TransactItem>,
     /// The level must be strong, regional or unspecified. With a `request_id`, the transaction applies at most once, and a
-    /// retry in any region gets its outcome for ten minutes.
+    /// retry gets its outcome for ten minutes: in any region at level strong, or in the same one at level regional.
     #[prost(message, optional, tag = "2")]
     pub options: ::core::option::Option<RequestOptions>,
 }

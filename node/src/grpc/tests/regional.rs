@@ -79,7 +79,7 @@ async fn a_keyspace_serves_only_its_own_quorum_level_and_names_it() {
         let header = header_of(&mut reply).unwrap();
         assert_eq!(
             (header.level(), header.fence),
-            (v1::Level::Regional, 0),
+            (Level::Regional, 0),
             "{body:?}"
         );
     }
