@@ -13,6 +13,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::value::State;
+use crate::version::Ballot;
 
 use super::Replica;
 use super::shard::Watermarks;
@@ -96,6 +97,20 @@ impl Replica {
         }
         self.note_copied_row(turn, row, &joined);
         before.is_none_or(|before| before.state != joined.state)
+    }
+
+    /// Marks a regional row as unsettled if a copy has replaced it. A copy from another region lacks this region's ballot.
+    pub(crate) fn note_replaced_row(&mut self, turn: &Turn<'_>, row: &Row, chosen: Ballot) {
+        if self.is_regional(row.shard())
+&& !self.rules.broken(Mutant::RepairedRegionalRowNotSettled)
+// The next vote reports a damaged slot.
+&& let Ok(Some(accepted)) = self.load_accepted(turn, row)
+&& accepted.value.state.is_some()
+&& chosen < accepted.ballot
+        {
+            self.strong
+                .note_unsettled(row, accepted.ballot, turn.now.monotonic);
+        }
     }
 
     /// If two states of a row are concurrent register writes, adds the losing value to the conflict log.

@@ -98,6 +98,7 @@ mod regional;
 mod stored;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::key::{Row, ShardId};
 use crate::version::Ballot;
@@ -142,6 +143,11 @@ impl StrongState {
     /// Records a chosen ballot. Values that were accepted up to that ballot need no recovery.
     pub(super) fn note_chosen(&mut self, row: &Row, chosen: Ballot) {
         self.unsettled.chosen(row, chosen);
+    }
+
+    /// Records that a row no longer shows its accepted value as chosen.
+    pub(super) fn note_unsettled(&mut self, row: &Row, accepted: Ballot, now: Duration) {
+        self.unsettled.accepted(row, accepted, now);
     }
 
     /// Cancels the recovery of a shard's accepted values, because the shard's votes have been deleted from the store.

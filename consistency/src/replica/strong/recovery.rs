@@ -190,21 +190,6 @@ impl Replica {
         Ok(())
     }
 
-    /// Marks a regional row as unsettled if a copy has replaced it. A copy from another region lacks this region's ballot.
-    pub(crate) fn note_replaced_row(&mut self, turn: &Turn<'_>, row: &Row, chosen: Ballot) {
-        if self.is_regional(row.shard())
-&& !self.rules.broken(Mutant::RepairedRegionalRowNotSettled)
-// The next vote reports a damaged slot.
-&& let Ok(Some(accepted)) = self.load_accepted(turn, row)
-&& accepted.value.state.is_some()
-&& chosen < accepted.ballot
-        {
-            self.strong
-                .unsettled
-                .accepted(row, accepted.ballot, turn.now.monotonic);
-        }
-    }
-
     /// Starts the recovery of rows that have been unsettled for long enough.
     pub(crate) fn recover_due_rows(&mut self, turn: &mut Turn<'_>) {
         if !self.votes() {

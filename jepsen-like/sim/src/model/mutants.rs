@@ -16,6 +16,10 @@ const MUTANTS: &[(Mutant, &str)] = &[
         Mutant::MergeAtAccept,
         "the eventual view shows an unchosen write",
     ),
+    (
+        Mutant::RegionalKeepsClock,
+        "a regional write loses to the value that it replaced",
+    ),
     (Mutant::NoDedup, "a retried call takes effect twice"),
     (
         Mutant::DedupFloorNotRaised,

@@ -112,7 +112,7 @@ fn toml_type(setting: &Setting) -> &'static str {
     let inner = setting.rust_type.strip_prefix("Option<");
     let inner = inner.and_then(|it| it.strip_suffix('>'));
     match (inner.unwrap_or(setting.rust_type), setting.name) {
-        ("String" | "Residency", _) => "string",
+        ("String" | "Residency" | "Quorum", _) => "string",
         ("u16" | "u64", _) => "integer",
         ("bool", _) => "boolean",
         ("BTreeMap<String, String>", _) => "table of strings",
