@@ -68,7 +68,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
     gate("test", Tests, Call(test)),
     gate("fmt", Offline, Cargo(FMT)),
-    gate("sim", Offline, Harness(SIM)),
+    gate("sim", Offline, Call(simulate)),
     gate("model", Offline, Harness(MODEL)),
     gate("clippy", Offline, Cargo(CLIPPY)),
     gate("clippy-slow", Offline, Cargo(CLIPPY_END_TO_END)),
@@ -125,6 +125,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the mutants outside the sample, and the mutants on real processes",
     "the benchmark tests, and the checkers on very long histories",
     "the commands on the pages about the harness and the benchmarks",
+    "the last third of the simulator's seeds",
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
     "the index run with random steps",
@@ -167,8 +168,6 @@ const CHECK: &[&str] = &["check", "--workspace", "--all-targets", "--locked"];
 const COMPAT: &[&str] = &["check", "--workspace", "--test", "release_*", "--locked"];
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
-/// With this number of seeds, `sim` adds enough runs to reach every profile at least three times.
-const SIM: &[&str] = &["sim", "--seeds", "120"];
 const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
@@ -395,6 +394,15 @@ fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
         .args(TRANSACTIONS)
         .args(["--out", "target/jepsen-restores"]);
     succeeds(command.arg("--sink-bin").arg(binary(root, "hansa-sink")))
+}
+
+fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let seeds = if matches!(scope, Scope::Commit(_)) {
+        "80"
+    } else {
+        "120"
+    };
+    succeeds(harness(root).args(["sim", "--seeds", seeds]))
 }
 
 fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {
