@@ -1043,12 +1043,11 @@ rules! {
     LostNodeAsksOnce: Script("a_lost_node_repeats_its_startup_check");
 }
 
-/// The variant of the protocol that is in force, including the enabled mutant, if any.
+/// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rules {
     #[cfg(feature = "mutants")]
     broken: Option<Mutant>,
-    is_regional: bool,
 }
 
 impl Rules {
@@ -1057,20 +1056,7 @@ impl Rules {
     pub fn without(mutant: Mutant) -> Rules {
         Rules {
             broken: Some(mutant),
-            is_regional: false,
         }
-    }
-
-    /// The same rules, for a row of a regional keyspace.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn regional(mut self) -> Rules {
-        self.is_regional = true;
-        self
-    }
-
-    pub(crate) fn is_regional(self) -> bool {
-        self.is_regional
     }
 
     /// Whether this mutant is enabled. Always `false` in production builds.
@@ -1090,6 +1076,6 @@ impl Rules {
     /// Whether any mutant is enabled. Assertions of invariants are skipped in that case, so that the checkers detect the mutant instead of
     /// a panic.
     pub(crate) fn has_mutant(self) -> bool {
-        self.regional() != Rules::default().regional()
+        self != Rules::default()
     }
 }

@@ -104,6 +104,32 @@ pub struct Place {
     pub rules: Rules,
 }
 
+/// A released struct cannot gain a field, so these leading bits of `dedup_sessions` mark a regional row. No real limit is that high.
+const REGIONAL_MARK: usize = 0xa5 << (usize::BITS - 8);
+
+impl Place {
+    /// Marks the row as belonging to a regional keyspace, if `is_regional` is true.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn regional_if(mut self, is_regional: bool) -> Place {
+        if is_regional {
+            self.dedup_sessions |= REGIONAL_MARK;
+        }
+        self
+    }
+
+    fn is_regional(self) -> bool {
+        (self.dedup_sessions ^ REGIONAL_MARK).leading_zeros() >= 8
+    }
+
+    fn sessions_max(self) -> usize {
+        match self.is_regional() {
+            true => self.dedup_sessions ^ REGIONAL_MARK,
+            false => self.dedup_sessions,
+        }
+    }
+}
+
 impl StrongValue {
     /// Starts the row's first value above the shard's watermark. The row may have existed before and been garbage-collected, and the
     /// watermark is all that remains of its earlier values.

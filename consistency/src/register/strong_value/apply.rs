@@ -124,7 +124,7 @@ impl StrongValue {
                 _ => Outcome::Overflow,
             };
         };
-        self.strong_version = self.next_version(index, place.rules);
+        self.strong_version = self.next_version(index, place);
         if !place.rules.broken(Mutant::StrongValueWithoutDeps) {
             self.deps.join(&operation.deps);
         }
@@ -193,9 +193,10 @@ impl StrongValue {
         state.max(self.strong_version)
     }
 
-    pub(super) fn next_version(&self, index: u16, rules: Rules) -> u32 {
+    pub(super) fn next_version(&self, index: u16, place: Place) -> u32 {
+        let rules = place.rules;
         // Only timestamps order the writes of different regions.
-        if rules.is_regional() && !rules.broken(Mutant::RegionalRaisesVersion) {
+        if place.is_regional() && !rules.broken(Mutant::RegionalRaisesVersion) {
             return self.latest_version();
         }
         // Each operation of a batch takes its own version, because operations with the same version could overwrite each other. They share
@@ -211,7 +212,7 @@ impl StrongValue {
         mut index: u16,
         place: Place,
     ) -> Option<State> {
-        let version = self.next_version(index, place.rules);
+        let version = self.next_version(index, place);
         if place.rules.broken(Mutant::GroupSharesDot) {
             index = 0;
         }
@@ -333,7 +334,7 @@ impl StrongValue {
             id.issued = id.issued.max(known.id.issued);
         }
         self.dedup.insert(Remembered { id, outcome, hlc });
-        while self.dedup.len() > place.dedup_sessions {
+        while self.dedup.len() > place.sessions_max() {
             let oldest = self.dedup.iter().min_by_key(|it| (it.hlc, it.id.session));
             let Some(evicted) = oldest.map(|it| it.id) else {
                 return;

@@ -270,7 +270,7 @@ impl StrongValue {
             // Reserving the next version puts the stamp above all eventual writes that have not seen the committed value.
             self.strong_version = match place.rules.broken(Mutant::VersionNotReserved) {
                 true => self.latest_version(),
-                false => self.next_version(index, place.rules),
+                false => self.next_version(index, place),
             };
             self.deps.join(&operation.deps);
             let tag = prepare.owner.tag.id.number().stamp_tag(place.ballot.origin);

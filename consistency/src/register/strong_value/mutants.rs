@@ -9,7 +9,7 @@ use crate::version::{Stamp, Tag};
 impl StrongValue {
     /// Gives the register a new version and timestamp on a read or a failed condition. The correct code leaves the register unchanged.
     pub(super) fn restamp(&mut self, index: u16, place: Place) {
-        let strong_version = self.next_version(index, place.rules);
+        let strong_version = self.next_version(index, place);
         if let Some(State::Register(register)) = &mut self.state {
             let tag = Tag::Strong(place.ballot, index);
             let hlc = place.hlc;

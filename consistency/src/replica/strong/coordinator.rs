@@ -570,8 +570,9 @@ impl Replica {
             value_type: value_type.unwrap_or(ValueType::Register),
             floor: self.watermark_of(row.shard()),
             dedup_sessions: self.batches.caps.strong_sessions,
-            rules: self.rules_in(row.shard()),
+            rules: self.rules,
         }
+        .regional_if(self.is_regional(row.shard()))
     }
 
     /// Counts an acceptance of this coordinator's proposal.

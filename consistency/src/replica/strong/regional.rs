@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::mutants::{Mutant, Rules};
+use crate::mutants::Mutant;
 use crate::quorum::{ReplicaSet, Voters};
 use crate::record::Change;
 use crate::register::StrongValue;
@@ -27,14 +27,6 @@ const NO_QUORUM: &str = "this node cannot reach a majority of the key's voting r
 impl Replica {
     pub(crate) fn is_regional(&self, shard: ShardId) -> bool {
         self.topology.is_regional(shard.keyspace)
-    }
-
-    /// The rules for applying batches to the rows of a shard.
-    pub(super) fn rules_in(&self, shard: ShardId) -> Rules {
-        match self.is_regional(shard) {
-            true => self.rules.regional(),
-            false => self.rules,
-        }
     }
 
     /// The staleness bound of a quorum's answer. The quorum of one region proves nothing about the writes of other regions.

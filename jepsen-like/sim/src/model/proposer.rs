@@ -287,6 +287,7 @@ impl World {
             dedup_sessions: self.shape.dedup_sessions,
             rules: self.rules,
         }
+        .regional_if(self.shape.is_regional)
     }
 
     /// Applies the group to the state that a quorum reported, and requests acceptance and a promise for the next

@@ -192,11 +192,7 @@ impl World {
                 .push(NodeId(at as u16));
         }
         Some(World {
-            rules: if shape.is_regional {
-                rules.regional()
-            } else {
-                rules
-            },
+            rules,
             shape,
             random,
             now: 0,
