@@ -13,7 +13,7 @@ use crate::{documented, end_to_end, tidy};
 use GateAction::{Call, Cargo, Harness, Script};
 use GateKind::{Build, Live, Offline, Release, Tests};
 
-/// The resources that a gate needs. `.ci/run` runs the offline and the live gates concurrently.
+/// The resources that a gate needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum GateKind {
     /// Builds the programs that the other gates run.
@@ -62,7 +62,7 @@ const fn gate(name: &'static str, kind: GateKind, action: GateAction) -> Gate {
 
 /// All gates, in order.
 ///
-/// The offline gates start with the harness, because cargo runs one build at a time and the concurrent `cargo test` should go
+/// The offline gates start with `fmt`, because cargo runs one build at a time and the concurrent `cargo test` should go
 /// first. The gates for mutants come last, because in the release check they replace the binaries with builds that have mutants.
 pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
@@ -525,7 +525,9 @@ mod tests {
 
     #[test]
     fn the_release_check_runs_the_scripts_that_ci_runs() {
-        let is_part = |line: &&str| line.starts_with("part ") || line.starts_with("start ");
+        let is_part = |line: &&str| {
+            line.starts_with("part ") || line.starts_with("start ") || line.contains(") part ")
+        };
         // A script is the first path in its line. It can follow a program such as `chrt` or `python3`.
         let scripts: BTreeSet<&str> = CI_SCRIPT
             .lines()
