@@ -85,7 +85,10 @@ fn of_regional(error: &Error) -> Option<&'static str> {
     let mentions = |text| error.message().contains(text);
     Some(match error.reason() {
         "STRONG_ONLY" if mentions("level regional") => "repeat the write with --level regional",
-        "NOT_HERE" if mentions("level regional") => "name one of those regions with --region",
+        "NOT_HERE" if mentions("level regional") => match error.retry_after() {
+            None => "name one of those regions with --region",
+            Some(_) => "retry when the key's replicas in this region are running",
+        },
         "QUORUM_UNREACHABLE" if mentions("in the same region") => {
             "retry when a majority of the region's nodes is running"
         }

@@ -16,10 +16,10 @@ pub(super) fn check_level(
     level: &str,
     options: Option<&v1::RequestOptions>,
 ) -> Result<(), Failure> {
-    // For these requests, the level is that of a definition in the system keyspace.
+    // A change stream has levels of its own. For the other requests, the level is that of a definition in the system keyspace.
     if matches!(
         body,
-        Body::Indexes(_) | Body::Consumers(_) | Body::Pull(_) | Body::Ack(_)
+        Body::Indexes(_) | Body::Consumers(_) | Body::Pull(_) | Body::Ack(_) | Body::Changes(_)
     ) {
         return Ok(());
     }
@@ -30,8 +30,6 @@ pub(super) fn check_level(
     };
     let name = || names.keyspace_name(keyspace);
     let message = match names.topology().is_regional(keyspace) {
-        // A change stream has levels of its own.
-        _ if matches!(body, Body::Changes(_)) => return Ok(()),
         true if level == "strong" || prefers(v1::Level::Strong) || has_strong_items() => format!(
             "keyspace `{}` has regional quorums, so it offers neither level strong nor locks; request level regional, which is \
              linearizable only within one region, or use another keyspace",

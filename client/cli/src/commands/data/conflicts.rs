@@ -13,7 +13,7 @@ use hansa_client::admin::{Conflict, ConflictSide, ConflictsReply, ConflictsReque
 use hansa_client::{Consistency, Error, Etag, Expect, Key, TTL_MIN, Written};
 use serde_json::{Map, Value as Json, json};
 
-use crate::connect::builder;
+use crate::connect::client_in;
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{CONFLICT, Code, Failure, code_after_printing};
@@ -79,6 +79,9 @@ Example:
         /// Restore the value even if the key has been written since the conflict
         #[arg(long)]
         force: bool,
+        /// Region in which to write. In a regional keyspace, the default is the region of the winning write
+        #[arg(long, value_name = "NAME")]
+        region: Option<String>,
     },
 }
 
@@ -111,8 +114,8 @@ pub(crate) async fn run(
             Some(conflict) => code_after_printing(show(output, &conflict), Code::Ok),
             None => Ok(Code::No),
         },
-        ConflictsCommand::Restore { id, force } => match one(reach, id).await? {
-            Some(conflict) => restore(reach, output, conflict, force).await,
+        ConflictsCommand::Restore { id, force, region } => match one(reach, id).await? {
+            Some(conflict) => restore(reach, output, conflict, force, region).await,
             None => Ok(Code::No),
         },
     }
@@ -252,6 +255,7 @@ async fn restore(
     output: Output,
     conflict: Conflict,
     force: bool,
+    region: Option<String>,
 ) -> Result<Code, Failure> {
     let ends = conflict.loser.as_ref().map_or(0, |side| side.expires_at_ms);
     let left = (ends > 0).then(|| Duration::from_millis(ends.saturating_sub(now_ms())));
@@ -260,9 +264,18 @@ async fn restore(
             "the losing value has expired or expires within a second, so it was not restored",
         ));
     }
-    let client = builder(reach).build().await?;
+    let (_, cluster) = ReachableNodes::find(reach).await?;
+    // A regional condition holds only in its region, so check it where the key was last written.
+    let (level, region) = match cluster.keyspace(&conflict.keyspace)?.regional {
+        true => (
+            Consistency::REGIONAL,
+            region.or_else(|| Some(conflict.winner.as_ref()?.region.clone())),
+        ),
+        false => (Consistency::Strong, region),
+    };
+    let client = client_in(reach, region.as_deref(), false).await?;
     let key = Key::from((&conflict.key, &conflict.sort));
-    check_whole_values(&client, &conflict.keyspace, &key).await?;
+    check_whole_values(&client, &conflict.keyspace, &key, level).await?;
     let (keyspace, value) = (conflict.keyspace.clone(), conflict.value.clone());
     let call = match (force, value) {
         (false, value) => {
@@ -276,22 +289,12 @@ async fn restore(
         Some(left) => call.ttl(left),
         None => call,
     };
-    let written = at_quorum(call).await;
+    let written = call.level(level).await;
     let written = written.map_err(|error| Failure::Call(error, CONFLICT.to_owned()))?;
     code_after_printing(
         restored(output, &conflict, &written).map_err(Failure::afterwards),
         Code::Ok,
     )
-}
-
-/// Runs a call at level strong, or at level regional in a keyspace that offers only that level.
-async fn at_quorum<R: Send + 'static>(call: hansa_client::Call<R>) -> Result<R, Error> {
-    match call.clone().level(Consistency::Strong).await {
-        Err(error) if error.reason() == "LEVEL_NOT_SUPPORTED" => {
-            call.level(Consistency::REGIONAL).await
-        }
-        outcome => outcome,
-    }
 }
 
 /// Fails if the user may read only some fields of the register. The conflict then lacks the other fields, and restoring its value
@@ -300,6 +303,7 @@ async fn check_whole_values(
     client: &hansa_client::Client,
     keyspace: &str,
     key: &Key,
+    quorum: Consistency,
 ) -> Result<(), Failure> {
     let read = client.get(keyspace, key.clone()).projected();
     let mut outcome = read.clone().level(Consistency::Eventual).await;
@@ -308,7 +312,7 @@ async fn check_whole_values(
         .as_ref()
         .is_err_and(|it| it.reason() == "ACCESS_DENIED")
     {
-        outcome = at_quorum(read).await;
+        outcome = read.level(quorum).await;
     }
     match outcome {
         Ok(got) if got.projection.is_none() => Ok(()),
