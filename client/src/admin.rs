@@ -41,6 +41,12 @@ pub use hansa_proto::v1::{
 
 pub use hansa_proto::v1::{IndexField, IndexInfo, IndexNode, IndexVerification};
 
+#[doc(hidden)]
+pub use hansa_proto::v1::{
+    CheckReply, ClusterPlacement, KeyspacePlacement, NodeReport, PlacedNode, RecentLatencies,
+    RequestLatency, ShardGroup, ShardLayout,
+};
+
 pub use hansa_proto::v1::{HubStatus, LinkStatus, ListSitesReply, SiteStatus};
 
 use crate::dial::{Address, Certs};
@@ -169,6 +175,20 @@ impl Admin {
         let mut client = self.client.clone();
         self.bounded(client.topology(v1::TopologyRequest {}), Applied::No)
             .await
+    }
+
+    /// Returns the state and the recent latencies of every node, and the placement of the shards.
+    #[doc(hidden)]
+    pub async fn check_with_details(&self) -> Result<CheckReply, Error> {
+        let mut client = self
+            .cluster
+            .clone()
+            .max_decoding_message_size(REPLY_BYTES_MAX);
+        self.bounded(
+            client.check(v1::CheckRequest { details: true }),
+            Applied::No,
+        )
+        .await
     }
 
     /// Changes the topology of a running cluster and returns once the change is committed. The call

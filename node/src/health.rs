@@ -8,20 +8,22 @@
 //! Read `health/membership.rs` first. It determines which nodes are members, and which members are *voters*, the nodes that count toward
 //! quorums.
 //!
-//! `health/hub.rs` finds the problems of an edge site's link, which the site includes in its status.
+//! `health/hub.rs` finds the problems of an edge site's link, which the site includes in its status. `health/domains.rs`
+//! finds lost regions and zones.
 //!
 //! A rebalancing has three stages. In `learning`, only the old voters count. In `joint`, requests need a quorum of both the old and the new
 //! voters. In `moved`, only the new voters count.
 
+mod domains;
 mod hub;
 mod membership;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hansa_proto::v1::{Standing, StatusReply};
+use hansa_proto::v1::{KeyspaceStatus, Standing, StatusReply};
 
-use self::membership::NodesByName;
+use self::membership::{NodesByName, reaches_majority};
 
 pub(crate) use self::hub::{HubProblems, SITE_ID_PREFIX, is_site_id};
 pub use self::membership::{Membership, Role};
@@ -31,6 +33,9 @@ pub type Answer = (String, Result<StatusReply, String>);
 
 /// The replication lag above which a check gives a warning by default.
 pub const LAG_WARNING: Duration = Duration::from_secs(30);
+
+/// How long a node counts as just started, in milliseconds.
+const STARTUP_MS: u64 = 10_000;
 
 /// The severity of a problem. The numbers are the exit codes of monitoring plugins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -65,15 +70,17 @@ pub struct Health {
     pub regions: usize,
     /// The number of regions in which a majority of the voters is up.
     pub regions_up: usize,
-    /// The keyspace that tolerates the fewest region failures, among the keyspaces for which some regions are read-only and do not vote.
+    /// The keyspace that tolerates the fewest region failures.
     /// Holds the keyspace's name, the number of its voting regions, and the number of those regions that are up.
     narrowest: Option<(String, usize, usize)>,
     /// The number of voters.
     pub nodes: usize,
-    /// The number of voters that are up: they are currently able to vote, and reach a majority of regions.
+    /// The number of voters that are up: they are able to vote, and are not cut off from a majority of regions.
     pub nodes_up: usize,
     /// Whether the cluster is an edge site, whose single region means nothing to its operator.
     is_site: bool,
+    /// Whether a responding node reaches a majority of regions. Regions can be up and still be cut off from each other.
+    has_majority: bool,
 }
 
 impl Health {
@@ -85,7 +92,16 @@ impl Health {
                 .filter_map(|(_, answer)| answer.as_ref().ok())
         };
         let membership = Membership::of(replies());
-        let mut findings: Vec<(Severity, String)> = Vec::new();
+        let is_member =
+            |it: &&StatusReply| !matches!(membership.role_of(it), Role::Removed | Role::Unlisted);
+        let members: Vec<&StatusReply> = replies().filter(is_member).collect();
+        let has_majority = members.iter().any(|it| reaches_majority(it));
+        let domains = membership
+            .newest
+            .into_iter()
+            .flat_map(|it| domains::warnings(it, &members));
+        let mut findings: Vec<(Severity, String)> =
+            domains.map(|it| (Severity::Warning, it)).collect();
         for (url, answer) in answers {
             match answer {
                 Ok(reply) => findings.extend(of_node(reply, membership.role_of(reply), stale)),
@@ -108,22 +124,31 @@ impl Health {
                 }
                 (_, true) => "every responding node is drained",
                 _ if is_site => "the site cannot serve strong requests",
+                _ if replies().any(|it| !is_closed(it) && reaches_majority(it)) => {
+                    "every responding node rejects strong requests for some keys"
+                }
                 _ => "no responding node that serves clients can reach a majority of regions",
             };
             findings.push((Severity::Critical, what.to_owned()));
         }
+        let (current, next) = membership.voters();
+        let keyspaces = membership
+            .newest
+            .filter(|_| !is_site)
+            .map(|it| voting_regions(it, &members, &regions_up(&current)));
+        let keyspaces = keyspaces.unwrap_or_default();
+        // Without a majority of regions, one finding covers all keyspaces.
+        for (keyspace, all, up) in keyspaces
+            .iter()
+            .filter(|(_, all, up)| has_majority && spare(*all, *up).is_none())
+        {
+            let what = format!(
+                "keyspace {keyspace} has shards without a quorum: only {up} of its {all} voting regions are up for them"
+            );
+            findings.push((Severity::Critical, what));
+        }
         findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
         findings.dedup();
-        let (current, next) = membership.voters();
-        let regions = regions_up(&current);
-        let keyspaces = membership.newest.into_iter().flat_map(|it| &it.keyspaces);
-        let counted = keyspaces
-            .filter(|it| !it.voting_regions.is_empty())
-            .map(|it| {
-                let is_up = |region: &&String| regions.get(region.as_str()) == Some(&true);
-                let up = it.voting_regions.iter().filter(is_up).count();
-                (it.keyspace.clone(), it.voting_regions.len(), up)
-            });
         // If rebalancing requires two quorums, report the set of voters that can lose fewer regions.
         let voters = next
             .as_ref()
@@ -131,7 +156,10 @@ impl Health {
             .unwrap_or(&current);
         let (all, up) = count_regions(voters);
         Health {
-            narrowest: counted.min_by_key(|(_, all, up)| spare(*all, *up)),
+            has_majority,
+            narrowest: keyspaces
+                .into_iter()
+                .min_by_key(|(_, all, up)| spare(*all, *up)),
             findings,
             is_site,
             regions: all,
@@ -149,7 +177,7 @@ impl Health {
 
     /// The number of regions that can fail before strong requests are rejected, or `None` if they are already rejected.
     pub fn spare_regions(&self) -> Option<usize> {
-        let of_all = spare(self.regions, self.regions_up);
+        let of_all = spare(self.regions, self.regions_up).filter(|_| self.has_majority);
         let narrowest = self.narrowest.iter().map(|(_, all, up)| spare(*all, *up));
         narrowest.fold(of_all, Ord::min)
     }
@@ -157,34 +185,71 @@ impl Health {
     /// Describes [`Health::spare_regions`] in one sentence.
     pub fn can_lose(&self) -> String {
         if self.is_site {
-            let state = match self.nodes_up {
-                0 => "is not fully available",
-                _ => "is up",
+            let state = match self.nodes_up > 0 && self.has_majority {
+                true => "is up",
+                false => "is not fully available",
             };
             return format!("the edge site {state}");
         }
         let (up, all) = (self.regions_up, self.regions);
         let mut there = format!("{up} of {all} regions are up");
-        if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
+        let mut requests = "strong requests";
+        if !self.has_majority && spare(all, up).is_some() {
+            there += ", but they cannot reach each other";
+        } else if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
             && self.spare_regions() < spare(all, up)
         {
             there += &format!(
                 ", including {up_voting} of the {all_voting} voting regions of keyspace {keyspace}"
             );
+            requests = "its strong requests";
         }
         match self.spare_regions() {
-            // Without a quorum, even running nodes count as down, so a count of zero would wrongly suggest that all nodes have stopped.
-            None if up == 0 => {
+            None if all == 0 => {
                 "no quorum of regions is available: strong requests are refused".to_owned()
             }
-            None => format!("{there}: strong requests are refused"),
-            Some(0) => format!("{there}: strong requests will fail if one more region is lost"),
-            Some(1) => format!("{there}: strong requests can tolerate the loss of one more region"),
+            None => format!("{there}: {requests} are refused"),
+            Some(0) => format!("{there}: {requests} will fail if one more region is lost"),
+            Some(1) => format!("{there}: {requests} can tolerate the loss of one more region"),
             Some(spare) => {
-                format!("{there}: strong requests can tolerate the loss of {spare} more regions")
+                format!("{there}: {requests} can tolerate the loss of {spare} more regions")
             }
         }
     }
+}
+
+/// Returns each keyspace with the number of its voting regions, and the number of those that are up.
+fn voting_regions(
+    newest: &StatusReply,
+    members: &[&StatusReply],
+    regions: &BTreeMap<&str, bool>,
+) -> Vec<(String, usize, usize)> {
+    // Use the best view of each keyspace, because a node that is cut off sees the fewest regions.
+    let mut best = BTreeMap::new();
+    let current = members
+        .iter()
+        .filter(|it| it.configuration_version == newest.configuration_version);
+    for keyspace in current.flat_map(|it| &it.keyspaces) {
+        let count = keyspace
+            .quorum
+            .map(|it| (it.regions as usize, it.regions_up as usize));
+        let known = best.entry(&keyspace.keyspace).or_insert(None);
+        *known = count.max(*known);
+    }
+    let count = |it: &KeyspaceStatus| {
+        // Versions up to 0.2.0 report only the voting regions, and only if there are also read-only regions.
+        let up = it
+            .voting_regions
+            .iter()
+            .filter(|it| regions.get(it.as_str()) == Some(&true));
+        let (all, up) = best
+            .get(&it.keyspace)
+            .copied()
+            .flatten()
+            .unwrap_or((it.voting_regions.len(), up.count()));
+        (all > 0).then(|| (it.keyspace.clone(), all, up))
+    };
+    newest.keyspaces.iter().filter_map(count).collect()
 }
 
 /// The number of regions that can fail while a majority stays up, or `None` if no majority is up.
@@ -238,7 +303,10 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
         ));
     }
     if !reply.strong_available && !is_site_id(&reply.cluster_id) {
-        wrong.push(format!("{node} cannot reach a majority of regions"));
+        wrong.push(match reaches_majority(reply) {
+true => format!("{node} cannot reach enough replicas of some shards, and rejects strong requests for them"),
+false => format!("{node} cannot reach a majority of regions"),
+});
     }
     // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is reported
     // in that case, unless `awaiting` reports that the node is also recovering lost data.
@@ -246,7 +314,8 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
         && (reply.disk_trouble.is_empty() || !reply.awaiting.is_empty())
     {
         let why = match reply.awaiting.as_str() {
-            "" => "it has just started",
+            "" if reply.uptime_ms < STARTUP_MS && reply.damage.is_empty() => "it has just started",
+            "" => "its peers have not yet confirmed that its data is complete",
             why => why,
         };
         wrong.push(format!("{node} is not voting: {why}"));
@@ -305,226 +374,4 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
 }
 
 #[cfg(test)]
-mod tests {
-    use hansa_proto::v1::PeerStatus;
-
-    use super::*;
-
-    const STALE: Duration = LAG_WARNING;
-
-    /// The status of node `own`, which reaches the nodes in `reached`. The cluster has three nodes, each in its own region.
-    fn says(own: usize, reached: &[usize]) -> Answer {
-        let name = |node: usize| (format!("node-{node}"), format!("region-{node}"));
-        let peer = |other: usize| {
-            let (node, region) = name(other);
-            let there = reached.contains(&other);
-            PeerStatus {
-                node,
-                region,
-                reachable: there,
-                votes: there,
-                staleness_ms: Some(if there { 400 } else { 90_000 }),
-                ..PeerStatus::default()
-            }
-        };
-        let (node, region) = name(own);
-        let reply = StatusReply {
-            node,
-            region,
-            standing: Standing::Voting.into(),
-            strong_available: !reached.is_empty(),
-            peers: (0..3).filter(|other| *other != own).map(peer).collect(),
-            ..StatusReply::default()
-        };
-        (format!("http://{own}"), Ok(reply))
-    }
-
-    fn health(answers: &[Answer]) -> (Severity, Option<usize>, usize) {
-        let health = Health::of(answers, STALE);
-        (health.severity(), health.spare_regions(), health.nodes_up)
-    }
-
-    #[test]
-    fn a_healthy_cluster_can_lose_a_region() {
-        let all = [says(0, &[1, 2]), says(1, &[0, 2]), says(2, &[0, 1])];
-        assert_eq!(health(&all), (Severity::Ok, Some(1), 3));
-        assert_eq!(health(&all[..1]), (Severity::Ok, Some(1), 3));
-        let words = Health::of(&all, STALE).can_lose();
-        assert_eq!(
-            words,
-            "3 of 3 regions are up: strong requests can tolerate the loss of one more region"
-        );
-    }
-
-    #[test]
-    fn a_wrong_clock_is_not_reported_as_a_disk_problem() {
-        let (url, reply) = says(0, &[1, 2]);
-        let reply = reply.map(|it| StatusReply {
-            clock_trouble: "its clock is ahead".to_owned(),
-            writable: false,
-            ..it
-        });
-        let expected = (Severity::Warning, "node-0: its clock is ahead".to_owned());
-        assert_eq!(Health::of(&[(url, reply)], STALE).findings, [expected]);
-    }
-
-    #[test]
-    fn a_partitioned_region_counts_as_down_even_if_its_node_answers() {
-        let cut = [says(0, &[1]), says(1, &[0]), says(2, &[])];
-        assert_eq!(health(&cut), (Severity::Warning, Some(0), 2));
-        let found = Health::of(&cut, STALE).findings;
-        let expected = "node-2 cannot reach a majority of regions".to_owned();
-        assert!(found.contains(&(Severity::Warning, expected)), "{found:?}");
-    }
-
-    #[test]
-    fn an_unrecoverable_keyspace_is_critical_even_if_all_nodes_are_up() {
-        let (url, reply) = says(0, &[1, 2]);
-        let mut reply = reply.unwrap();
-        let message = "keyspace drafts is lost".to_owned();
-        reply.lost_keyspaces.push(Default::default());
-        reply.lost_keyspaces[0].message.clone_from(&message);
-        let health = Health::of(&[(url, Ok(reply))], STALE);
-        assert_eq!(health.findings, [(Severity::Critical, message)]);
-        assert_eq!(health.nodes_up, 3);
-    }
-
-    #[test]
-    fn a_site_is_healthy_with_one_node_unless_its_link_has_a_problem() {
-        let mut site = says(0, &[1]).1.unwrap();
-        site.peers.clear();
-        let severity = |site: &StatusReply| health(&[(String::new(), Ok(site.clone()))]).0;
-        assert_eq!(severity(&site), Severity::Ok);
-        site.hub_warnings.push("offline".to_owned());
-        assert_eq!(severity(&site), Severity::Warning);
-        site.hub_failures.push("full".to_owned());
-        assert_eq!(severity(&site), Severity::Critical);
-    }
-
-    #[test]
-    fn the_health_of_a_site_does_not_mention_regions() {
-        for (reached, summary) in [(&[1][..], "is up"), (&[], "is not fully available")] {
-            let mut site = says(0, reached).1.unwrap();
-            (site.cluster_id, site.peers) = ("site-0123456789abcdef".to_owned(), Vec::new());
-            let health = Health::of(&[(String::new(), Ok(site))], STALE);
-            assert_eq!(health.can_lose(), format!("the edge site {summary}"));
-            assert_eq!(health.severity() == Severity::Critical, reached.is_empty());
-            assert!(health.findings.iter().all(|it| !it.1.contains("region")));
-        }
-    }
-
-    #[test]
-    fn a_shortage_of_node_numbers_is_reported_once() {
-        let message = "only 9 more nodes can join the cluster".to_owned();
-        let mut answers = [says(0, &[1, 2]), says(1, &[0, 2])];
-        for (_, reply) in &mut answers {
-            let reply = reply.as_mut().unwrap();
-            reply.node_numbers_trouble.clone_from(&message);
-        }
-        let findings = Health::of(&answers, STALE).findings;
-        assert_eq!(findings, [(Severity::Warning, message)]);
-    }
-
-    #[test]
-    fn a_lost_majority_is_critical() {
-        let alone = [says(0, &[])];
-        assert_eq!(health(&alone), (Severity::Critical, None, 0));
-        assert_eq!(
-            Health::of(&alone, STALE).can_lose(),
-            "no quorum of regions is available: strong requests are refused"
-        );
-        assert_eq!(health(&[]), (Severity::Critical, None, 0));
-    }
-
-    #[test]
-    fn drained_nodes_serve_no_clients() {
-        let drained = |own: usize, reached: &[usize]| {
-            let (url, reply) = says(own, reached);
-            let reply = reply.map(|it| StatusReply {
-                drained: true,
-                ..it
-            });
-            (url, reply)
-        };
-        let one = [drained(0, &[1, 2]), says(1, &[0, 2])];
-        assert_eq!(health(&one), (Severity::Warning, Some(1), 3));
-        let all = [drained(0, &[1, 2]), drained(1, &[0, 2])];
-        assert_eq!(health(&all), (Severity::Critical, Some(1), 3));
-    }
-
-    /// The reply of `node-0` while rebalancing adds the unreachable `node-3`. `node-2` is down.
-    fn adding(stage: &str, region: &str) -> Answer {
-        let (url, reply) = says(0, &[1]);
-        let mut reply = reply.unwrap();
-        reply.peers.push(PeerStatus {
-            node: "node-3".to_owned(),
-            region: region.to_owned(),
-            ..PeerStatus::default()
-        });
-        (reply.move_stage, reply.joining) = (stage.to_owned(), vec!["node-3".to_owned()]);
-        (url, Ok(reply))
-    }
-
-    #[test]
-    fn a_joining_node_counts_as_a_voter_from_the_joint_stage_on() {
-        for region in ["region-0", "region-3"] {
-            let learning = Health::of(&[adding("learning", region)], STALE);
-            assert_eq!((learning.regions, learning.regions_up), (3, 2));
-            assert_eq!((learning.nodes, learning.spare_regions()), (3, Some(0)));
-            for stage in ["joint", "moved"] {
-                let later = Health::of(&[adding(stage, region)], STALE);
-                assert_eq!((later.nodes, later.spare_regions()), (4, None), "{stage}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_leaving_node_counts_as_a_voter_until_the_joint_stage_ends() {
-        for (stage, regions) in [("learning", 3), ("joint", 3), ("moved", 2)] {
-            let (url, reply) = says(0, &[1]);
-            let mut reply = reply.unwrap();
-            (reply.move_stage, reply.leaving) = (stage.to_owned(), vec!["node-2".to_owned()]);
-            let health = Health::of(&[(url, Ok(reply))], STALE);
-            assert_eq!((health.regions, health.regions_up), (regions, 2), "{stage}");
-        }
-    }
-
-    #[test]
-    fn a_removed_node_does_not_count_as_a_voter_even_if_it_is_unaware_of_its_removal() {
-        let mut member = says(0, &[1]).1.unwrap();
-        member.peers.truncate(1);
-        member.epoch = 2;
-        let unaware = says(2, &[]).1.unwrap();
-        let released = StatusReply {
-            epoch: 2,
-            peers: Vec::new(),
-            ..unaware.clone()
-        };
-        let aware = StatusReply {
-            removed: true,
-            ..released.clone()
-        };
-        for (reply, role) in [
-            (aware, Role::Removed),
-            (released, Role::Unlisted),
-            (unaware, Role::Unlisted),
-        ] {
-            let membership = Membership::of([&member, &reply].into_iter());
-            assert_eq!(membership.role_of(&reply), role);
-            let answers = [member.clone(), reply].map(|it| (it.node.clone(), Ok(it)));
-            let health = Health::of(&answers, STALE);
-            assert_eq!((health.regions, health.regions_up, health.nodes), (2, 2, 2));
-            assert_eq!(health.severity(), Severity::Warning);
-        }
-    }
-
-    #[test]
-    fn a_lagging_node_is_reported() {
-        let (url, reply) = says(0, &[1, 2]);
-        let mut reply = reply.unwrap();
-        reply.peers[1].staleness_ms = Some(31_000);
-        let health = Health::of(&[(url, Ok(reply))], STALE);
-        let expected = (Severity::Warning, "node-0 is 31 s behind node-2".to_owned());
-        assert_eq!(health.findings, [expected]);
-    }
-}
+mod tests;

@@ -23,6 +23,7 @@ mod indexes;
 mod keyspaces;
 mod operations;
 mod peers;
+mod recent;
 mod security;
 mod sites;
 mod streams;
@@ -55,6 +56,7 @@ pub use self::http::{Health, serve};
 use self::indexes::IndexMetrics;
 use self::keyspaces::KeyspaceSeries;
 use self::operations::UsedSeries;
+use self::recent::RecentDurations;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
 use self::sites::SiteMetrics;
 use self::streams::StreamMetrics;
@@ -368,6 +370,9 @@ pub struct Metrics {
     group_writes: Counter,
     group_bytes: Counter,
     group_seconds: Histogram,
+    recent_syncs: RecentDurations,
+    /// The number of times that a peer link has gone up or down.
+    link_changes: Counter,
     driver_reads: Counter,
     driver_blocking_reads: Counter,
     prefetch_reads: Counter,
@@ -458,6 +463,8 @@ impl Metrics {
             group_writes: Counter::default(),
             group_bytes: Counter::default(),
             group_seconds: latency(),
+            recent_syncs: RecentDurations::default(),
+            link_changes: Counter::default(),
             driver_reads: Counter::default(),
             driver_blocking_reads: Counter::default(),
             prefetch_reads: Counter::default(),
@@ -675,7 +682,9 @@ impl Metrics {
     /// Records whether the outgoing link to a peer is up.
     pub fn link(&self, peer: NodeId, up: bool) {
         let labels = peer_labels(&self.names.get(), peer);
-        self.link_up.get_or_create(&labels).set(i64::from(up));
+        if self.link_up.get_or_create(&labels).set(i64::from(up)) != i64::from(up) {
+            self.link_changes.inc();
+        }
         self.disk_timer().link(peer, up, Instant::now());
     }
 
@@ -798,6 +807,8 @@ impl Observer for Metrics {
         self.group_writes.inc_by(group.writes as u64);
         self.group_bytes.inc_by(group.bytes as u64);
         self.group_seconds.observe(group.took.as_secs_f64());
+        self.recent_syncs
+            .record(group.took, operations::disk_moment());
         self.syncs.get_or_create(&[("file", "store")]).inc();
     }
 

@@ -80,6 +80,8 @@ pub(crate) enum DiskMutant {
     StageDropped,
     /// A change of the access rules is rejected for problems that the current rules already have.
     AllRulesValidated,
+    /// The session token of a request is ignored.
+    TokenIgnored,
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
@@ -251,7 +253,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All mutants, in declaration order.
-        const ALL: [DiskMutant; 34] = [
+        const ALL: [DiskMutant; 35] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -286,6 +288,7 @@ mod chosen {
             DiskMutant::TipBeforeSync,
             DiskMutant::StageDropped,
             DiskMutant::AllRulesValidated,
+            DiskMutant::TokenIgnored,
         ];
     }
 

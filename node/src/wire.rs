@@ -53,6 +53,7 @@ pub(crate) use self::wanted::Wish;
 use self::wanted::wanted;
 use crate::failure::Failure;
 use crate::limits::ETAG_BYTES_MAX;
+use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
 /// A peer's message is invalid. No part of it was applied.
@@ -457,6 +458,9 @@ impl Options {
 
 /// Decodes a session token. Rejects a token that names a region that is not in the topology.
 fn context(names: &Names, now: Now, token: &Bytes) -> Result<Context, Failure> {
+    if DiskRules::of_process().broken(DiskMutant::TokenIgnored) {
+        return Ok(Context::default());
+    }
     let context = SessionToken::decode(names.cluster(), now, token)
         .map_err(|error| Failure::token(&error))?;
     let known = |region: u8| usize::from(region) < names.regions().len();

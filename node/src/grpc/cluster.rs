@@ -33,7 +33,8 @@ impl Cluster for NodeCluster {
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<v1::CheckReply>, Status> {
         let shown = credentials_of(&request);
-        self.edge.answer(self.edge.check_reply(&shown.who).await)
+        self.edge
+            .answer(self.edge.check_reply(&shown.who, *request.get_ref()).await)
     }
 
     async fn join(

@@ -10,6 +10,27 @@ use hansa_proto::v1::{Standing, StatusReply};
 /// Nodes by name, each with its region and whether it is up.
 pub(super) type NodesByName<'a> = BTreeMap<&'a str, (&'a str, bool)>;
 
+/// Whether a node can vote. After a disk failure, its state may still be `voting`.
+fn is_voting(reply: &StatusReply) -> bool {
+    reply.standing() == Standing::Voting && reply.disk_trouble.is_empty()
+}
+
+/// Whether a node reaches a majority of the regions. A keyspace that is stored in fewer regions may still lack its quorum.
+pub(super) fn reaches_majority(reply: &StatusReply) -> bool {
+    let peers = reply.peers.iter().map(|it| {
+        (
+            it.node.as_str(),
+            (it.region.as_str(), it.reachable && it.votes && !it.evicted),
+        )
+    });
+    let own = (
+        reply.node.as_str(),
+        (reply.region.as_str(), is_voting(reply)),
+    );
+    reply.strong_available
+        || (!reply.peers.is_empty() && super::spare_of(&peers.chain([own]).collect()).is_some())
+}
+
 /// A node's role in the cluster's quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -66,11 +87,12 @@ impl<'a> Membership<'a> {
                 *up |= peer.reachable && peer.votes && !peer.evicted;
             }
         }
-        // A node's own reply overrides what its peers report about it. A node that cannot reach a quorum counts as down, even if its
-        // state is `voting`.
+        // A node's own reply overrides what its peers report about it. A node that is cut off from the majority counts as down. If there
+        // is no majority, nothing shows which side is cut off, so all running nodes count.
+        let has_majority = replies.iter().any(|it| reaches_majority(it));
         for reply in replies {
             if let Some((_, up)) = members.get_mut(reply.node.as_str()) {
-                *up = reply.standing() == Standing::Voting && reply.strong_available;
+                *up = is_voting(reply) && (reaches_majority(reply) || !has_majority);
             }
         }
         Membership { newest, members }

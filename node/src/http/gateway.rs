@@ -203,7 +203,15 @@ impl Gateway {
         let wrong = |why: String| Failure::invalid("", why);
         match call {
             "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
-            "check" => self.write("CheckReply", &self.edge.check_reply(&shown.who).await?),
+            "check" => {
+                // Other fields of the body are ignored, as they were before the request had any.
+                let details = request["details"] == true;
+                let reply = self
+                    .edge
+                    .check_reply(&shown.who, v1::CheckRequest { details })
+                    .await?;
+                self.write("CheckReply", &reply)
+            }
             "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
             "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&principal)),
             "sites" => self.write("ListSitesReply", &self.edge.list_sites().await?),

@@ -13,7 +13,7 @@ use crate::settings::Names;
 
 /// The label and the request series of one keyspace.
 pub(super) struct TrackedKeyspace {
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     pub(super) label: Word,
     pub(super) requests: UsedSeries,
 }

@@ -4,12 +4,14 @@
 //! keeps a short list of the series that it has used.
 
 use std::sync::{PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hansa_consistency::key::KeyspaceId;
+use hansa_proto::v1;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::recent::{Moment, RecentDurations};
 use super::{Metrics, WAITS, Word, Words};
 
 /// The command, level and outcome of a request.
@@ -20,13 +22,15 @@ struct Series {
     count: Counter,
     /// `None` if the latency of such requests is not recorded.
     seconds: Option<Histogram>,
+    recent: RecentDurations,
 }
 
 impl Series {
-    fn record(&self, took: Duration) {
+    fn record(&self, took: Duration, now: Moment) {
         self.count.inc();
         if let Some(seconds) = &self.seconds {
             seconds.observe(took.as_secs_f64());
+            self.recent.record(took, now);
         }
     }
 }
@@ -44,7 +48,50 @@ fn all_labels(keyspace: &Word, [command, level, outcome]: RequestLabels) -> Word
     ]
 }
 
+/// The current moment for disk syncs, which do not depend on the peer links.
+pub(super) fn disk_moment() -> Moment {
+    Moment {
+        at: Instant::now(),
+        link_changes: 0,
+    }
+}
+
 impl Metrics {
+    fn moment(&self) -> Moment {
+        Moment {
+            at: Instant::now(),
+            link_changes: self.link_changes.get(),
+        }
+    }
+
+    /// The median latencies of recent requests and syncs.
+    pub(crate) fn recent_latencies(&self) -> v1::RecentLatencies {
+        let (mut requests, now) = (Vec::new(), self.moment());
+        for keyspace in self.keyspaces.read().values() {
+            let used = keyspace
+                .requests
+                .0
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
+            requests.extend(used.iter().filter_map(|series| {
+                let ([command, level, _], (count, median_us)) =
+                    (series.labels, series.recent.median(now)?);
+                Some(v1::RequestLatency {
+                    keyspace: keyspace.name.to_string(),
+                    command: command.to_owned(),
+                    level: level.to_owned(),
+                    count,
+                    median_us,
+                })
+            }));
+        }
+        v1::RecentLatencies {
+            requests,
+            sync_us: self.recent_syncs.median(disk_moment()).map(|it| it.1),
+            neighbor_rtt_us: None,
+        }
+    }
+
     /// Counts a client request that has ended. `keyspace` is `None` if the topology has no keyspace of the requested name.
     pub fn operation(
         &self,
@@ -63,12 +110,12 @@ impl Metrics {
         // Ignore lock poisoning: the only update is a single insertion, so a panic cannot leave the list invalid.
         let used = list.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(series) = used.iter().find(|it| it.labels == labels) {
-            series.record(took);
+            series.record(took, self.moment());
             return;
         }
         drop(used);
         let series = self.series(name, labels);
-        series.record(took);
+        series.record(took, self.moment());
         let mut used = list.write().unwrap_or_else(PoisonError::into_inner);
         if used.iter().all(|it| it.labels != labels) {
             used.push(series);
@@ -103,6 +150,7 @@ impl Metrics {
         Series {
             labels,
             count,
+            recent: RecentDurations::default(),
             seconds: is_timed.then(|| self.operation_seconds.get_or_create_owned(&timed)),
         }
     }

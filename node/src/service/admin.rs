@@ -6,6 +6,7 @@
 //!
 //! - `admin/health.rs`: the consistency levels that the node can serve now.
 //! - `admin/check.rs`: the health of the whole cluster, and the resources of every node.
+//! - `admin/placement.rs`: the replicas of all shards, and the quorums that they have left.
 //! - `admin/backup.rs`: reading shards for a backup, and merging them back in.
 //! - `admin/repair.rs`: starting a repair and reporting its progress.
 //! - `admin/compact.rs`: starting a compaction and reporting its progress.
@@ -21,6 +22,7 @@ mod conflicts;
 mod healing;
 pub(crate) mod health;
 mod lost;
+mod placement;
 mod repair;
 mod trips;
 
@@ -109,6 +111,15 @@ impl Edge {
         let (status, disk) = (self.driver.status(), self.driver.condition());
         let answers = self.disk_answers();
         let keyspaces = names.named_keyspaces();
+        let votes = status.standing == Standing::Voting && disk == Condition::Serving && answers;
+        let down = status
+            .peers
+            .iter()
+            .filter(|it| !it.reachable || !it.votes || it.evicted);
+        let down = down
+            .map(|it| it.node)
+            .chain((!votes).then_some(self.node))
+            .collect();
         let hub = self.hub_status();
         let hub = hub.as_ref().map(HubProblems::of).unwrap_or_default();
         v1::StatusReply {
@@ -180,6 +191,12 @@ impl Edge {
                     keyspace: keyspace.name.clone(),
                     shards: self.held_shards(id).count() as u32,
                     voting_regions: voting_regions(names, id),
+                    regions: names.listed_holders(id),
+                    replicas: names
+                        .topology()
+                        .keyspace(id)
+                        .map_or(0, |it| it.replicas.into()),
+                    quorum: placement::keyspace_quorum(names, id, &down),
                 })
                 .collect(),
             ..membership(names, self.node)
@@ -264,6 +281,7 @@ impl Edge {
             staleness_ms: peer.staleness.map(millis),
             shards_behind: peer.shards_behind as u64,
             evicted: peer.evicted,
+            zone: names.zone(peer.node).unwrap_or_default().to_owned(),
         }
     }
 

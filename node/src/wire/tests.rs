@@ -1071,8 +1071,10 @@ fn unusable_tokens_are_rejected_with_a_specific_reason() {
     let cluster = names().cluster();
     let token = |cluster, context: Context| SessionToken::encode(cluster, &context);
     let good = token(cluster, Context::of(RegionId(2), Hlc::from_ms(999_000)));
-    let options = taken(|o| o.session_token = good.clone()).unwrap();
-    assert_eq!(options.context.get(RegionId(2)), Hlc::from_ms(999_000));
+    crate::mutant::holds_unless(DiskMutant::TokenIgnored, || {
+        let options = taken(|o| o.session_token = good.clone()).unwrap();
+        options.context.get(RegionId(2)) == Hlc::from_ms(999_000)
+    });
 
     let mut newer = good.to_vec();
     newer[0] = 4;

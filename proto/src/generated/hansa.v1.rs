@@ -4211,6 +4211,25 @@ pub struct KeyspaceStatus {
     /// The regions that vote on the keyspace, if it also has read-only regions. Otherwise empty.
     #[prost(string, repeated, tag = "3")]
     pub voting_regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The regions that store the keyspace.
+    #[prost(string, repeated, tag = "4")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of replicas of each shard in each region.
+    #[prost(uint32, tag = "5")]
+    pub replicas: u32,
+    /// The state of the keyspace's quorums, as this node sees it. Absent for a regional keyspace.
+    #[prost(message, optional, tag = "6")]
+    pub quorum: ::core::option::Option<KeyspaceQuorum>,
+}
+/// The regions that a keyspace has for strong requests.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceQuorum {
+    /// The number of regions that vote.
+    #[prost(uint32, tag = "1")]
+    pub regions: u32,
+    /// The number of those regions in which a majority of a shard's replicas is up, for the worst shard.
+    #[prost(uint32, tag = "2")]
+    pub regions_up: u32,
 }
 /// The state of a peer, as seen by this node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4246,6 +4265,9 @@ pub struct PeerStatus {
     /// Whether the peer's region was evicted and the peer has not rebuilt its data since.
     #[prost(bool, tag = "10")]
     pub evicted: bool,
+    /// The peer's zone within its region. Empty if it has none.
+    #[prost(string, tag = "11")]
+    pub zone: ::prost::alloc::string::String,
 }
 /// A request for the node's metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6752,7 +6774,11 @@ pub struct ApplyTopologyReply {
 }
 /// A request for the cluster's health.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckRequest {}
+pub struct CheckRequest {
+    /// Whether to include the placement of the shards and the nodes' recent latencies, as `hansa tune` needs them.
+    #[prost(bool, tag = "1")]
+    pub details: bool,
+}
 /// The cluster's health, as seen from one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckReply {
@@ -6783,6 +6809,9 @@ pub struct CheckReply {
     /// One report for each node, ordered by region and name.
     #[prost(message, repeated, tag = "9")]
     pub reports: ::prost::alloc::vec::Vec<NodeReport>,
+    /// The replicas of all shards, if the request set `details`.
+    #[prost(message, optional, tag = "10")]
+    pub placement: ::core::option::Option<ClusterPlacement>,
 }
 /// A problem of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6826,6 +6855,9 @@ pub struct NodeReport {
     /// The node's progress in each index.
     #[prost(message, repeated, tag = "9")]
     pub indexes: ::prost::alloc::vec::Vec<IndexProgress>,
+    /// The node's recent latencies. A CheckReply has them only if the request set `details`.
+    #[prost(message, optional, tag = "10")]
+    pub latencies: ::core::option::Option<RecentLatencies>,
 }
 /// The progress of one index on a node. `Kv.Indexes` reports the same figures with names.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6884,6 +6916,100 @@ pub struct NodeUsage {
     /// The machine's memory in bytes, or the container's memory limit if that is lower.
     #[prost(uint64, optional, tag = "5")]
     pub memory_limit_bytes: ::core::option::Option<u64>,
+}
+/// A node's median latencies in the last 30 to 60 seconds, or since a peer link last went up or down.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecentLatencies {
+    /// The successful requests, by keyspace, command and level.
+    #[prost(message, repeated, tag = "1")]
+    pub requests: ::prost::alloc::vec::Vec<RequestLatency>,
+    /// The time to write and sync a group commit, in microseconds. Absent if there was none.
+    #[prost(uint32, optional, tag = "2")]
+    pub sync_us: ::core::option::Option<u32>,
+    /// The round-trip time to the nearest reachable node of the same region, in microseconds. Absent if there is none.
+    #[prost(uint32, optional, tag = "3")]
+    pub neighbor_rtt_us: ::core::option::Option<u32>,
+}
+/// The recent latency of one kind of request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestLatency {
+    /// The name of the keyspace.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The command, as in the metric `hansa_operations_total`.
+    #[prost(string, tag = "2")]
+    pub command: ::prost::alloc::string::String,
+    /// The level that was served.
+    #[prost(string, tag = "3")]
+    pub level: ::prost::alloc::string::String,
+    /// The number of requests.
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
+    /// The median time from arrival to reply, in microseconds.
+    #[prost(uint32, tag = "5")]
+    pub median_us: u32,
+}
+/// The nodes that store each shard.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterPlacement {
+    /// All nodes, including those that rebalancing adds or removes.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<PlacedNode>,
+    /// The keyspaces, in topology order.
+    #[prost(message, repeated, tag = "2")]
+    pub keyspaces: ::prost::alloc::vec::Vec<KeyspacePlacement>,
+    /// The shard that stores the access rules and the consumers.
+    #[prost(message, optional, tag = "3")]
+    pub system: ::core::option::Option<ShardGroup>,
+    /// The numbers of the nodes that vote on topology changes.
+    #[prost(uint32, repeated, tag = "4")]
+    pub configuration_voters: ::prost::alloc::vec::Vec<u32>,
+}
+/// A node in a ClusterPlacement.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlacedNode {
+    /// The number by which the placement refers to the node.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The node's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The node's region.
+    #[prost(string, tag = "3")]
+    pub region: ::prost::alloc::string::String,
+    /// The node's zone within its region. Empty if it has none.
+    #[prost(string, tag = "4")]
+    pub zone: ::prost::alloc::string::String,
+}
+/// The shards of one keyspace.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyspacePlacement {
+    /// The name of the keyspace.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The shards, grouped by their replicas.
+    #[prost(message, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<ShardGroup>,
+}
+/// Shards that have the same replicas.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardGroup {
+    /// The number of shards.
+    #[prost(uint32, tag = "1")]
+    pub shards: u32,
+    /// One layout, or two in the `joint` stage of rebalancing, when requests need both the old and the new replicas.
+    #[prost(message, repeated, tag = "2")]
+    pub layouts: ::prost::alloc::vec::Vec<ShardLayout>,
+}
+/// The replicas of a shard in one topology.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardLayout {
+    /// The numbers of the nodes that store the shard.
+    #[prost(uint32, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<u32>,
+    /// The replicas that are not in a read-only region.
+    #[prost(uint32, repeated, tag = "2")]
+    pub voters: ::prost::alloc::vec::Vec<u32>,
 }
 /// Generated client implementations.
 pub mod cluster_client {

@@ -266,7 +266,11 @@ async fn contended_and_check_report_a_failed_recovery() {
         let error = send(&node, blocked.clone()).await.unwrap_err();
         assert_eq!(error.reason, "CONTENDED");
         assert_eq!(error.message.contains("hansa check"), has_failed);
-        let check = node.edge.check_reply(&Who::Anybody).await.unwrap();
+        let check = node
+            .edge
+            .check_reply(&Who::Anybody, v1::CheckRequest::default())
+            .await
+            .unwrap();
         let is_reported = check.findings.iter().any(|it| {
             it.severity == "warning" && it.message.contains("rows stay locked in profiles")
         });

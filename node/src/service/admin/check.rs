@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
+use super::placement::cluster_placement;
 use crate::access::Who;
 use crate::disk::DiskSpace;
 use crate::failure::Failure;
@@ -44,10 +45,21 @@ impl Edge {
     pub(crate) async fn check_reply(
         self: &Arc<Edge>,
         caller: &Who,
+        request: v1::CheckRequest,
     ) -> Result<v1::CheckReply, Failure> {
         let mut reports = self.peer_reports().await;
         reports.push(self.report(caller.clone()).await?);
-        Ok(evaluate(reports))
+        let mut reply = evaluate(reports);
+        match request.details {
+            true => {
+                reply.placement = Some(
+                    self.blocking(|edge| cluster_placement(&edge.names()))
+                        .await?,
+                )
+            }
+            false => reply.reports.iter_mut().for_each(|it| it.latencies = None),
+        }
+        Ok(reply)
     }
 
     /// Returns this node's report.
@@ -60,7 +72,15 @@ impl Edge {
         let status = self.status_reply(caller);
         let disk = DiskSpace::of(self.default_levels().dir()).ok();
         let disk = disk.filter(|it| it.total_bytes.is_some());
+        let neighbors = status
+            .peers
+            .iter()
+            .filter(|it| it.reachable && it.region == status.region);
         v1::NodeReport {
+            latencies: Some(v1::RecentLatencies {
+                neighbor_rtt_us: neighbors.filter_map(|it| it.rtt_us?.try_into().ok()).min(),
+                ..self.metrics.recent_latencies()
+            }),
             node: status.node.clone(),
             region: status.region.clone(),
             status: Some(status),
@@ -170,6 +190,7 @@ fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
         nodes: health.nodes as u32,
         nodes_up: health.nodes_up as u32,
         findings: findings.collect(),
+        placement: None,
         reports,
     }
 }

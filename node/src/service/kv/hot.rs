@@ -38,6 +38,9 @@ struct Counter {
     inherited: u64,
 }
 
+/// The requests of a window that are all counted. Contention slows a key to a few requests per second, which a sample would miss.
+const EXACT_REQUESTS: u64 = 1024;
+
 impl HotKeys {
     pub(crate) fn new(now: Instant) -> HotKeys {
         HotKeys {
@@ -50,29 +53,34 @@ impl HotKeys {
         }
     }
 
-    /// Records a client's request. One request in [`HOT_KEYS_SAMPLE`] is sampled.
+    /// Records a client's request. After the first [`EXACT_REQUESTS`] of a window, one request in [`HOT_KEYS_SAMPLE`] is sampled.
     pub(in crate::service) fn note(&self, command: &Command) {
-        let sampled = self
-            .requests
-            .fetch_add(1, Ordering::Relaxed)
-            .is_multiple_of(HOT_KEYS_SAMPLE);
-        if let Some(row) = command.row().filter(|_| sampled)
+        let number = self.requests.fetch_add(1, Ordering::Relaxed);
+        let weight = if number < EXACT_REQUESTS {
+            1
+        } else {
+            HOT_KEYS_SAMPLE
+        };
+        if let Some(row) = command.row().filter(|_| number.is_multiple_of(weight))
             && let Some(key) = row.parts()
         {
-            self.count(row.shard().keyspace.0, key, Instant::now());
+            self.count(row.shard().keyspace.0, key, weight, Instant::now());
         }
     }
 
-    fn count(&self, keyspace: u16, key: RowParts, now: Instant) {
+    fn count(&self, keyspace: u16, key: RowParts, weight: u64, now: Instant) {
         // A panic in another thread can only leave the counters slightly inaccurate.
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         windows.turn(now);
+        if windows.now.is_empty() {
+            self.requests.store(1, Ordering::Relaxed);
+        }
         // Requests for the elements of a set count toward the set's key.
         let same = |it: &&mut Counter| {
             it.keyspace == keyspace && it.key.partition == key.partition && it.key.sort == key.sort
         };
         if let Some(known) = windows.now.iter_mut().find(same) {
-            known.count += 1;
+            known.count += weight;
             return;
         }
         let mut inherited = 0;
@@ -83,19 +91,23 @@ impl HotKeys {
         windows.now.push(Counter {
             keyspace,
             key,
-            count: inherited + 1,
+            count: inherited + weight,
             inherited,
         });
     }
 
-    /// The hot keys of the last window, hottest first. Keys that were sampled only once are omitted, because that can happen to any
-    /// key.
+    /// The hot keys of the last window, hottest first. A key must have more than the weight of one sample, because any key can be
+    /// sampled once.
     pub(in crate::service) fn hottest(&self, names: &Names, now: Instant) -> Vec<v1::HotKey> {
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         windows.turn(now);
-        let seconds = HOT_KEYS_WINDOW.as_secs_f64() / HOT_KEYS_SAMPLE as f64;
+        let seconds = HOT_KEYS_WINDOW.as_secs_f64();
         let sure = |it: &Counter| it.count - it.inherited;
-        let mut hot: Vec<&Counter> = windows.last.iter().filter(|it| sure(it) > 1).collect();
+        let mut hot: Vec<&Counter> = windows
+            .last
+            .iter()
+            .filter(|it| sure(it) > HOT_KEYS_SAMPLE)
+            .collect();
         hot.sort_by_key(|it| std::cmp::Reverse(sure(it)));
         let shown = |it: &Counter| {
             Some(v1::HotKey {
@@ -153,7 +165,7 @@ mod tests {
         let hot = HotKeys::new(began);
         let ask = |key: &str| {
             let row = Row::new(KeyspaceId(0), 1, key.as_bytes(), b"", None).unwrap();
-            hot.count(0, row.parts().unwrap(), began);
+            hot.count(0, row.parts().unwrap(), HOT_KEYS_SAMPLE, began);
         };
         for number in 0..1000 {
             ask(&format!("cold-{number}"));
@@ -177,5 +189,13 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(after(3), []);
+    }
+
+    #[test]
+    fn slow_contended_key_is_counted_exactly_on_a_quiet_node() {
+        let hot = HotKeys::new(Instant::now() + HOT_KEYS_WINDOW * 100);
+        let row = Row::new(KeyspaceId(0), 1, b"stock", b"", None).unwrap();
+        (0..25).for_each(|_| hot.note(&Command::Get(row.clone())));
+        assert_eq!(hot.windows.lock().unwrap().now[0].count, 25);
     }
 }

@@ -30,7 +30,7 @@ pub(crate) enum CheckFormat {
 Unlike other commands, this command uses the exit codes of monitoring plugins:
   0  OK: no problems were found
   1  warning: clients are being served, but the cluster needs attention
-  2  critical: none of the queried nodes can serve strong requests
+  2  critical: a keyspace has no quorum, or none of the queried nodes can serve strong requests
   3  unknown: the command line or a setting is invalid; the output has the details
 
 An edge site also reports a warning if it is offline, if a linked keyspace has an error, or if its backlog is more than \
@@ -146,7 +146,7 @@ fn prometheus(health: &Health) -> String {
         ),
         (
             "nodes_up",
-            "Number of nodes that are voting and can reach a majority of regions",
+            "Number of nodes that are voting and are not cut off from a majority of regions",
             health.nodes_up as f64,
         ),
     ] {
@@ -226,6 +226,7 @@ mod tests {
     fn nagios_first_line_has_the_verdict_and_performance_data() {
         let expected = "HANSA WARNING - 2 of 3 regions are up: strong requests will fail if one more region \
              is lost | regions=2;;;0;3 nodes=2;;;0;3\n\
+             WARNING: region b / c is down or unreachable\n\
              WARNING: a cannot reach b / c\n";
         assert_eq!(nagios(&one_lost()), expected);
     }
@@ -259,6 +260,6 @@ mod tests {
     fn json_output_has_the_severity_and_the_findings() {
         let value: serde_json::Value = serde_json::from_str(&json(&one_lost())).unwrap();
         assert_eq!(value["severity"], "warning");
-        assert_eq!(value["findings"][0]["message"], "a cannot reach b | c");
+        assert_eq!(value["findings"][1]["message"], "a cannot reach b | c");
     }
 }

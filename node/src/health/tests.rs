@@ -1,0 +1,276 @@
+//! Tests of the health verdict.
+
+use hansa_proto::v1::PeerStatus;
+
+use super::*;
+
+const STALE: Duration = LAG_WARNING;
+
+/// The status of node `own`, which reaches the nodes in `reached`. The cluster has three nodes, each in its own region.
+fn says(own: usize, reached: &[usize]) -> Answer {
+    let name = |node: usize| (format!("node-{node}"), format!("region-{node}"));
+    let peer = |other: usize| {
+        let (node, region) = name(other);
+        let there = reached.contains(&other);
+        PeerStatus {
+            node,
+            region,
+            reachable: there,
+            votes: there,
+            staleness_ms: Some(if there { 400 } else { 90_000 }),
+            ..PeerStatus::default()
+        }
+    };
+    let (node, region) = name(own);
+    let reply = StatusReply {
+        node,
+        region,
+        standing: Standing::Voting.into(),
+        strong_available: !reached.is_empty(),
+        peers: (0..3).filter(|other| *other != own).map(peer).collect(),
+        ..StatusReply::default()
+    };
+    (format!("http://{own}"), Ok(reply))
+}
+
+fn health(answers: &[Answer]) -> (Severity, Option<usize>, usize) {
+    let health = Health::of(answers, STALE);
+    (health.severity(), health.spare_regions(), health.nodes_up)
+}
+
+#[test]
+fn a_healthy_cluster_can_lose_a_region() {
+    let all = [says(0, &[1, 2]), says(1, &[0, 2]), says(2, &[0, 1])];
+    assert_eq!(health(&all), (Severity::Ok, Some(1), 3));
+    assert_eq!(health(&all[..1]), (Severity::Ok, Some(1), 3));
+    let words = Health::of(&all, STALE).can_lose();
+    assert_eq!(
+        words,
+        "3 of 3 regions are up: strong requests can tolerate the loss of one more region"
+    );
+}
+
+#[test]
+fn a_wrong_clock_is_not_reported_as_a_disk_problem() {
+    let (url, reply) = says(0, &[1, 2]);
+    let reply = reply.map(|it| StatusReply {
+        clock_trouble: "its clock is ahead".to_owned(),
+        writable: false,
+        ..it
+    });
+    let expected = (Severity::Warning, "node-0: its clock is ahead".to_owned());
+    assert_eq!(Health::of(&[(url, reply)], STALE).findings, [expected]);
+}
+
+#[test]
+fn a_partitioned_region_counts_as_down_even_if_its_node_answers() {
+    let cut = [says(0, &[1]), says(1, &[0]), says(2, &[])];
+    assert_eq!(health(&cut), (Severity::Warning, Some(0), 2));
+    let found = Health::of(&cut, STALE).findings;
+    let expected = "node-2 cannot reach a majority of regions".to_owned();
+    assert!(found.contains(&(Severity::Warning, expected)), "{found:?}");
+}
+
+#[test]
+fn an_unrecoverable_keyspace_is_critical_even_if_all_nodes_are_up() {
+    let (url, reply) = says(0, &[1, 2]);
+    let mut reply = reply.unwrap();
+    let message = "keyspace drafts is lost".to_owned();
+    reply.lost_keyspaces.push(Default::default());
+    reply.lost_keyspaces[0].message.clone_from(&message);
+    let health = Health::of(&[(url, Ok(reply))], STALE);
+    assert_eq!(health.findings, [(Severity::Critical, message)]);
+    assert_eq!(health.nodes_up, 3);
+}
+
+#[test]
+fn a_site_is_healthy_with_one_node_unless_its_link_has_a_problem() {
+    let mut site = says(0, &[1]).1.unwrap();
+    site.peers.clear();
+    let severity = |site: &StatusReply| health(&[(String::new(), Ok(site.clone()))]).0;
+    assert_eq!(severity(&site), Severity::Ok);
+    site.hub_warnings.push("offline".to_owned());
+    assert_eq!(severity(&site), Severity::Warning);
+    site.hub_failures.push("full".to_owned());
+    assert_eq!(severity(&site), Severity::Critical);
+}
+
+#[test]
+fn the_health_of_a_site_does_not_mention_regions() {
+    for (reached, summary) in [(&[1][..], "is up"), (&[], "is not fully available")] {
+        let mut site = says(0, reached).1.unwrap();
+        (site.cluster_id, site.peers) = ("site-0123456789abcdef".to_owned(), Vec::new());
+        let health = Health::of(&[(String::new(), Ok(site))], STALE);
+        assert_eq!(health.can_lose(), format!("the edge site {summary}"));
+        assert_eq!(health.severity() == Severity::Critical, reached.is_empty());
+        assert!(health.findings.iter().all(|it| !it.1.contains("region")));
+    }
+}
+
+#[test]
+fn a_shortage_of_node_numbers_is_reported_once() {
+    let message = "only 9 more nodes can join the cluster".to_owned();
+    let mut answers = [says(0, &[1, 2]), says(1, &[0, 2])];
+    for (_, reply) in &mut answers {
+        let reply = reply.as_mut().unwrap();
+        reply.node_numbers_trouble.clone_from(&message);
+    }
+    let findings = Health::of(&answers, STALE).findings;
+    assert_eq!(findings, [(Severity::Warning, message)]);
+}
+
+#[test]
+fn a_lost_majority_is_critical() {
+    let alone = [says(0, &[])];
+    assert_eq!(health(&alone), (Severity::Critical, None, 1));
+    assert_eq!(
+        Health::of(&alone, STALE).can_lose(),
+        "1 of 3 regions are up: strong requests are refused"
+    );
+    let apart = Health::of(&[says(0, &[]), says(1, &[]), says(2, &[])], STALE);
+    assert_eq!(
+        apart.can_lose(),
+        "3 of 3 regions are up, but they cannot reach each other: strong requests are refused"
+    );
+    assert_eq!(health(&[]), (Severity::Critical, None, 0));
+}
+
+#[test]
+fn a_lost_home_region_is_not_reported_as_a_total_outage() {
+    let mut answers = [says(0, &[1]), says(1, &[0])];
+    for (_, reply) in &mut answers {
+        let reply = reply.as_mut().unwrap();
+        reply.strong_available = false;
+        reply.keyspaces.push(KeyspaceStatus {
+            keyspace: "home".to_owned(),
+            quorum: Some(hansa_proto::v1::KeyspaceQuorum {
+                regions: 1,
+                regions_up: 0,
+            }),
+            ..KeyspaceStatus::default()
+        });
+    }
+    let health = Health::of(&answers, STALE);
+    assert_eq!(
+        health.can_lose(),
+        "2 of 3 regions are up, including 0 of the 1 voting regions of keyspace home: its strong requests are refused"
+    );
+    assert!(
+        health
+            .findings
+            .iter()
+            .all(|it| !it.1.contains("majority of regions"))
+    );
+    assert!(
+        health
+            .findings
+            .iter()
+            .any(|it| it.1 == "region region-2 is down or unreachable")
+    );
+}
+
+#[test]
+fn a_node_with_a_failed_disk_is_down_and_has_not_just_started() {
+    for standing in [Standing::Asking, Standing::Voting] {
+        let mut failed = says(0, &[1, 2]).1.unwrap();
+        (failed.standing, failed.disk_trouble) = (standing.into(), "a sync failed".to_owned());
+        let health = Health::of(&[(String::new(), Ok(failed)), says(1, &[0, 2])], STALE);
+        let expected = (
+            Severity::Warning,
+            "node-0 is not accepting writes: a sync failed".to_owned(),
+        );
+        assert_eq!((health.findings, health.regions_up), (vec![expected], 2));
+    }
+}
+
+#[test]
+fn drained_nodes_serve_no_clients() {
+    let drained = |own: usize, reached: &[usize]| {
+        let (url, reply) = says(own, reached);
+        let reply = reply.map(|it| StatusReply {
+            drained: true,
+            ..it
+        });
+        (url, reply)
+    };
+    let one = [drained(0, &[1, 2]), says(1, &[0, 2])];
+    assert_eq!(health(&one), (Severity::Warning, Some(1), 3));
+    let all = [drained(0, &[1, 2]), drained(1, &[0, 2])];
+    assert_eq!(health(&all), (Severity::Critical, Some(1), 3));
+}
+
+/// The reply of `node-0` while rebalancing adds the unreachable `node-3`. `node-2` is down.
+fn adding(stage: &str, region: &str) -> Answer {
+    let (url, reply) = says(0, &[1]);
+    let mut reply = reply.unwrap();
+    reply.peers.push(PeerStatus {
+        node: "node-3".to_owned(),
+        region: region.to_owned(),
+        ..PeerStatus::default()
+    });
+    (reply.move_stage, reply.joining) = (stage.to_owned(), vec!["node-3".to_owned()]);
+    (url, Ok(reply))
+}
+
+#[test]
+fn a_joining_node_counts_as_a_voter_from_the_joint_stage_on() {
+    for region in ["region-0", "region-3"] {
+        let learning = Health::of(&[adding("learning", region)], STALE);
+        assert_eq!((learning.regions, learning.regions_up), (3, 2));
+        assert_eq!((learning.nodes, learning.spare_regions()), (3, Some(0)));
+        for stage in ["joint", "moved"] {
+            let later = Health::of(&[adding(stage, region)], STALE);
+            assert_eq!((later.nodes, later.spare_regions()), (4, None), "{stage}");
+        }
+    }
+}
+
+#[test]
+fn a_leaving_node_counts_as_a_voter_until_the_joint_stage_ends() {
+    for (stage, regions) in [("learning", 3), ("joint", 3), ("moved", 2)] {
+        let (url, reply) = says(0, &[1]);
+        let mut reply = reply.unwrap();
+        (reply.move_stage, reply.leaving) = (stage.to_owned(), vec!["node-2".to_owned()]);
+        let health = Health::of(&[(url, Ok(reply))], STALE);
+        assert_eq!((health.regions, health.regions_up), (regions, 2), "{stage}");
+    }
+}
+
+#[test]
+fn a_removed_node_does_not_count_as_a_voter_even_if_it_is_unaware_of_its_removal() {
+    let mut member = says(0, &[1]).1.unwrap();
+    member.peers.truncate(1);
+    member.epoch = 2;
+    let unaware = says(2, &[]).1.unwrap();
+    let released = StatusReply {
+        epoch: 2,
+        peers: Vec::new(),
+        ..unaware.clone()
+    };
+    let aware = StatusReply {
+        removed: true,
+        ..released.clone()
+    };
+    for (reply, role) in [
+        (aware, Role::Removed),
+        (released, Role::Unlisted),
+        (unaware, Role::Unlisted),
+    ] {
+        let membership = Membership::of([&member, &reply].into_iter());
+        assert_eq!(membership.role_of(&reply), role);
+        let answers = [member.clone(), reply].map(|it| (it.node.clone(), Ok(it)));
+        let health = Health::of(&answers, STALE);
+        assert_eq!((health.regions, health.regions_up, health.nodes), (2, 2, 2));
+        assert_eq!(health.severity(), Severity::Warning);
+    }
+}
+
+#[test]
+fn a_lagging_node_is_reported() {
+    let (url, reply) = says(0, &[1, 2]);
+    let mut reply = reply.unwrap();
+    reply.peers[1].staleness_ms = Some(31_000);
+    let health = Health::of(&[(url, Ok(reply))], STALE);
+    let expected = (Severity::Warning, "node-0 is 31 s behind node-2".to_owned());
+    assert_eq!(health.findings, [expected]);
+}
