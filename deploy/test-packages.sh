@@ -8,6 +8,7 @@
 #                       are read by the programs that they are for
 #   hansa               starts a node from there
 #   hansa-sink          backs up that node, and restores a row
+#   hansa-jepsen        runs the self-check on that node, if it is next to the hansa binary
 #   Cargo.toml          as docs/build/rust-sdk.md begins with it, from git and from the packaged crates, builds a
 #                       program that asks this node
 #   cargo install       gives the binary, from git
@@ -41,6 +42,8 @@ parse "binary sink-binary" "all skip-builds require" "$@"
 [[ -x $binary ]] || { say "--binary names no program: build one with cargo build --release --package hansa"; exit 2; }
 binary=$(realpath "$binary")
 find_sink
+harness=$(dirname "$binary")/hansa-jepsen
+[[ -x $harness ]] || harness=''
 
 clean_up() {
     local code=$? process
@@ -111,7 +114,7 @@ read_files() {
     if command -v systemd-analyze >/dev/null; then
         # It wants the units that every system has.
         cp -n /usr/lib/systemd/system/*.{target,slice,mount,socket} "$work/usr/lib/systemd/system/"
-        said=$(systemd-analyze --root="$work" verify hansa.service ${sink_binary:+hansa-sink.service} 2>&1) || fail "$said"
+        said=$(systemd-analyze --root="$work" verify hansa.service ${sink_binary:+hansa-sink.service} ${harness:+hansa-self-check.service} 2>&1) || fail "$said"
         [[ -z $said ]] || fail "$said"
     else
         not_run "systemd-analyze is missing" || true
@@ -142,6 +145,15 @@ start_node() {
 is_restorable() {
     python3 -c 'import json, sys
 sys.exit(not any(it["name"] == sys.argv[1] and it["restorable"] for it in json.load(sys.stdin)["keyspaces"]))' "$1"
+}
+
+run_self_check() {
+    step=self-check
+    env -i "$work/usr/bin/hansa" keyspace create self_check --type map --ttl 1h --timeout 30s --endpoint "127.0.0.1:$port" \
+        >"$work/keyspace.out" 2>&1 || fail "its keyspace cannot be created"
+    env -i "$work/usr/bin/hansa-jepsen" run --target remote --self-check --endpoint "127.0.0.1:$port" --time 4 \
+        --metrics-listen 127.0.0.1:0 --out "$work/self-check" >"$work/self-check.out" 2>&1 || fail "it does not pass"
+    say "self-check: $(tail -n 1 "$work/self-check.out")"
 }
 
 check_sink() {
@@ -252,6 +264,11 @@ if [[ -n $sink_binary ]]; then
     check_sink
 else
     not_run "hansa-sink: there is none next to the hansa binary, so pass --sink-binary" || true
+fi
+if [[ -n $harness ]]; then
+    run_self_check
+else
+    not_run "the self-check: there is no hansa-jepsen next to the hansa binary" || true
 fi
 if [[ $skip_builds = yes ]]; then
     not_run "cargo install, and the programs that use the SDK: left to \`cargo xtask release-check\`" || true

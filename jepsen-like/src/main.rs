@@ -28,6 +28,8 @@ Examples:
                                           Simulate a chosen workload, level and faults
   hansa-jepsen matrix                     Simulate every workload, level and fault
   hansa-jepsen run --time 300             Test real processes for five minutes
+  hansa-jepsen run --target remote --self-check --endpoint HOST:7101
+                                          Check a production cluster continuously
   hansa-jepsen features                   Test all features together during scaling and faults
   hansa-jepsen sdk                        Test SDK clients during faults and node replacement
   hansa-jepsen sites --rebalance          Test edge sites through a long outage
@@ -70,6 +72,8 @@ enum Command {
     Indexes(commands::features::FeaturesArgs),
     /// Test the DynamoDB endpoint's items, transactions and streams on real processes, during partitions and kills.
     Dynamodb(commands::features::FeaturesArgs),
+    /// Test that the self-check raises no false alarm during faults, or with --mutant, that it raises an alarm within a minute.
+    Alarms(commands::features::FeaturesArgs),
     /// Measure throughput and latency, and compare them with etcd or Redis.
     ///
     /// With --bars, exits with code 1 if a performance target is missed. See docs/internals/benchmarks.md.
@@ -166,6 +170,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Regional(commands::regional::RegionalArgs),
+    /// Compare the predictions of `hansa tune` with measured latencies.
+    ///
+    /// Exits with code 1 if a prediction is off by more than 20% and 1 ms.
+    Tune(commands::tune::TuneArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -192,6 +200,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Indexes(args)) => commands::indexes::indexes(&args),
         Some(Part::Dynamodb(args)) => commands::dynamodb::dynamodb(&args),
         Some(Part::Regional(args)) => commands::regional::regional(&args),
+        Some(Part::Tune(args)) => commands::tune::tune(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
@@ -211,6 +220,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Transactions(args) => commands::features::transactions(args),
         Command::Indexes(args) => commands::features::indexes(args),
         Command::Dynamodb(args) => commands::features::dynamodb(args),
+        Command::Alarms(args) => commands::features::alarms(args),
         Command::Bench { part, args } => bench(part, &args),
         Command::Check { files } => commands::check(&files),
         Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),

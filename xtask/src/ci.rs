@@ -143,7 +143,7 @@ mod tests {
     fn the_release_check_runs_every_gate_and_ends_with_the_mutants() {
         let names = selected("release-check").unwrap();
         assert_eq!(names.split(' ').count(), GATES.len());
-        assert!(names.ends_with(" test-mutants mutants node-mutants"));
+        assert!(names.ends_with(" test-mutants mutants node-mutants alarms"));
         assert!(Selection::parse(&["release-check"]).unwrap().is_full);
         assert!(!Selection::parse(&["ci"]).unwrap().is_full);
     }

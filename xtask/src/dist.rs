@@ -2,7 +2,7 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
-//! | `hansa-VERSION-ARCH-linux.tar.gz` | `hansa`, `hansa-sink` and their files, to be unpacked into `/usr/local` |
+//! | `hansa-VERSION-ARCH-linux.tar.gz` | `hansa`, `hansa-sink`, `hansa-jepsen` and their files, to be unpacked into `/usr/local` |
 //! | `hansa_VERSION_ARCH.deb` | The same files under `/usr` |
 //! | `*.crate` | The SDK, the binary and their workspace dependencies, as built by `cargo package` |
 //! | `SHA256SUMS` | The checksum of each package |
@@ -64,7 +64,7 @@ const EPOCH: &str = "SOURCE_DATE_EPOCH";
 /// The command-line options.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Options {
-    /// A prebuilt `hansa`. Without it, the release binary is built.
+    /// A prebuilt `hansa`, which may have a `hansa-jepsen` next to it. Without it, both are built.
     binary: Option<PathBuf>,
     /// A prebuilt `hansa-sink`. Without it, the sink is built if `hansa` is built, and is otherwise left out.
     sink_binary: Option<PathBuf>,
@@ -119,12 +119,22 @@ pub(crate) fn run(root: &Path, target: &Path, options: &Options) -> anyhow::Resu
         Some(binary) => binary.canonicalize().context("--binary")?,
         None => build(root, target)?,
     };
+    let harness = match options.binary {
+        Some(_) => Some(binary.with_file_name("hansa-jepsen")).filter(|it| it.exists()),
+        None => Some(build_harness(root, target)?),
+    };
+    match &harness {
+        Some(harness) => check_version(harness, "hansa-jepsen")?,
+        None => eprintln!(
+            "warning: the packages will not contain hansa-jepsen: put it next to the hansa binary"
+        ),
+    }
     check_version(&binary, "hansa")?;
     let epoch = epoch(root)?;
 
     let name = format!("hansa-{VERSION}-{}-linux", std::env::consts::ARCH);
     let top = staging.join(&name);
-    tree::fill(root, &binary, sink.as_deref(), &top)?;
+    tree::fill(root, &binary, sink.as_deref(), harness.as_deref(), &top)?;
     let archive = format!("{name}.tar.gz");
     output(
         Command::new("tar")
@@ -168,6 +178,24 @@ fn build(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
         .context("cannot start cargo")?;
     ensure!(status.success(), "the binary was not built");
     Ok(target.join("dist").join("hansa"))
+}
+
+/// Builds the harness, which runs the self-check, and returns its path. A separate build keeps its libraries' features out of `hansa`.
+fn build_harness(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
+    let mut cargo = Command::new("cargo");
+    cargo.args([
+        "build",
+        "--locked",
+        "--release",
+        "--package",
+        "hansa-jepsen",
+    ]);
+    let status = cargo
+        .current_dir(root)
+        .status()
+        .context("cannot start cargo")?;
+    ensure!(status.success(), "hansa-jepsen was not built");
+    Ok(target.join("release").join("hansa-jepsen"))
 }
 
 /// Builds the release binary of the sink, which is a separate workspace, and returns its path.

@@ -42,8 +42,9 @@ usage: cargo xtask COMMAND
   tidy             Check dependency rules, core purity, banned text and docs
   dist [--binary FILE] [--sink-binary FILE] [--out DIR]
                    Build a .tar.gz, a .deb and the crates in target/packages. Without
-                   --binary, this first builds hansa and hansa-sink, which is slow.
-                   With --binary alone, the packages do not contain hansa-sink
+                   --binary, this first builds all programs, which is slow.
+                   With --binary alone, the packages do not contain hansa-sink, and
+                   contain hansa-jepsen only if it is next to that binary
 
 ci and release-check accept a last option, --only GATE... or --skip GATE..., to select gates
 by name. CONTRIBUTING.md lists the gates.";

@@ -20,4 +20,6 @@ pub mod sites;
 pub mod space;
 pub mod streams;
 pub mod transactions;
+#[doc(hidden)]
+pub mod tune;
 pub mod versions;

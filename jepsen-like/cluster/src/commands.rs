@@ -7,3 +7,4 @@ pub mod features;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 pub mod run;
+mod self_check;

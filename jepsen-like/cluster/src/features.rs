@@ -15,6 +15,7 @@
 //! | [`transactions`] | The transaction run, which tests transactions across keys |
 //! | [`indexes`] | The index run, which tests secondary indexes, unique values and strong scans |
 //! | [`dynamodb`] | The DynamoDB run, which tests the DynamoDB endpoint |
+//! | [`alarms`] | The alarm run, which tests the self-check |
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ use crate::cluster::{Cluster, Spec, data};
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
 
+pub(crate) mod alarms;
 mod checks;
 mod cli;
 mod clients;

@@ -14,6 +14,7 @@
 //! - [`report`]: renders a run as HTML.
 //! - `dynamodb.rs`: a client of the DynamoDB endpoint.
 //! - `features.rs`: step-by-step tests of security, change streams, backups, the SDK and edge sites.
+//! - `self_check.rs`: the continuous check of a production cluster.
 //! - [`commands`]: the command line.
 
 #![forbid(unsafe_code)]
@@ -26,6 +27,7 @@ mod features;
 pub mod network;
 pub mod report;
 pub mod run;
+mod self_check;
 pub mod target;
 
 /// Items that only the benchmarks use. They can change in any release.

@@ -116,6 +116,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
     gate("mutants", Offline, Call(mutants)),
     gate("node-mutants", Release, Call(node_mutants)),
+    gate("alarms", Release, Call(alarms)),
 ];
 
 /// The checks that only the release check runs. The harness reports its own omissions.
@@ -129,6 +130,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
     "the index run with random steps",
+    "the self-check during faults and against mutants",
     "the damage sweep beyond its fixed sample",
     "rustdoc for crates other than the SDK and the core",
 ];
@@ -445,6 +447,32 @@ fn node_mutants(root: &Path, _: Scope) -> anyhow::Result<bool> {
     command.args(["mutants", "--processes", "--out", "target/jepsen-mutants"]);
     command.arg("--bin").arg(binary(root, "hansa"));
     Ok(build_all_mutants(root)? && succeeds(&mut command)?)
+}
+
+/// Runs the self-check during faults, and then against a stale strong read, an ignored session token and a doubled increment.
+fn alarms(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    let run = |options: [&str; 2]| {
+        let mut command = harness(root);
+        command.args([
+            "alarms",
+            "--seed",
+            "1",
+            "--out",
+            "target/jepsen-alarms",
+            "--replace",
+        ]);
+        succeeds(
+            command
+                .args(options)
+                .arg("--bin")
+                .arg(binary(root, "hansa")),
+        )
+    };
+    let mut passed = build_all_mutants(root)? && run(["--random-steps", "120"])?;
+    for mutant in ["ReadQuorumOne", "TokenIgnored", "NoDedup"] {
+        passed = passed && run(["--mutant", mutant])?;
+    }
+    Ok(passed)
 }
 
 fn build_all_mutants(root: &Path) -> anyhow::Result<bool> {

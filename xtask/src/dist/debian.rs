@@ -71,7 +71,11 @@ fn control(root: &Path, staging: &Path, epoch: &str) -> anyhow::Result<()> {
     let run = |tool: &str, arguments: &[&str]| {
         output(Command::new(tool).args(arguments).current_dir(staging))
     };
-    let mut binaries = vec!["package/usr/bin/hansa", "package/usr/bin/hansa-sink"];
+    let mut binaries = vec![
+        "package/usr/bin/hansa",
+        "package/usr/bin/hansa-sink",
+        "package/usr/bin/hansa-jepsen",
+    ];
     binaries.retain(|it| staging.join(it).exists());
     run("dpkg-shlibdeps", &binaries)?;
     run("dpkg-gencontrol", &["-phansa", "-Ppackage"])?;

@@ -43,11 +43,18 @@ const SINK_UNIT: (&str, &str) = (
     "lib/systemd/system/hansa-sink.service",
 );
 
+/// The unit of the self-check, likewise.
+const SELF_CHECK_UNIT: (&str, &str) = (
+    "deploy/systemd/hansa-self-check.service",
+    "lib/systemd/system/hansa-self-check.service",
+);
+
 /// Fills the folder `top`. The manual and the completions come from the `hansa` binary itself.
 pub(super) fn fill(
     root: &Path,
     binary: &Path,
     sink: Option<&Path>,
+    harness: Option<&Path>,
     top: &Path,
 ) -> anyhow::Result<()> {
     let manual = top.join("share/man/man1");
@@ -69,6 +76,11 @@ pub(super) fn fill(
         strip(sink, &top.join("bin/hansa-sink"))?;
         copies.push(SINK_UNIT);
         programs.push(("hansa-sink", root.join("sink")));
+    }
+    if let Some(harness) = harness {
+        strip(harness, &top.join("bin/hansa-jepsen"))?;
+        copies.push(SELF_CHECK_UNIT);
+        programs.push(("hansa-jepsen", root.to_owned()));
     }
     for (from, to) in copies {
         let content = fs::read(root.join(from)).with_context(|| format!("cannot read {from}"))?;

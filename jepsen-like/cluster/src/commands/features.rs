@@ -167,6 +167,15 @@ pub fn dynamodb(args: FeaturesArgs) -> anyhow::Result<bool> {
     execute(args, "jepsen-dynamodb", crate::features::dynamodb::run)
 }
 
+/// Executes an alarm run and returns whether it passed.
+///
+/// # Errors
+/// Fails like [`indexes`].
+#[doc(hidden)]
+pub fn alarms(args: FeaturesArgs) -> anyhow::Result<bool> {
+    execute(args, "jepsen-alarms", crate::features::alarms::run)
+}
+
 fn execute(
     args: FeaturesArgs,
     default_folder: &str,

@@ -11,6 +11,7 @@ use hansa_jepsen_check::history::Level;
 use hansa_jepsen_check::nemesis::{Layout, Nemesis, Refused};
 use hansa_jepsen_check::workload::name_of;
 
+use super::self_check::SelfCheckArgs;
 use crate::cluster::{Spec, Wires};
 use crate::disk;
 use crate::network::hosts;
@@ -21,6 +22,8 @@ use crate::target::hansa::{HansaTarget, RemoteTarget, leave_out};
 
 /// The maximum duration of a run: one month.
 const HOURS_MAX: u64 = 720;
+/// The default duration of a run, in seconds.
+const TIME: u64 = 60;
 /// The default duration of a round's load, in seconds.
 const ROUND: u64 = 8;
 /// By default, a run has one round per this many seconds: 30 rounds in five minutes.
@@ -36,7 +39,7 @@ pub struct RunArgs {
     /// Database to test.
     #[arg(long, value_enum, default_value = "hansa")]
     target: Kind,
-    /// With `--target remote`, the URL of any node's client port.
+    /// With `--target remote`, the URL of any node's client port. The self-check accepts several, separated by commas.
     #[arg(long)]
     endpoint: Option<String>,
     /// Workloads to run, separated by commas (default: `all`, or `register` for etcd).
@@ -51,9 +54,9 @@ pub struct RunArgs {
     /// Faults to exclude from --nemesis.
     #[arg(long, value_enum, value_delimiter = ',')]
     without: Vec<Nemesis>,
-    /// Total duration in seconds; a round in progress always finishes.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX * 3600))]
-    time: u64,
+    /// Total duration in seconds; a round in progress always finishes (default: 60, or no limit for the self-check).
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX * 3600))]
+    time: Option<u64>,
     /// Maximum duration of the load in one round, in seconds (default: 8).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     round: Option<u64>,
@@ -91,7 +94,7 @@ pub struct RunArgs {
     /// Delete the previous run in the output directory first.
     #[arg(long)]
     replace: bool,
-    /// Number of histories of passing rounds to keep; older histories are deleted.
+    /// Number of histories of passing rounds to keep; older histories are deleted. The self-check keeps its first violations.
     #[arg(long, default_value_t = 1000)]
     keep: usize,
     /// Network emulation between the nodes; `hosts` requires root.
@@ -106,6 +109,8 @@ pub struct RunArgs {
     /// Let the `bit-flip` fault also remove, empty or truncate a file, zero a block, or put an older copy of a file back.
     #[arg(long, requires = "plain")]
     file_faults: bool,
+    #[command(flatten)]
+    production: SelfCheckArgs,
 }
 
 /// Options of `soak`.
@@ -124,7 +129,7 @@ pub struct SoakArgs {
 /// As [`run()`].
 pub fn soak(args: SoakArgs) -> anyhow::Result<bool> {
     run(RunArgs {
-        time: args.hours * 3600,
+        time: Some(args.hours * 3600),
         keep: args.run.keep.min(50),
         ..args.run
     })
@@ -135,6 +140,21 @@ pub fn soak(args: SoakArgs) -> anyhow::Result<bool> {
 /// # Errors
 /// Fails if an option is invalid, no cluster can be started, or a file cannot be written.
 pub fn run(args: RunArgs) -> anyhow::Result<bool> {
+    if args.production.self_check {
+        ensure!(
+            args.target == Kind::Remote,
+            "--self-check needs --target remote"
+        );
+        let (endpoints, time) = (
+            args.endpoint.unwrap_or_default(),
+            args.time.map(Duration::from_secs),
+        );
+        return args.production.run(&endpoints, time, &args.out, args.keep);
+    }
+    ensure!(
+        !args.production.has_options(),
+        "--keyspace, --rate and the credentials need --self-check; nothing was started"
+    );
     let args = args.completed();
     let options = args.options()?;
     println!(
@@ -220,7 +240,7 @@ async fn hansa(mut spec: Spec) -> anyhow::Result<HansaTarget> {
 enum Kind {
     /// Start a local Hansa cluster.
     Hansa,
-    /// Use a running Hansa cluster, and inject no faults.
+    /// Use a running Hansa cluster, and inject no faults. For a production cluster, add --self-check.
     Remote,
     /// Start a local etcd cluster and use linearizable reads.
     Etcd,
@@ -308,13 +328,15 @@ impl RunArgs {
                     .retain(|kind| *kind != Nemesis::Topology || self.nemesis.iter().any(is_named));
                 nemeses
             },
-            time: Duration::from_secs(self.time),
+            time: Duration::from_secs(self.time.unwrap_or(TIME)),
             round: Duration::from_secs(self.round.unwrap_or(ROUND)),
             rounds: match (self.rounds, self.round) {
                 (Some(rounds), _) => rounds,
                 // The round length was given, so run as many rounds as fit.
                 (None, Some(_)) => 0,
-                (None, None) => u32::try_from(self.time / ROUND_EACH).unwrap_or(u32::MAX),
+                (None, None) => {
+                    u32::try_from(self.time.unwrap_or(TIME) / ROUND_EACH).unwrap_or(u32::MAX)
+                }
             },
             clients_per_node: self.clients.into(),
             think: Duration::from_millis(self.think),
@@ -363,7 +385,11 @@ impl RunArgs {
 
     /// The command that repeats the run.
     fn replay(&self, options: &Options) -> String {
-        let mut words = vec![format!("{} run --time {}", invocation(), self.time)];
+        let mut words = vec![format!(
+            "{} run --time {}",
+            invocation(),
+            self.time.unwrap_or(TIME)
+        )];
         words.extend(
             options
                 .asked
@@ -458,6 +484,22 @@ mod tests {
         let run = Line::try_parse_from(line.split_whitespace()).unwrap().run;
         let asked = run.completed().asked();
         ["workload", "levels"].map(|name| asked[name].clone())
+    }
+
+    #[test]
+    fn self_check_never_turns_into_a_load_test() {
+        for options in [
+            "--self-check --nemesis kill",
+            "--rate 1",
+            "--keyspace mine --clients 1",
+        ] {
+            let line = format!("run --target remote --endpoint none {options}");
+            let error = Line::try_parse_from(line.split_whitespace())
+                .map_err(anyhow::Error::from)
+                .and_then(|it| run(it.run))
+                .unwrap_err();
+            assert!(error.to_string().contains("--self-check"), "{error}");
+        }
     }
 
     #[test]

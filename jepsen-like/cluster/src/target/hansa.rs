@@ -22,7 +22,7 @@ use hansa_jepsen_check::nemesis::{Action, Effect, Layout, NodeIndex, Refused};
 use super::{RunClock, Target, Usage};
 use crate::cluster::{Cluster, Spec, process};
 
-mod ask;
+pub(crate) mod ask;
 mod client;
 mod finals;
 mod operator;

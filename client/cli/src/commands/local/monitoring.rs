@@ -48,17 +48,28 @@ mod tests {
 
     #[test]
     fn alerts_and_dashboard_query_only_existing_metrics() {
-        // Some queries use metrics of `hansa-sink`, the separate program that delivers changes to other systems. Take their names from
-        // its page in the manual. A test in that crate checks that the page lists its metrics.
-        let sinks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/build/sinks.md");
-        let of_sinks = metrics_in(&std::fs::read_to_string(sinks).unwrap());
+        // Some queries use metrics of `hansa-sink` and of the self-check. Take their names from the manual. Tests of those programs check that
+        // the pages list their metrics.
+        let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+        let of_others = [
+            ("hansa_sink_", "build/sinks.md"),
+            ("hansa_self_check_", "operate/self-check.md"),
+        ]
+        .map(|(prefix, page)| {
+            (
+                prefix,
+                metrics_in(&std::fs::read_to_string(docs.join(page)).unwrap()),
+            )
+        });
         for text in [alerts(), dashboard()] {
             let named = metrics_in(&text);
             assert!(!named.is_empty());
             for name in named {
-                let is_of_sink = name.starts_with("hansa_sink_") && of_sinks.contains(&name);
+                let is_of_other = of_others
+                    .iter()
+                    .any(|(prefix, names)| name.starts_with(prefix) && names.contains(&name));
                 assert!(
-                    is_of_sink || METRICS.iter().any(|row| row.name == name),
+                    is_of_other || METRICS.iter().any(|row| row.name == name),
                     "{name}"
                 );
             }

@@ -24,7 +24,7 @@ const WHOLE_PAGE: u32 = 100;
 const SHORTEST: Duration = Duration::from_millis(1);
 
 /// The parts of a reply that the history records.
-pub(super) struct Answer {
+pub(crate) struct Answer {
     value: Option<Datum>,
     etag: Option<String>,
     receipt: Receipt,
@@ -332,7 +332,7 @@ pub(super) fn batch(asked: &BTreeMap<String, Held>, it: Batch) -> Answer {
 }
 
 /// Writes an outcome into a record.
-pub(super) fn finish(record: &mut Record, outcome: Result<Answer, Error>) {
+pub(crate) fn finish(record: &mut Record, outcome: Result<Answer, Error>) {
     match outcome {
         Ok(answer) => {
             record.status = Status::Ok;
@@ -354,7 +354,7 @@ pub(super) fn finish(record: &mut Record, outcome: Result<Answer, Error>) {
     }
 }
 
-pub(super) fn level(level: Level) -> Consistency {
+pub(crate) fn level(level: Level) -> Consistency {
     match level {
         Level::Eventual => Consistency::Eventual,
         Level::Session => Consistency::Session,
@@ -400,7 +400,7 @@ fn version(etag: &Etag) -> Option<String> {
     (!etag.is_empty()).then(|| etag.to_string())
 }
 
-pub(super) fn written(it: Written) -> Answer {
+pub(crate) fn written(it: Written) -> Answer {
     Answer {
         value: None,
         etag: version(&it.etag),
@@ -428,14 +428,14 @@ pub(super) fn siblings(it: Got) -> Answer {
 }
 
 /// Converts the result of a counter or set write. The history does not record their versions.
-pub(super) fn counted(it: Written) -> Answer {
+pub(crate) fn counted(it: Written) -> Answer {
     Answer {
         etag: None,
         ..written(it)
     }
 }
 
-pub(super) fn got(it: Got) -> Answer {
+pub(crate) fn got(it: Got) -> Answer {
     Answer {
         value: it.bytes().map(|bytes| Datum::Text(shown(bytes))),
         etag: version(&it.found.etag),
@@ -444,7 +444,7 @@ pub(super) fn got(it: Got) -> Answer {
     }
 }
 
-pub(super) fn total(it: Got) -> Answer {
+pub(crate) fn total(it: Got) -> Answer {
     Answer {
         // A counter that was never written is zero.
         value: Some(Datum::Integer(it.total().unwrap_or(0))),

@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 37] = [
+const ALERTS: [Alert; 40] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -294,6 +294,28 @@ const ALERTS: [Alert; 37] = [
         severity: Severity::Warning,
         summary: "Sink {{ $labels.sink }} cannot compact its Delta table or remove old data from it",
     },
+    Alert {
+        name: "HansaConsistencyViolated",
+        // The saved histories outlast a restart of the self-check, and the counter does not need a working disk.
+        expression: "max by (instance) (hansa_self_check_saved_histories > 0 or increase(hansa_self_check_violations_total[1h]) > 0)",
+        minutes: 0,
+        severity: Severity::Critical,
+        summary: "The self-check at {{ $labels.instance }} has found a consistency violation",
+    },
+    Alert {
+        name: "HansaReadsStale",
+        expression: r#"rate(hansa_self_check_stale_reads_total{delay="1s"}[10m]) / rate(hansa_self_check_eventual_reads_total{delay="1s"}[10m]) > 0.1"#,
+        minutes: 10,
+        severity: Severity::Warning,
+        summary: "{{ $value | humanizePercentage }} of the self-check's eventual reads miss a write that is one second old",
+    },
+    Alert {
+        name: "HansaSelfCheckStalled",
+        expression: r#"min by (instance) (increase(hansa_self_check_probes_total{outcome="passed"}[10m])) == 0 or on (instance) max by (instance) (up{job="hansa-self-check"}) == 0"#,
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "The self-check at {{ $labels.instance }} is down, or cannot complete some of its probes",
+    },
 ];
 
 /// Generates the Prometheus rules file.
@@ -363,6 +385,35 @@ mod tests {
     #[test]
     fn prometheus_accepts_the_rules() {
         assert_promtool_succeeds(["check", "rules", "rules.yaml"], "");
+    }
+
+    #[test]
+    fn self_check_alerts_distinguish_a_violation_from_an_outage() {
+        let tests = r#"
+rule_files: [rules.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'hansa_self_check_saved_histories{instance="restarted"}', values: '1x40'}
+      - {series: 'hansa_self_check_violations_total{instance="full",property="phantom"}', values: '0x20 1x20'}
+      - {series: 'hansa_self_check_violations_total{instance="cut",property="phantom"}', values: '0x40'}
+      - {series: 'hansa_self_check_probes_total{instance="cut",probe="strong",outcome="passed"}', values: '5x40'}
+      - {series: 'hansa_self_check_probes_total{instance="cut",probe="eventual",outcome="passed"}', values: '0+9x40'}
+      - {series: 'hansa_self_check_stale_reads_total{instance="cut",delay="1s"}', values: '0+5x40'}
+      - {series: 'hansa_self_check_eventual_reads_total{instance="cut",delay="1s"}', values: '0+9x40'}
+      - {series: 'up{instance="dead",job="hansa-self-check"}', values: '0x40'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="HansaConsistencyViolated",instance="restarted"}', value: 1}
+          - {labels: '{alertname="HansaConsistencyViolated",instance="full"}', value: 1}
+          - {labels: '{alertname="HansaReadsStale",instance="cut"}', value: 1}
+          - {labels: '{alertname="HansaSelfCheckStalled",instance="cut"}', value: 1}
+          - {labels: '{alertname="HansaSelfCheckStalled",instance="dead"}', value: 1}
+"#;
+        assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
     }
 
     #[test]

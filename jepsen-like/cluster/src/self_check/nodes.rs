@@ -1,0 +1,348 @@
+//! Follows the cluster's topology, and keeps a client for each node that serves the self-check's keyspace.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use futures_util::future::{join_all, try_join_all};
+use hansa_client::admin::{KeyspaceInfo, NodeInfo, Standing, StatusReply, TopologyReply};
+use hansa_client::{Admin, Client, split_endpoint};
+use hansa_consistency::clock::Hlc;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::results::Results;
+use super::{Options, Token};
+
+pub(super) const REFRESH_EVERY: Duration = Duration::from_secs(10);
+
+const CALL_WITHIN: Duration = Duration::from_secs(3);
+
+/// A key must outlive its probe by far, and must not stay for long.
+const TTL_MS: RangeInclusive<u64> = 5 * 60_000..=24 * 3_600_000;
+
+/// A client that calls only one node.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) region: String,
+    pub(super) client: Client,
+    url: String,
+}
+
+/// The cluster at one time.
+pub(super) struct View {
+    pub(super) taken: Instant,
+    pub(super) nodes: Vec<Node>,
+    /// The reason why no probe may run.
+    pub(super) problem: Option<String>,
+    cluster_id: String,
+    /// The addresses at which a node of another cluster has responded.
+    foreign: BTreeSet<String>,
+    ttl: Duration,
+    /// The earliest and the latest time of the working nodes, in Unix milliseconds.
+    clocks_ms: Option<(u64, u64)>,
+}
+
+/// A node that has responded at a URL.
+type Contact = (String, Admin, StatusReply);
+
+/// Publishes a new view regularly.
+pub(super) async fn follow(
+    options: &Options,
+    results: &Results,
+    views: watch::Sender<Arc<View>>,
+) -> Infallible {
+    let mut reported = None;
+    loop {
+        sleep(REFRESH_EVERY).await;
+        let previous = Arc::clone(&views.borrow());
+        let problem = match View::fetch(options, Some(&previous)).await {
+            Ok(view) => {
+                let problem = view.problem.as_ref().map(|it| format!("paused: {it}"));
+                views.send_replace(Arc::new(view));
+                problem
+            }
+            Err(error) => Some(format!("{error:#}")),
+        };
+        if problem != reported {
+            results.log(
+                problem
+                    .as_deref()
+                    .unwrap_or("the topology and the keyspace are available again"),
+            );
+            reported = problem;
+        }
+    }
+}
+
+impl View {
+    pub(super) async fn first(options: &Options) -> Result<View> {
+        let view = View::fetch(options, None).await?;
+        ensure!(
+            view.foreign.is_empty(),
+            "the endpoints belong to different clusters, and nothing was written: pass those of one cluster"
+        );
+        if let Some(problem) = &view.problem {
+            bail!("nothing was written: {problem}");
+        }
+        // Also contact the other nodes, so that no probe goes to an address that belongs to another cluster.
+        View::fetch(options, Some(&view)).await
+    }
+
+    async fn fetch(options: &Options, previous: Option<&View>) -> Result<View> {
+        let taken = Instant::now();
+        let known = previous.map_or(&[][..], |it| &it.nodes);
+        let seeds = options
+            .endpoints
+            .iter()
+            .map(|it| options.url(split_endpoint(it).1));
+        let mut urls: BTreeSet<String> =
+            seeds.chain(known.iter().map(|it| it.url.clone())).collect();
+        urls.extend(previous.iter().flat_map(|it| it.foreign.iter().cloned()));
+        let (contacts, errors): (Vec<_>, Vec<_>) =
+            join_all(urls.into_iter().map(|it| options.contact(it)))
+                .await
+                .into_iter()
+                .partition(Result::is_ok);
+        let contacts: Vec<Contact> = contacts.into_iter().flatten().collect();
+        let Some(first) = contacts.first() else {
+            let error = errors
+                .into_iter()
+                .find_map(Result::err)
+                .unwrap_or_else(|| anyhow!("--endpoint is empty"));
+            return Err(error.context("cannot read the status of any node"));
+        };
+        let cluster_id = previous
+            .map_or(&first.2.cluster_id, |it| &it.cluster_id)
+            .clone();
+        let (ours, foreign): (Vec<_>, Vec<_>) = contacts
+            .into_iter()
+            .partition(|it| it.2.cluster_id == cluster_id);
+        let working = ours.iter().filter(|it| {
+            it.2.standing() == Standing::Voting && it.2.disk_trouble.is_empty() && !it.2.removed
+        });
+        let clocks = working.map(|it| Hlc(it.2.server_hlc).ms());
+        let mut view = View {
+            taken,
+            nodes: Vec::new(),
+            problem: None,
+            cluster_id,
+            foreign: foreign.into_iter().map(|it| it.0).collect(),
+            ttl: Duration::ZERO,
+            clocks_ms: clocks.clone().min().zip(clocks.max()),
+        };
+        let Some((_, newest, _)) = ours.iter().max_by_key(|it| {
+            (
+                it.2.configuration_version,
+                it.2.standing() == Standing::Voting,
+            )
+        }) else {
+            view.problem = Some(
+                "all responding nodes belong to another cluster; restart the self-check".to_owned(),
+            );
+            return Ok(view);
+        };
+        let topology = newest
+            .topology()
+            .await
+            .context("cannot read the topology")?;
+        let keyspace = suitable_keyspace(&topology, &options.keyspace);
+        view.problem = keyspace.as_ref().err().map(ToString::to_string);
+        view.ttl = Duration::from_millis(keyspace.as_ref().map_or(0, |it| it.ttl_ms));
+        let restricted = keyspace.ok().filter(|it| it.restricted);
+        let regions = topology.regions.iter().filter(|region| {
+            !region.witness && restricted.is_none_or(|it| it.regions.contains(&region.name))
+        });
+        let nodes = regions.flat_map(|region| {
+            region
+                .nodes
+                .iter()
+                .map(|it| (&region.name, &it.name, options.url_of(it, &ours)))
+        });
+        let nodes =
+            nodes
+                .filter(|it| !view.foreign.contains(&it.2))
+                .map(async |(region, name, url)| {
+                    match known
+                        .iter()
+                        .find(|it| (&it.region, &it.name, &it.url) == (region, name, &url))
+                    {
+                        Some(node) => Ok(node.clone()),
+                        None => options.connect(region, name, url).await,
+                    }
+                });
+        view.nodes = try_join_all(nodes).await?;
+        Ok(view)
+    }
+
+    /// Returns a legitimate reason why a key that was written in this view may be missing in a later view.
+    pub(super) fn may_have_lost_keys(&self, later: &View) -> Option<&'static str> {
+        let on_nodes = self
+            .clocks_ms
+            .zip(later.clocks_ms)
+            .map(|(before, after)| Duration::from_millis(after.1.saturating_sub(before.0)));
+        if later.problem.is_some() || !later.foreign.is_subset(&self.foreign) {
+            Some("the keyspace or the cluster has been replaced")
+        } else if self.taken.elapsed().max(on_nodes.unwrap_or_default())
+            > self.ttl.min(later.ttl) / 2
+        {
+            Some(
+                "the key may have expired, because the cluster's clock has jumped or this process was paused",
+            )
+        } else {
+            None
+        }
+    }
+}
+
+fn suitable_keyspace<'a>(topology: &'a TopologyReply, name: &str) -> Result<&'a KeyspaceInfo> {
+    let Some(keyspace) = topology.keyspaces.iter().find(|it| it.name == name) else {
+        bail!(
+            "keyspace {name:?} does not exist; create it with `hansa keyspace create self_check --type map --ttl 1h`"
+        );
+    };
+    let problem = match keyspace {
+        it if it.r#type != "map" => "is not of type map",
+        it if !TTL_MS.contains(&it.ttl_ms) => "does not have a TTL between 5 minutes and 1 day",
+        it if it.regional || it.mixing == "strong_only" => {
+            "does not offer all of the levels eventual, session and strong"
+        }
+        it if !it.part_of.is_empty() || !it.encrypted_by.is_empty() => {
+            "depends on another keyspace"
+        }
+        it => return Ok(it),
+    };
+    bail!(
+        "keyspace {name:?} {problem}; give the self-check its own, as in `hansa keyspace create NAME --type map --ttl 1h`"
+    )
+}
+
+impl Options {
+    fn url(&self, address: &str) -> String {
+        match (address.contains("://"), self.certs.is_some()) {
+            (true, _) => address.to_owned(),
+            (false, true) => format!("https://{address}"),
+            (false, false) => format!("http://{address}"),
+        }
+    }
+
+    /// A node's address in the topology, unless the node has responded only at another URL.
+    fn url_of(&self, node: &NodeInfo, contacts: &[Contact]) -> String {
+        let listed = self.url(&node.client_address);
+        let urls = contacts
+            .iter()
+            .filter(|it| it.2.node == node.name)
+            .map(|it| &it.0);
+        urls.max_by_key(|it| **it == listed)
+            .cloned()
+            .unwrap_or(listed)
+    }
+
+    async fn contact(&self, url: String) -> Result<Contact> {
+        let token = match &self.token {
+            Some(Token::File(path)) => Some(
+                std::fs::read_to_string(path)
+                    .with_context(|| format!("cannot read {}", path.display()))?,
+            ),
+            Some(Token::Text(text)) => Some(text.clone()),
+            None => None,
+        };
+        let admin = Admin::connect_as(
+            &url,
+            self.certs.as_ref(),
+            token.as_deref().map(str::trim),
+            CALL_WITHIN,
+        )
+        .await?;
+        let status = admin.status().await?;
+        Ok((url, admin, status))
+    }
+
+    async fn connect(&self, region: &str, name: &str, url: String) -> Result<Node> {
+        let builder = Client::builder()
+            .region(region)
+            .stay_in_region()
+            .endpoint(region, &url);
+        let builder = self
+            .certs
+            .iter()
+            .cloned()
+            .fold(builder, hansa_client::Builder::certs);
+        let builder = match &self.token {
+            Some(Token::File(path)) => builder.token_file(path),
+            Some(Token::Text(text)) => builder.token(text),
+            None => builder,
+        };
+        Ok(Node {
+            name: name.to_owned(),
+            region: region.to_owned(),
+            client: builder.build().await?,
+            url,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyspace_must_be_an_ordinary_map_with_a_moderate_ttl() {
+        let problem = |change: fn(&mut KeyspaceInfo)| {
+            let mut keyspace = KeyspaceInfo {
+                name: "k".to_owned(),
+                r#type: "map".to_owned(),
+                ttl_ms: 3_600_000,
+                ..KeyspaceInfo::default()
+            };
+            change(&mut keyspace);
+            let topology = TopologyReply {
+                keyspaces: vec![keyspace],
+                ..TopologyReply::default()
+            };
+            suitable_keyspace(&topology, "k")
+                .err()
+                .map(|it| it.to_string())
+                .unwrap_or_default()
+        };
+        assert_eq!(problem(|_| {}), "");
+        assert!(problem(|it| it.name.clear()).contains("does not exist"));
+        assert!(problem(|it| it.r#type = "register".to_owned()).contains("not of type map"));
+        assert!(problem(|it| it.ttl_ms = 0).contains("TTL"));
+        assert!(problem(|it| it.ttl_ms = 10_000).contains("TTL"));
+        assert!(problem(|it| it.regional = true).contains("levels"));
+    }
+
+    #[test]
+    fn clock_jump_or_dropped_keyspace_explains_a_missing_key() {
+        let view = |minute: u64| View {
+            taken: Instant::now(),
+            nodes: Vec::new(),
+            problem: None,
+            cluster_id: String::new(),
+            foreign: BTreeSet::new(),
+            ttl: Duration::from_secs(3600),
+            clocks_ms: Some((minute * 60_000, minute * 60_000)),
+        };
+        assert_eq!(view(0).may_have_lost_keys(&view(1)), None);
+        assert!(
+            view(0)
+                .may_have_lost_keys(&view(61))
+                .unwrap()
+                .contains("expired")
+        );
+        assert!(
+            view(0)
+                .may_have_lost_keys(&View {
+                    problem: Some(String::new()),
+                    ..view(1)
+                })
+                .unwrap()
+                .contains("replaced")
+        );
+    }
+}
