@@ -678,7 +678,8 @@ fn documented_commands_print_the_documented_output() {
         ("docs/operate/deploy.md", 2),
         ("docs/operate/certificates.md", 4),
         ("docs/operate/topology.md", 7),
-        ("docs/operate/monitoring.md", 7),
+        ("docs/operate/monitoring.md", 6),
+        ("docs/operate/tuning.md", 6),
         ("docs/operate/backup.md", 3),
         ("docs/operate/import-export.md", 3),
         // The README comes last, because its writes may replicate late, which could change the output of a later document's commands.
@@ -731,6 +732,7 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
     ("latency", 0, "latency"),
     ("top", 0, "top --once --every 500ms"),
     ("tune", 0, "tune --what-if level=strong"),
+    ("tune", 0, "tune --check"),
     ("conflicts list", 0, "conflicts list"),
     ("repair status", 0, "repair status"),
     ("keyspace list", 0, "keyspace list"),

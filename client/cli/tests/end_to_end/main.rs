@@ -8,4 +8,5 @@
 )]
 
 mod demo;
+mod rehearsal;
 mod security;

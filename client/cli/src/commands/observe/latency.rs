@@ -16,8 +16,8 @@ use crate::terminal::text::micros;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
-The last column is the round-trip time to the nearest majority of regions. This is the latency of most strong writes, \
-and of a strong read of a key with no write in progress. One endpoint is enough, because nodes share their \
+The last column is the round-trip time to the nearest majority of regions. This is the latency of a strong read of a key \
+with no write in progress; `hansa tune` also predicts writes. One endpoint is enough, because nodes share their \
 measurements.
 
 Examples:

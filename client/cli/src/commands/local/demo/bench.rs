@@ -150,7 +150,12 @@ async fn predictions(
         .unwrap_or_default();
     let line = |(region, op, median): &(&str, &str, u64)| {
         let price = prices.iter().find(|it| it["region"] == *region);
-        let said = price.and_then(|it| it["strong_us"].as_f64());
+        let field = if *op == "put" {
+            "strong_write_us"
+        } else {
+            "strong_us"
+        };
+        let said = price.and_then(|it| it[field].as_f64());
         let said =
             said.context("`hansa tune` did not predict a strong latency for every region")?;
         let off = (said / *median as f64 - 1.0) * 100.0;

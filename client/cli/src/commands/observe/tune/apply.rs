@@ -11,7 +11,10 @@ use hansa_client::{Admin, Applied};
 use serde_json::{Value as Json, json};
 
 use super::args::TuneCommand;
-use super::{ClusterMeasurements, LevelLatencies, shown_price, unknown};
+use super::estimate::RegionEstimates;
+use super::operation::Operation::{Read, Write};
+use super::report::shown_price;
+use super::{ClusterMeasurements, unknown};
 use crate::connect::options::{ConnectionOptions, ENDPOINTS_DEFAULT};
 use crate::connect::{answered, poll_until, query_all};
 use crate::terminal::exit::{Code, Failure, LEVELS, code_after_printing};
@@ -62,7 +65,7 @@ pub(super) async fn run(
         },
         named: level,
         version,
-        prices: seen.prices(found),
+        prices: seen.estimates(found),
         in_force: None,
     };
     if *yes {
@@ -147,7 +150,7 @@ struct Change<'a> {
     named: &'a str,
     /// The version of the default levels: the current version, or the new version after a change.
     version: u64,
-    prices: Vec<LevelLatencies>,
+    prices: Vec<RegionEstimates>,
     /// `None` when nothing was changed.
     in_force: Option<RolloutStatus>,
 }
@@ -156,10 +159,18 @@ impl Change<'_> {
     fn print(&self, output: Output) -> Result<(), Failure> {
         let (keyspace, was) = (&self.found.name, &self.found.default_level);
         let level = self.level;
+        let latencies = |it: &RegionEstimates| {
+            [
+                it.at(Read, was),
+                it.at(Read, level),
+                it.at(Write, was),
+                it.at(Write, level),
+            ]
+        };
         if output.is_json() {
-            let price = |it: &LevelLatencies| {
-                let (now, then) = (it.at(was), it.at(level));
-                json!({"region": it.region, "now_us": micros(now), "then_us": micros(then)})
+            let price = |it: &RegionEstimates| {
+                let [now, then, now_write, then_write] = latencies(it).map(micros);
+                json!({"region": it.region, "now_us": now, "then_us": then, "now_write_us": now_write, "then_write_us": then_write})
             };
             let (new, old) = self.in_force.clone().unwrap_or_default();
             return output.json(&json!({
@@ -169,13 +180,19 @@ impl Change<'_> {
                 "nodes": new, "nodes_not_yet": old,
             }));
         }
-        let row = |it: &LevelLatencies| {
-            let (now, then) = (it.at(was), it.at(level));
-            vec![it.region.clone(), shown_price(now), shown_price(then)]
+        let row = |it: &RegionEstimates| {
+            [it.region.clone()]
+                .into_iter()
+                .chain(latencies(it).map(shown_price))
+                .collect()
         };
         let rows: Vec<_> = self.prices.iter().map(row).collect();
-        let (now, then) = (format!("{was} ms"), format!("{level} ms"));
-        output.report(&["region", &now, &then], &rows)?;
+        let [reads, writes] =
+            ["read", "write"].map(|kind| [was, level].map(|it| format!("{it} {kind} ms")));
+        output.report(
+            &["region", &reads[0], &reads[1], &writes[0], &writes[1]],
+            &rows,
+        )?;
         output.value(format!("\n{}\n", self.words()).as_bytes())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::feature::Feature;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::output::OutputOptions;
 
@@ -14,7 +15,7 @@ const LEVELS: [&str; 3] = ["eventual", "session", "strong"];
 /// A hypothetical change to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WhatIf {
-    /// The named region becomes unreachable.
+    /// The named region, zone or node becomes unreachable.
     Lose(String),
     /// This level becomes the default level.
     Level(String),
@@ -26,7 +27,7 @@ impl FromStr for WhatIf {
     type Err = String;
 
     fn from_str(text: &str) -> Result<WhatIf, String> {
-        let advice = "expected `lose REGION`, `level=LEVEL` or `add-region NAME=MS,MS,...`";
+        let advice = "expected `lose NAME`, `level=LEVEL` or `add-region NAME=MS,MS,...`";
         if let Some(level) = text.strip_prefix("level=") {
             let known = LEVELS.contains(&level);
             return known
@@ -40,7 +41,10 @@ impl FromStr for WhatIf {
                 let (name, times) = rest.trim().split_once('=').ok_or(advice)?;
                 let time = |ms: &str| {
                     let ms = ms.trim().parse::<f64>().map_err(|_| advice)?;
-                    Duration::try_from_secs_f64(ms / 1000.0).map_err(|_| advice)
+                    let time = Duration::try_from_secs_f64(ms / 1000.0)
+                        .ok()
+                        .filter(|it| it.as_secs() < 3600);
+                    time.ok_or("a round-trip time must be at least 0 ms and less than an hour")
                 };
                 let times = times.split(',').map(time).collect::<Result<_, _>>()?;
                 Ok(WhatIf::Add(name.to_owned(), times))
@@ -52,26 +56,39 @@ impl FromStr for WhatIf {
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
-The command estimates the median latency of each consistency level in each region and recommends a default level for \
-each keyspace. The recommendation is based on the traffic since the nodes started. Estimates use the measured latency \
-of levels that clients have used, and the round-trip time to the nearest majority of regions for level strong. Only \
-`hansa tune apply` changes anything.
+The command predicts the median latency of reads, writes and transactions at each consistency level in each region. It \
+adds up round trips and disk syncs, and corrects the sums with the requests of the last minute. It also lists the hottest \
+keys, and recommends a default level for each keyspace. With `--what-if 'lose NAME'`, it lists everything that would \
+stop. Only `hansa tune apply` changes anything. See docs/operate/tuning.md.
 
 Examples:
   hansa tune
   hansa tune --keyspace profiles --what-if 'lose eu-central'
+  hansa tune --what-if 'lose eu-central-1' --check --allow bounded-reads,quota-shares
   hansa tune --what-if 'add-region sa-east=120,200,280'
   hansa tune --what-if level=strong
   hansa tune apply profiles session")]
 pub(crate) struct TuneArgs {
-    /// Analyze only this keyspace
+    /// Analyze only this keyspace and its parts
     #[arg(long, value_name = "NAME")]
     pub(crate) keyspace: Option<String>,
-    /// Estimate latencies for a hypothetical change; may be repeated. `lose REGION` removes a region. `add-region
-    /// NAME=MS,MS,...` adds a region with these round-trip times to the existing regions, in the order shown by `hansa
-    /// latency`. `level=LEVEL` assumes a different default level (JSON output always includes all levels)
+    /// Assume a change; may be repeated. `lose NAME` takes down a region, a zone or a node; write `lose zone REGION/ZONE` or `lose node
+    /// NAME` if the name is ambiguous. `add-region NAME=MS,MS,...` adds a region with these round-trip times to the existing regions, in
+    /// the order shown by `hansa latency`. `level=LEVEL` assumes a different default level (JSON output always includes all levels)
     #[arg(long, value_name = "CHANGE")]
     pub(crate) what_if: Vec<WhatIf>,
+    /// Exit with code 1 if something would be lost, unavailable or at risk. Nodes that are already down count as lost
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Let --check pass despite the effects on these features, separated by commas
+    #[arg(
+        long,
+        value_name = "FEATURE",
+        value_delimiter = ',',
+        requires = "check",
+        hide_possible_values = true
+    )]
+    pub(crate) allow: Vec<Feature>,
     #[command(flatten)]
     pub(crate) reach: ConnectionOptions,
     #[command(flatten)]

@@ -39,10 +39,10 @@ pub(super) fn add_staleness(late: &mut BTreeMap<String, Duration>, status: &Stat
 }
 
 fn ways(seen: &ClusterMeasurements, from: &str, samples: &Samples) -> Vec<RegionLink> {
-    let others = seen.matrix.regions.iter().filter(|to| *to != from);
+    let others = seen.then.matrix.regions.iter().filter(|to| *to != from);
     let way = |to: &String| RegionLink {
         to: to.clone(),
-        round_trip: seen.matrix.between(from, to),
+        round_trip: seen.then.matrix.between(from, to),
         staleness: seen.late.get(from).and_then(|late| late.get(to)).copied(),
         sent: samples.count(
             "hansa_peer_bytes_total",
@@ -121,7 +121,7 @@ mod tests {
         let samples = Samples::parse(text);
         assert_eq!(contention(&samples), (40.0, 5.0));
         let mut seen = ClusterMeasurements::default();
-        seen.matrix.regions = vec!["us".to_owned(), "eu".to_owned()];
+        seen.then.matrix.regions = vec!["us".to_owned(), "eu".to_owned()];
         let late = BTreeMap::from([("eu".to_owned(), Duration::from_millis(80))]);
         seen.late.insert("us".to_owned(), late);
         let ways = ways(&seen, "us", &samples);

@@ -1,0 +1,181 @@
+//! A set of nodes that are down, in reality or by assumption, and the replicas that each shard has left.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use hansa_client::admin::{CheckReply, ClusterPlacement, NodeReport, PlacedNode, ShardGroup};
+
+use crate::terminal::exit::Failure;
+
+/// The states of a node whose store is intact.
+const WORKING: [&str; 3] = ["voting", "joining", "leaving"];
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outage {
+    pub(super) placement: Arc<ClusterPlacement>,
+    nodes: BTreeMap<u32, PlacedNode>,
+    down: BTreeSet<u32>,
+}
+
+/// A shard's replicas in one region.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplicaCount {
+    pub(super) all: usize,
+    pub(super) up: usize,
+}
+
+impl ReplicaCount {
+    pub(super) fn has_majority(&self) -> bool {
+        self.up * 2 > self.all
+    }
+
+    /// Whether the nodes that are down could have acknowledged a write without the others.
+    pub(super) fn is_majority_down(&self) -> bool {
+        self.up * 2 < self.all
+    }
+}
+
+pub(super) type CountsByRegion<'a> = BTreeMap<&'a str, ReplicaCount>;
+
+/// Whether a majority of the regions passes a test.
+pub(super) fn most(counts: &CountsByRegion<'_>, test: fn(&ReplicaCount) -> bool) -> bool {
+    counts.values().filter(|it| test(it)).count() * 2 > counts.len()
+}
+
+impl Outage {
+    /// The nodes that do not respond or cannot vote now. Returns `None` if the node's version does not report the placement.
+    pub(super) fn current(check: &CheckReply) -> Option<Outage> {
+        let placement = check.placement.clone()?;
+        let works = |it: &NodeReport| match &it.status {
+            Some(status) => WORKING.contains(&it.state.as_str()) && status.disk_trouble.is_empty(),
+            // A node of an older version responds, but sends no report.
+            None => it.error == "NOT_SERVED",
+        };
+        let is_down = |node: &&PlacedNode| {
+            check
+                .reports
+                .iter()
+                .any(|it| it.node == node.name && !works(it))
+        };
+        Some(Outage {
+            down: placement
+                .nodes
+                .iter()
+                .filter(is_down)
+                .map(|it| it.number)
+                .collect(),
+            nodes: placement
+                .nodes
+                .iter()
+                .map(|it| (it.number, it.clone()))
+                .collect(),
+            placement: Arc::new(placement),
+        })
+    }
+
+    /// Assumes the loss of a region, node or zone. `target` is a name, which may follow the word `region`, `node` or `zone`.
+    pub(super) fn lose(&mut self, target: &str) -> Result<(), Failure> {
+        let (kind, name) = match target.split_once(' ') {
+            Some((kind, name)) => (Some(kind), name.trim()),
+            None => (None, target),
+        };
+        let mut found: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+        for node in self.nodes.values() {
+            let zone = format!("{}/{}", node.region, node.zone);
+            for (word, full, short) in [
+                ("region", &node.region, &node.region),
+                ("node", &node.name, &node.name),
+                ("zone", &zone, &node.zone),
+            ] {
+                if kind.is_none_or(|it| it == word)
+                    && !short.is_empty()
+                    && (name == full || name == short)
+                {
+                    found
+                        .entry(format!("lose {word} {full}"))
+                        .or_default()
+                        .push(node.number);
+                }
+            }
+        }
+        // A bare name has always meant the region.
+        let region = found.get(&format!("lose region {name}"));
+        let only = found.values().next().filter(|_| found.len() == 1);
+        match region.or(only) {
+            Some(nodes) => self.down.extend(nodes),
+            None if found.is_empty() => {
+                return Err(Failure::local(format!(
+                    "cannot simulate the loss of `{target}`: there is no such region, zone or node; `hansa node list` shows the names"
+                )));
+            }
+            None => {
+                let choices: Vec<String> = found.keys().map(|it| format!("'{it}'")).collect();
+                return Err(Failure::local(format!(
+                    "`{target}` is ambiguous: use {}",
+                    choices.join(" or ")
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn down_names(&self) -> Vec<&str> {
+        self.down
+            .iter()
+            .filter_map(|it| Some(self.nodes.get(it)?.name.as_str()))
+            .collect()
+    }
+
+    /// Counts these nodes by region.
+    pub(super) fn count<'a>(
+        &self,
+        numbers: impl IntoIterator<Item = &'a u32>,
+    ) -> CountsByRegion<'_> {
+        let mut counts = CountsByRegion::new();
+        for node in numbers.into_iter().filter_map(|it| self.nodes.get(it)) {
+            let count = counts.entry(&node.region).or_default();
+            count.all += 1;
+            count.up += usize::from(!self.down.contains(&node.number));
+        }
+        counts
+    }
+
+    /// Counts all nodes by region.
+    pub(super) fn regions(&self) -> CountsByRegion<'_> {
+        self.count(self.nodes.keys())
+    }
+
+    pub(super) fn groups(&self, keyspace: &str) -> &[ShardGroup] {
+        let found = self
+            .placement
+            .keyspaces
+            .iter()
+            .find(|it| it.keyspace == keyspace);
+        found.map_or(&[], |it| &it.groups)
+    }
+
+    /// The regions whose replicas fail a test for most of a keyspace's shards.
+    pub(super) fn failing_regions(
+        &self,
+        keyspace: &str,
+        test: fn(&ReplicaCount) -> bool,
+    ) -> BTreeSet<&str> {
+        let (mut failed, groups) = (BTreeMap::<&str, u32>::new(), self.groups(keyspace));
+        for group in groups.iter().filter(|_| !self.down.is_empty()) {
+            let counts = group.layouts.iter().flat_map(|it| self.count(&it.replicas));
+            for region in counts
+                .filter(|it| !test(&it.1))
+                .map(|it| it.0)
+                .collect::<BTreeSet<_>>()
+            {
+                *failed.entry(region).or_default() += group.shards;
+            }
+        }
+        let all: u32 = groups.iter().map(|it| it.shards).sum();
+        failed
+            .into_iter()
+            .filter(|it| it.1 * 2 > all)
+            .map(|it| it.0)
+            .collect()
+    }
+}

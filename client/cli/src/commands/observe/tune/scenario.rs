@@ -1,0 +1,141 @@
+//! The cluster as it is, or as it would be after the changes of `--what-if`.
+
+use std::time::Duration;
+
+use hansa_client::admin::KeyspaceInfo;
+
+use super::outage::{Outage, ReplicaCount};
+use crate::commands::observe::latency::RoundTripMatrix;
+use crate::terminal::exit::Failure;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Scenario {
+    pub(super) matrix: RoundTripMatrix,
+    /// `None` if the nodes' version does not report the placement of the shards.
+    pub(super) outage: Option<Outage>,
+    /// The hypothetical regions.
+    pub(super) added: Vec<String>,
+}
+
+/// The round trips between regions that the requests to a keyspace need from one region. `None` means that there is no route.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Routes {
+    /// To the nearest replica.
+    pub(super) reader: Option<Duration>,
+    /// To the nearest region that accepts writes.
+    pub(super) writer: Option<Duration>,
+    /// From that region to its nearest quorum.
+    pub(super) quorum: Option<Duration>,
+    /// Whether that region has a majority of its own replicas, which a write needs.
+    pub(super) can_commit: bool,
+    pub(super) voting_regions: usize,
+}
+
+impl Scenario {
+    pub(super) fn new(matrix: RoundTripMatrix, outage: Option<Outage>) -> Scenario {
+        let mut scenario = Scenario {
+            matrix,
+            outage,
+            added: Vec::new(),
+        };
+        scenario.disconnect_empty_regions();
+        scenario
+    }
+
+    /// Assumes the loss of a region, zone or node.
+    pub(super) fn lose(&mut self, target: &str) -> Result<(), Failure> {
+        let region = target.strip_prefix("region ").unwrap_or(target).to_owned();
+        match &mut self.outage {
+            Some(outage) if !self.added.contains(&region) => outage.lose(target)?,
+            _ if self.matrix.regions.contains(&region) => self.matrix.lose(&region),
+            _ => {
+                return Err(Failure::local(format!(
+                    "cannot simulate the loss of `{target}`: the regions are {}, and a zone or node needs a cluster of version 0.3.0 or later",
+                    self.matrix.regions.join(", ")
+                )));
+            }
+        }
+        self.disconnect_empty_regions();
+        Ok(())
+    }
+
+    fn disconnect_empty_regions(&mut self) {
+        for (region, _) in self
+            .outage
+            .iter()
+            .flat_map(Outage::regions)
+            .filter(|it| it.1.up == 0)
+        {
+            self.matrix.lose(region);
+        }
+    }
+
+    /// Assumes a new region with these round trips to the other regions.
+    pub(super) fn add_region(
+        &mut self,
+        region: &String,
+        times: &[Duration],
+    ) -> Result<(), Failure> {
+        let regions = &self.matrix.regions;
+        if regions.contains(region) {
+            return Err(Failure::local(format!(
+                "cannot simulate adding region `{region}`: it already exists"
+            )));
+        }
+        if times.len() != regions.len() {
+            return Err(Failure::local(format!(
+                "to simulate adding {region}, give one round-trip time for each existing region, in this order: {}",
+                regions.join(", ")
+            )));
+        }
+        self.matrix.found(region, times);
+        self.added.push(region.clone());
+        Ok(())
+    }
+
+    /// Returns a function that finds a region's routes for most of a keyspace's shards.
+    pub(super) fn router(&self, keyspace: &KeyspaceInfo) -> impl Fn(&str) -> Routes {
+        let mut holders = keyspace.regions.clone();
+        // A new region would store the keyspaces that every region stores.
+        if !keyspace.restricted && holders.len() + self.added.len() == self.matrix.regions.len() {
+            holders.extend_from_slice(&self.added);
+        }
+        let mut voters = holders.clone();
+        voters.retain(|it| !keyspace.read_only.contains(it));
+        let passing = |regions: &[String], test: fn(&ReplicaCount) -> bool| -> Vec<String> {
+            let failing = self
+                .outage
+                .as_ref()
+                .map(|it| it.failing_regions(&keyspace.name, test))
+                .unwrap_or_default();
+            regions
+                .iter()
+                .filter(|it| !failing.contains(it.as_str()))
+                .cloned()
+                .collect()
+        };
+        let (readers, writers) = (
+            passing(&holders, |it| it.up > 0),
+            passing(&voters, |it| it.up > 0),
+        );
+        let intact = passing(&voters, ReplicaCount::has_majority);
+        move |from| {
+            let writer = self.matrix.nearest(from, &writers);
+            let quorum = writer.and_then(|(at, _)| {
+                let mut times: Vec<Duration> = intact
+                    .iter()
+                    .filter_map(|to| self.matrix.between(at, to))
+                    .collect();
+                times.sort_unstable();
+                times.get(voters.len() / 2).copied()
+            });
+            Routes {
+                reader: self.matrix.nearest(from, &readers).map(|it| it.1),
+                writer: writer.map(|it| it.1),
+                quorum,
+                can_commit: writer.is_some_and(|(at, _)| intact.iter().any(|it| it == at)),
+                voting_regions: voters.len(),
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Tests of the estimates and the rehearsal, on replies that describe a small cluster.
+
+use hansa_client::admin::{
+    ClusterPlacement, KeyspacePlacement, NodeReport, PeerStatus, PlacedNode, RequestLatency,
+    ShardGroup, ShardLayout,
+};
+
+use super::effects::Rehearsal;
+use super::feature::Outcome;
+use super::operation::Level::{Eventual, Regional, Session, Strong};
+use super::operation::Operation::{self, Read, Transaction, Write};
+use super::*;
+
+const REGIONS: [&str; 3] = ["us", "eu", "ap"];
+
+/// Three regions that are 90, 150 and 220 ms apart, and whose syncs take 4 ms. Each has three replicas: two in zone `a`, and one in `b`.
+fn seen() -> ClusterMeasurements {
+    let mut seen = ClusterMeasurements::default();
+    let keyspace = KeyspaceInfo {
+        name: "k".to_owned(),
+        r#type: "register".to_owned(),
+        regions: REGIONS.map(str::to_owned).into(),
+        replicas: 3,
+        ..KeyspaceInfo::default()
+    };
+    let metrics = "hansa_operations_total{keyspace=\"k\",command=\"put\",outcome=\"ok\"} 10\nhansa_conflicts_total{keyspace=\"k\"} 9\n";
+    for (region, times) in REGIONS
+        .into_iter()
+        .zip([[0, 90, 150], [90, 0, 220], [150, 220, 0]])
+    {
+        let peer = |(region, ms): (&str, u64)| PeerStatus {
+            region: region.to_owned(),
+            reachable: true,
+            rtt_us: Some(ms * 1000),
+            ..PeerStatus::default()
+        };
+        let status = StatusReply {
+            region: region.to_owned(),
+            peers: REGIONS.into_iter().zip(times).map(peer).collect(),
+            ..StatusReply::default()
+        };
+        let topology = TopologyReply {
+            configuration_version: 1,
+            keyspaces: vec![keyspace.clone()],
+            ..TopologyReply::default()
+        };
+        seen.add(&status, topology, &Samples::parse(metrics));
+    }
+    let node = |number: u32| PlacedNode {
+        number,
+        name: format!("n{number}"),
+        region: REGIONS[number as usize / 3].to_owned(),
+        zone: ["a", "a", "b"][number as usize % 3].to_owned(),
+    };
+    let group = ShardGroup {
+        shards: 8,
+        layouts: vec![ShardLayout {
+            replicas: (0..9).collect(),
+            voters: (0..9).collect(),
+        }],
+    };
+    let report = |region: &str| NodeReport {
+        region: region.to_owned(),
+        latencies: Some(RecentLatencies {
+            sync_us: Some(4000),
+            ..RecentLatencies::default()
+        }),
+        ..NodeReport::default()
+    };
+    seen.complete(CheckReply {
+        reports: REGIONS.map(report).into(),
+        placement: Some(ClusterPlacement {
+            nodes: (0..9).map(node).collect(),
+            keyspaces: vec![KeyspacePlacement {
+                keyspace: "k".to_owned(),
+                groups: vec![group.clone()],
+            }],
+            system: Some(group),
+            configuration_voters: (0..9).collect(),
+        }),
+        ..CheckReply::default()
+    });
+    seen
+}
+
+fn assuming(mut seen: ClusterMeasurements, changes: &[&str]) -> ClusterMeasurements {
+    for change in changes {
+        seen.change(&change.parse().unwrap()).unwrap();
+    }
+    seen
+}
+
+/// The estimate in each region, in whole milliseconds.
+fn ms(seen: &ClusterMeasurements, operation: Operation) -> String {
+    let estimates = seen.estimates(&seen.topology.keyspaces[0]).into_iter();
+    let each = estimates.map(|it| {
+        format!(
+            "{} {}",
+            it.region,
+            it.of(operation)
+                .map_or("-".to_owned(), |it| it.as_millis().to_string())
+        )
+    });
+    each.collect::<Vec<_>>().join(", ")
+}
+
+/// The features that have an outcome, each with the region of its clients.
+fn features(changes: &[&str], outcome: Outcome) -> String {
+    let seen = &assuming(seen(), changes);
+    let rehearsal = Rehearsal {
+        seen,
+        outage: seen.then.outage.as_ref().unwrap(),
+    };
+    let effects = rehearsal
+        .effects(&[&seen.topology.keyspaces[0]])
+        .into_iter()
+        .filter(|it| it.outcome == outcome);
+    let names = effects
+        .map(|it| it.feature.name() + &it.region.map_or(String::new(), |it| format!("@{it}")));
+    names.collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn estimates_add_syncs_to_writes_and_transactions() {
+    assert_eq!(ms(&seen(), Read(Eventual)), "ap 0, eu 0, us 0");
+    assert_eq!(ms(&seen(), Write(Session)), "ap 4, eu 4, us 4");
+    assert_eq!(ms(&seen(), Read(Strong)), "ap 150, eu 90, us 90");
+    assert_eq!(ms(&seen(), Write(Strong)), "ap 158, eu 98, us 98");
+    assert_eq!(ms(&seen(), Transaction), "ap 162, eu 102, us 102");
+}
+
+#[test]
+fn estimates_use_the_nearest_majority_that_is_left() {
+    let after = |changes: &[&str], operation| ms(&assuming(seen(), changes), operation);
+    assert_eq!(after(&["lose n0"], Read(Strong)), "ap 150, eu 90, us 90");
+    assert_eq!(after(&["lose us"], Read(Strong)), "ap 220, eu 220");
+    assert_eq!(after(&["lose us/a"], Write(Strong)), "ap 228, eu 228, us -");
+    assert_eq!(after(&["lose us", "lose eu"], Read(Strong)), "ap -");
+}
+
+#[test]
+fn fourth_region_enlarges_majorities_and_doubles_the_round_trips_of_writes() {
+    let mut seen = assuming(seen(), &["add-region sa=120,200,280"]);
+    assert_eq!(ms(&seen, Read(Strong)), "ap 220, eu 200, sa 200, us 120");
+    assert_eq!(ms(&seen, Write(Strong)), "ap 448, eu 408, sa 408, us 248");
+    for wrong in ["add-region af=1", "add-region sa=1,1,1,1"] {
+        assert!(seen.change(&wrong.parse().unwrap()).is_err());
+    }
+    assert!("add-region af=1e22,1,1,1".parse::<WhatIf>().is_err());
+    assert_eq!(
+        ms(&assuming(seen, &["lose us"]), Read(Strong)),
+        "ap 280, eu 220, sa 280"
+    );
+}
+
+#[test]
+fn recent_contention_counts_as_further_round_trips() {
+    let mut seen = seen();
+    for (region, count) in [("us", 50), ("ap", 2)] {
+        let [keyspace, command, level] = ["k", "put", "strong"].map(str::to_owned);
+        let requests = &mut seen.recent.get_mut(region).unwrap()[0].requests;
+        requests.push(RequestLatency {
+            keyspace,
+            command,
+            level,
+            count,
+            median_us: 188_400,
+        });
+    }
+    assert_eq!(ms(&seen, Write(Strong)), "ap 158, eu 98, us 188");
+    assert_eq!(ms(&seen, Read(Strong)), "ap 150, eu 90, us 90");
+    assert_eq!(
+        ms(&assuming(seen, &["lose eu"]), Write(Strong)),
+        "ap 158, us 308"
+    );
+}
+
+#[test]
+fn regional_keyspace_needs_no_other_region_and_refuses_strong() {
+    let mut seen = seen();
+    seen.topology.keyspaces[0].regional = true;
+    assert_eq!(ms(&seen, Read(Strong)), "ap -, eu -, us -");
+    let seen = assuming(seen, &["lose us", "lose eu"]);
+    assert_eq!(ms(&seen, Write(Regional)), "ap 8");
+    let keyspace = &seen.topology.keyspaces[0];
+    assert_eq!(advice::of(keyspace, seen.used(keyspace)).level, "session");
+}
+
+#[test]
+fn a_conflict_counts_once_though_every_node_finds_it() {
+    let seen = seen();
+    let used = seen.used(&seen.topology.keyspaces[0]);
+    assert_eq!((used.reads, used.writes, used.lost), (0.0, 30.0, 3.0));
+}
+
+#[test]
+fn rehearsal_rejects_unknown_and_ambiguous_names() {
+    let error = |target: &str| seen().then.lose(target).unwrap_err().to_string();
+    assert!(error("a").contains("'lose zone ap/a' or 'lose zone eu/a'"));
+    for unknown in ["mars", "", "us/", "node us", "us eu"] {
+        assert!(
+            error(unknown).contains("no such region, zone or node"),
+            "{unknown}"
+        );
+    }
+}
+
+#[test]
+fn rehearsal_distinguishes_a_node_a_crowded_zone_and_a_region() {
+    assert_eq!(
+        features(&["lose node n0"], Outcome::Unavailable)
+            + &features(&["lose n0"], Outcome::AtRisk),
+        ""
+    );
+    assert_eq!(
+        features(&["lose us"], Outcome::Unavailable),
+        "bounded-reads stable-streams"
+    );
+    assert_eq!(
+        features(&["lose us"], Outcome::AtRisk),
+        "recent-writes session-tokens continuous-backups"
+    );
+    assert_eq!(
+        features(&["lose zone us/a"], Outcome::Unavailable),
+        "eventual-writes@us session-writes@us strong-writes@us transactions@us session-tokens bounded-reads stream-delivery \
+         stable-streams consumers@us"
+    );
+    assert_eq!(features(&["lose us", "lose eu"], Outcome::Lost), "");
+    assert_eq!(
+        features(&["lose us", "lose eu", "lose ap"], Outcome::Lost),
+        "data system-data"
+    );
+}
+
+#[test]
+fn hot_keys_are_summed_over_regions_and_limited_to_the_keyspaces() {
+    let key = |region: &str, keyspace: &str, key: &'static str, per_second| {
+        (
+            region.to_owned(),
+            HotKey {
+                keyspace: keyspace.to_owned(),
+                key: key.into(),
+                per_second,
+                ..HotKey::default()
+            },
+        )
+    };
+    let keys = [
+        key("us", "k", "a", 5.0),
+        key("us", "k", "b", 3.0),
+        key("eu", "k", "b", 4.0),
+        key("eu", "other", "c", 9.0),
+    ];
+    let rows: Vec<_> = hot::hottest(&keys, &[&seen().topology.keyspaces[0]])
+        .iter()
+        .map(|it| it.row().join("|"))
+        .collect();
+    assert_eq!(rows, ["k|b||7|eu, us", "k|a||5|us"]);
+}
