@@ -81,6 +81,8 @@ pub struct Health {
     is_site: bool,
     /// Whether a responding node reaches a majority of regions. Regions can be up and still be cut off from each other.
     has_majority: bool,
+    /// Whether `narrowest` covers all keyspaces, so that regions that vote on none of them do not matter.
+    knows_all_keyspaces: bool,
 }
 
 impl Health {
@@ -157,6 +159,9 @@ impl Health {
         let (all, up) = count_regions(voters);
         Health {
             has_majority,
+            knows_all_keyspaces: membership
+                .newest
+                .is_some_and(|it| it.keyspaces.iter().any(|it| it.quorum.is_some())),
             narrowest: keyspaces
                 .into_iter()
                 .min_by_key(|(_, all, up)| spare(*all, *up)),
@@ -177,9 +182,13 @@ impl Health {
 
     /// The number of regions that can fail before strong requests are rejected, or `None` if they are already rejected.
     pub fn spare_regions(&self) -> Option<usize> {
-        let of_all = spare(self.regions, self.regions_up).filter(|_| self.has_majority);
-        let narrowest = self.narrowest.iter().map(|(_, all, up)| spare(*all, *up));
-        narrowest.fold(of_all, Ord::min)
+        let of_all = spare(self.regions, self.regions_up);
+        let fewest = match &self.narrowest {
+            Some((_, all, up)) if self.knows_all_keyspaces => spare(*all, *up),
+            Some((_, all, up)) => spare(*all, *up).min(of_all),
+            None => of_all,
+        };
+        fewest.filter(|_| self.has_majority)
     }
 
     /// Describes [`Health::spare_regions`] in one sentence.
@@ -197,12 +206,14 @@ impl Health {
         if !self.has_majority && spare(all, up).is_some() {
             there += ", but they cannot reach each other";
         } else if let Some((keyspace, all_voting, up_voting)) = &self.narrowest
-            && self.spare_regions() < spare(all, up)
+            && self.spare_regions() != spare(all, up)
         {
             there += &format!(
                 ", including {up_voting} of the {all_voting} voting regions of keyspace {keyspace}"
             );
-            requests = "its strong requests";
+            if self.spare_regions() < spare(all, up) {
+                requests = "its strong requests";
+            }
         }
         match self.spare_regions() {
             None if all == 0 => {
@@ -224,7 +235,11 @@ fn voting_regions(
     members: &[&StatusReply],
     regions: &BTreeMap<&str, bool>,
 ) -> Vec<(String, usize, usize)> {
-    // Use the best view of each keyspace, because a node that is cut off sees the fewest regions.
+    // Ignore the nodes that are cut off from a keyspace's quorum, unless all are. Among the others, the worst view counts, because a broken
+    // link between two regions makes both depend on a third.
+    let rank = |count: &Option<(usize, usize)>| {
+        count.map(|(all, up)| (spare(all, up).map(std::cmp::Reverse), up))
+    };
     let mut best = BTreeMap::new();
     let current = members
         .iter()
@@ -234,7 +249,7 @@ fn voting_regions(
             .quorum
             .map(|it| (it.regions as usize, it.regions_up as usize));
         let known = best.entry(&keyspace.keyspace).or_insert(None);
-        *known = count.max(*known);
+        *known = std::cmp::max_by_key(count, *known, rank);
     }
     let count = |it: &KeyspaceStatus| {
         // Versions up to 0.2.0 report only the voting regions, and only if there are also read-only regions.

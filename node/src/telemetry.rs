@@ -46,6 +46,8 @@ where
     let base = tracing_subscriber::fmt()
         .with_env_filter(parsed)
         .with_writer(writer)
+        // The library would report a failed write with `eprintln!`, which panics if the log is on a full disk.
+        .log_internal_errors(false)
         .with_ansi(false);
     Ok(match format {
         LogFormat::Text => Box::new(base.finish()),

@@ -204,7 +204,10 @@ impl Transaction {
             Some(None) => self.fetch(&name, self.options.commit_level).await?,
             None => match self.fetch(&name, self.options.read_level).await {
                 // A grant can be limited to level strong.
-                Err(error) if error.reason() == "ACCESS_DENIED" => {
+                Err(error)
+                    if error.reason() == "ACCESS_DENIED"
+                        && self.options.read_level != self.options.commit_level =>
+                {
                     self.fetch(&name, self.options.commit_level).await?
                 }
                 read => read?,

@@ -274,3 +274,34 @@ fn a_lagging_node_is_reported() {
     let expected = (Severity::Warning, "node-0 is 31 s behind node-2".to_owned());
     assert_eq!(health.findings, [expected]);
 }
+
+#[test]
+fn tolerance_follows_the_voting_regions_and_the_links_between_them() {
+    let seeing = |(url, reply): Answer, regions, regions_up| {
+        let quorum = Some(hansa_proto::v1::KeyspaceQuorum {
+            regions,
+            regions_up,
+        });
+        let keyspaces = vec![KeyspaceStatus {
+            quorum,
+            ..KeyspaceStatus::default()
+        }];
+        (
+            url,
+            reply.map(|it| StatusReply {
+                keyspaces,
+                strong_available: regions_up * 2 > regions,
+                ..it
+            }),
+        )
+    };
+    let one_link_cut = [seeing(says(0, &[1]), 3, 2), seeing(says(1, &[0, 2]), 3, 3)];
+    assert_eq!(health(&one_link_cut), (Severity::Warning, Some(0), 3));
+    let isolated = [seeing(says(0, &[1]), 3, 2), seeing(says(2, &[]), 3, 1)];
+    assert_eq!(health(&isolated), (Severity::Warning, Some(0), 2));
+    let read_only_regions_down = [seeing(says(0, &[]), 1, 1)];
+    assert_eq!(
+        health(&read_only_regions_down),
+        (Severity::Warning, Some(0), 1)
+    );
+}

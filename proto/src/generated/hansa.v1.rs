@@ -6964,6 +6964,9 @@ pub struct ClusterPlacement {
     /// The numbers of the nodes that vote on topology changes.
     #[prost(uint32, repeated, tag = "4")]
     pub configuration_voters: ::prost::alloc::vec::Vec<u32>,
+    /// Whether a topology change needs all of those nodes, because they have never all been running.
+    #[prost(bool, tag = "5")]
+    pub needs_all_voters: bool,
 }
 /// A node in a ClusterPlacement.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6980,6 +6983,12 @@ pub struct PlacedNode {
     /// The node's zone within its region. Empty if it has none.
     #[prost(string, tag = "4")]
     pub zone: ::prost::alloc::string::String,
+    /// Whether the node's region is evicted.
+    #[prost(bool, tag = "5")]
+    pub evicted: bool,
+    /// The numbers of the nodes that this node reports as unreachable.
+    #[prost(uint32, repeated, tag = "6")]
+    pub unreachable: ::prost::alloc::vec::Vec<u32>,
 }
 /// The shards of one keyspace.
 #[derive(Clone, PartialEq, ::prost::Message)]

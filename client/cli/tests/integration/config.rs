@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use hansa_node::configuration::fetched_file;
@@ -441,7 +441,7 @@ fn a_saved_context_supplies_endpoints_unless_the_command_overrides_them() {
 }
 
 #[test]
-fn a_node_notifies_its_supervisor_when_it_is_ready_and_when_it_stops() {
+fn a_node_notifies_its_supervisor_when_it_is_ready_and_when_it_stops_even_if_its_log_is_full() {
     let folder = tempfile::tempdir().unwrap();
     let topology = "cluster_id = \"alone\"\nepoch = 1\n[[regions]]\nname = \"here\"\n\
                     nodes = [{ name = \"only\", peer_address = \"a:1\", client_address = \"a:2\" }]\n";
@@ -465,7 +465,7 @@ fn a_node_notifies_its_supervisor_when_it_is_ready_and_when_it_stops() {
         .env_clear()
         .env("NOTIFY_SOCKET", &place)
         .current_dir(folder.path())
-        .stderr(Stdio::null())
+        .stderr(fs::File::options().write(true).open("/dev/full").unwrap())
         .spawn()
         .unwrap();
     let hear = || {

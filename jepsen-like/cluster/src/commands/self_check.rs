@@ -122,9 +122,10 @@ impl SelfCheckArgs {
         runtime.block_on(serve(&options, &results, self.metrics_listen, time))?;
         results.log(&results.summary());
         let is_clean = results.total("violated") == 0;
+        let unverified = results.never_passed().join(", ");
         ensure!(
-            !is_clean || results.total("passed") > 0,
-            "nothing was verified, because the cluster completed no probe"
+            !is_clean || unverified.is_empty(),
+            "no violation was found, but these probes never passed: {unverified}"
         );
         Ok(is_clean)
     }

@@ -1,6 +1,6 @@
 //! Follows the cluster's topology, and keeps a client for each node that serves the self-check's keyspace.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ pub(super) struct Node {
     pub(super) name: String,
     pub(super) region: String,
     pub(super) client: Client,
+    /// Whether a node of another cluster responds at this address. No request may be sent to it.
+    pub(super) is_foreign: bool,
     url: String,
 }
 
@@ -42,6 +44,9 @@ pub(super) struct View {
     cluster_id: String,
     /// The addresses at which a node of another cluster has responded.
     foreign: BTreeSet<String>,
+    epoch: u64,
+    /// The incarnation of each node that has responded. It changes when the node starts without its data.
+    incarnations: BTreeMap<String, u32>,
     ttl: Duration,
     /// The earliest and the latest time of the working nodes, in Unix milliseconds.
     clocks_ms: Option<(u64, u64)>,
@@ -56,13 +61,14 @@ pub(super) async fn follow(
     results: &Results,
     views: watch::Sender<Arc<View>>,
 ) -> Infallible {
-    let mut reported = None;
+    let mut reported = views.borrow().trouble();
+    reported.iter().for_each(|it| results.log(it));
     loop {
         sleep(REFRESH_EVERY).await;
         let previous = Arc::clone(&views.borrow());
         let problem = match View::fetch(options, Some(&previous)).await {
             Ok(view) => {
-                let problem = view.problem.as_ref().map(|it| format!("paused: {it}"));
+                let problem = view.trouble();
                 views.send_replace(Arc::new(view));
                 problem
             }
@@ -72,7 +78,7 @@ pub(super) async fn follow(
             results.log(
                 problem
                     .as_deref()
-                    .unwrap_or("the topology and the keyspace are available again"),
+                    .unwrap_or("all nodes and the keyspace are available again"),
             );
             reported = problem;
         }
@@ -114,7 +120,7 @@ impl View {
                 .into_iter()
                 .find_map(Result::err)
                 .unwrap_or_else(|| anyhow!("--endpoint is empty"));
-            return Err(error.context("cannot read the status of any node"));
+            return Err(error.context("cannot read the status of any node; check --endpoint, --certs, and --token-file or --user"));
         };
         let cluster_id = previous
             .map_or(&first.2.cluster_id, |it| &it.cluster_id)
@@ -132,6 +138,11 @@ impl View {
             problem: None,
             cluster_id,
             foreign: foreign.into_iter().map(|it| it.0).collect(),
+            epoch: 0,
+            incarnations: ours
+                .iter()
+                .map(|it| (it.2.node.clone(), it.2.incarnation))
+                .collect(),
             ttl: Duration::ZERO,
             clocks_ms: clocks.clone().min().zip(clocks.max()),
         };
@@ -150,6 +161,7 @@ impl View {
             .topology()
             .await
             .context("cannot read the topology")?;
+        view.epoch = topology.epoch;
         let keyspace = suitable_keyspace(&topology, &options.keyspace);
         view.problem = keyspace.as_ref().err().map(ToString::to_string);
         view.ttl = Duration::from_millis(keyspace.as_ref().map_or(0, |it| it.ttl_ms));
@@ -163,20 +175,45 @@ impl View {
                 .iter()
                 .map(|it| (&region.name, &it.name, options.url_of(it, &ours)))
         });
-        let nodes =
-            nodes
-                .filter(|it| !view.foreign.contains(&it.2))
-                .map(async |(region, name, url)| {
-                    match known
-                        .iter()
-                        .find(|it| (&it.region, &it.name, &it.url) == (region, name, &url))
-                    {
-                        Some(node) => Ok(node.clone()),
-                        None => options.connect(region, name, url).await,
-                    }
-                });
+        let nodes = nodes.map(async |(region, name, url)| {
+            match known
+                .iter()
+                .find(|it| (&it.region, &it.name, &it.url) == (region, name, &url))
+            {
+                Some(node) => Ok(node.clone()),
+                None => options.connect(region, name, url).await,
+            }
+        });
         view.nodes = try_join_all(nodes).await?;
+        for node in &mut view.nodes {
+            node.is_foreign = view.foreign.contains(&node.url);
+        }
         Ok(view)
+    }
+
+    /// Describes what keeps the check from covering the whole cluster.
+    fn trouble(&self) -> Option<String> {
+        if let Some(problem) = &self.problem {
+            return Some(format!("paused: {problem}"));
+        }
+        let missing = self
+            .nodes
+            .iter()
+            .filter(|it| !self.incarnations.contains_key(&it.name));
+        let describe = |it: &Node| {
+            format!(
+                "{} at {}{}",
+                it.name,
+                it.url,
+                if it.is_foreign {
+                    " (another cluster responds there)"
+                } else {
+                    ""
+                }
+            )
+        };
+        let missing = missing.map(describe).collect::<Vec<_>>().join(", ");
+        (!missing.is_empty()).then(|| format!("no response from {missing}; if a node runs at another address, add that to --endpoint"))
     }
 
     /// Returns a legitimate reason why a key that was written in this view may be missing in a later view.
@@ -185,8 +222,15 @@ impl View {
             .clocks_ms
             .zip(later.clocks_ms)
             .map(|(before, after)| Duration::from_millis(after.1.saturating_sub(before.0)));
-        if later.problem.is_some() || !later.foreign.is_subset(&self.foreign) {
-            Some("the keyspace or the cluster has been replaced")
+        let kept = self
+            .incarnations
+            .iter()
+            .filter_map(|(node, before)| Some(later.incarnations.get(node)? == before));
+        if kept.max() == Some(false) || !later.foreign.is_subset(&self.foreign) {
+            Some("the cluster has been replaced")
+        } else if later.problem.is_some() || !(self.epoch..=self.epoch + 1).contains(&later.epoch) {
+            // Purging a keyspace and creating it again takes two changes.
+            Some("the keyspace may have been changed or replaced")
         } else if self.taken.elapsed().max(on_nodes.unwrap_or_default())
             > self.ttl.min(later.ttl) / 2
         {
@@ -202,7 +246,7 @@ impl View {
 fn suitable_keyspace<'a>(topology: &'a TopologyReply, name: &str) -> Result<&'a KeyspaceInfo> {
     let Some(keyspace) = topology.keyspaces.iter().find(|it| it.name == name) else {
         bail!(
-            "keyspace {name:?} does not exist; create it with `hansa keyspace create self_check --type map --ttl 1h`"
+            "keyspace {name:?} does not exist; create it with `hansa keyspace create {name} --type map --ttl 1h`"
         );
     };
     let problem = match keyspace {
@@ -281,6 +325,7 @@ impl Options {
             name: name.to_owned(),
             region: region.to_owned(),
             client: builder.build().await?,
+            is_foreign: false,
             url,
         })
     }
@@ -288,7 +333,59 @@ impl Options {
 
 #[cfg(test)]
 mod tests {
+    use super::super::probes::{Kind, Probe};
     use super::*;
+
+    fn view(minute: u64) -> View {
+        View {
+            taken: Instant::now(),
+            nodes: Vec::new(),
+            problem: None,
+            cluster_id: String::new(),
+            foreign: BTreeSet::new(),
+            epoch: 5,
+            incarnations: [("a".to_owned(), 1), ("b".to_owned(), 1)].into(),
+            ttl: Duration::from_secs(3600),
+            clocks_ms: Some((minute * 60_000, minute * 60_000)),
+        }
+    }
+
+    #[tokio::test]
+    async fn node_of_another_cluster_is_named_and_counts_as_unavailable() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let client = Client::builder()
+            .endpoint("eu", &url)
+            .connect_timeout(Duration::from_millis(1))
+            .build()
+            .await
+            .unwrap();
+        let node = Node {
+            name: "eu-1".to_owned(),
+            region: "eu".to_owned(),
+            client,
+            is_foreign: true,
+            url: url.clone(),
+        };
+        let view = View {
+            nodes: vec![node],
+            ..view(0)
+        };
+        assert!(
+            view.trouble()
+                .unwrap()
+                .contains(&format!("eu-1 at {url} (another cluster"))
+        );
+        let mut probe = Probe::new(&view, "k", "a".to_owned()).unwrap();
+        probe.run(Kind::Strong).await;
+        let errors: Vec<_> = probe
+            .history
+            .records
+            .iter()
+            .map(|it| it.error.as_deref())
+            .collect();
+        assert_eq!(errors, [Some("WRONG_ENDPOINT"); 2]);
+    }
 
     #[test]
     fn keyspace_must_be_an_ordinary_map_with_a_moderate_ttl() {
@@ -318,17 +415,19 @@ mod tests {
     }
 
     #[test]
-    fn clock_jump_or_dropped_keyspace_explains_a_missing_key() {
-        let view = |minute: u64| View {
-            taken: Instant::now(),
-            nodes: Vec::new(),
-            problem: None,
-            cluster_id: String::new(),
-            foreign: BTreeSet::new(),
-            ttl: Duration::from_secs(3600),
-            clocks_ms: Some((minute * 60_000, minute * 60_000)),
+    fn clock_jump_or_replaced_keyspace_or_cluster_explains_a_missing_key() {
+        let is_excused = |epoch, [a, b]: [u32; 2]| {
+            let incarnations = [("a".to_owned(), a), ("b".to_owned(), b)].into();
+            view(0)
+                .may_have_lost_keys(&View {
+                    epoch,
+                    incarnations,
+                    ..view(1)
+                })
+                .is_some()
         };
-        assert_eq!(view(0).may_have_lost_keys(&view(1)), None);
+        assert!(!is_excused(5, [1, 1]) && !is_excused(6, [1, 1]) && !is_excused(5, [1, 2]));
+        assert!(is_excused(7, [1, 1]) && is_excused(4, [1, 1]) && is_excused(5, [2, 2]));
         assert!(
             view(0)
                 .may_have_lost_keys(&view(61))

@@ -290,10 +290,19 @@ impl Probe {
         };
         let key = format!("{}/{}/{suffix}", self.keyspace, self.key);
         let mut record = Record::invoked(0, op, &key, level, self.clock.now_ns());
-        let outcome = call.field(field).level(ask::level(level)).await.map(answer);
-        record.complete_ns = Some(self.clock.now_ns());
+
         (record.value, record.node, record.region) =
             (value, Some(node.name.clone()), Some(node.region.clone()));
+        if node.is_foreign {
+            (record.status, record.complete_ns, record.error) = (
+                Status::Fail,
+                Some(record.invoke_ns),
+                Some("WRONG_ENDPOINT".to_owned()),
+            );
+            return record;
+        }
+        let outcome = call.field(field).level(ask::level(level)).await.map(answer);
+        record.complete_ns = Some(self.clock.now_ns());
         if let Some(error) = outcome
             .as_ref()
             .err()

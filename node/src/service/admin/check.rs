@@ -49,17 +49,19 @@ impl Edge {
     ) -> Result<v1::CheckReply, Failure> {
         let mut reports = self.peer_reports().await;
         reports.push(self.report(caller.clone()).await?);
-        let mut reply = evaluate(reports);
-        match request.details {
-            true => {
-                reply.placement = Some(
-                    self.blocking(|edge| cluster_placement(&edge.names()))
-                        .await?,
-                )
-            }
-            false => reply.reports.iter_mut().for_each(|it| it.latencies = None),
+        if !request.details {
+            reports.iter_mut().for_each(|it| it.latencies = None);
+            return Ok(evaluate(reports));
         }
-        Ok(reply)
+        self.blocking(move |edge| v1::CheckReply {
+            placement: Some(cluster_placement(
+                &edge.names(),
+                &edge.driver.status(),
+                &reports,
+            )),
+            ..evaluate(reports)
+        })
+        .await
     }
 
     /// Returns this node's report.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hansa_consistency::configuration::{Stage, deciders};
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::quorum::Voters;
+use hansa_consistency::replica::Status;
 use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 
@@ -24,8 +25,12 @@ fn shards(topology: &Topology, keyspace: KeyspaceId) -> impl Iterator<Item = Sha
     (0..count).map(move |index| ShardId { keyspace, index })
 }
 
-/// Describes the replicas of all shards.
-pub(super) fn cluster_placement(names: &Names) -> v1::ClusterPlacement {
+/// Describes the replicas of all shards, and the broken links between nodes.
+pub(super) fn cluster_placement(
+    names: &Names,
+    status: &Status,
+    reports: &[v1::NodeReport],
+) -> v1::ClusterPlacement {
     let topologies = topologies_in_force(names);
     let numbers = |nodes: &Voters| nodes.nodes().map(|it| u32::from(it.0)).collect::<Vec<_>>();
     let layouts = |shard: ShardId| {
@@ -57,8 +62,21 @@ pub(super) fn cluster_placement(names: &Names) -> v1::ClusterPlacement {
             groups: counts.into_iter().map(group).collect(),
         }
     });
+    let unreachable = |id: NodeId| {
+        let report = reports.iter().find(|it| it.node == names.node_name(id));
+        let peers = report
+            .into_iter()
+            .flat_map(|it| &it.status)
+            .flat_map(|it| &it.peers);
+        peers
+            .filter(|it| !it.reachable)
+            .filter_map(|it| Some(u32::from(names.node(&it.node)?.0)))
+            .collect()
+    };
     let nodes = names.members().map(|(id, _)| v1::PlacedNode {
         number: id.0.into(),
+        evicted: status.peers.iter().any(|it| it.node == id && it.evicted),
+        unreachable: unreachable(id),
         name: names.node_name(id).to_owned(),
         region: names.region_name(names.region_of(id)).to_owned(),
         zone: names.zone(id).unwrap_or_default().to_owned(),
@@ -71,6 +89,7 @@ pub(super) fn cluster_placement(names: &Names) -> v1::ClusterPlacement {
         nodes: nodes.collect(),
         keyspaces: keyspaces.collect(),
         system: Some(group((layouts(system), 1))),
+        needs_all_voters: status.configuration.is_none(),
         configuration_voters: numbers(&deciders(names.topology())),
     }
 }

@@ -2,26 +2,33 @@
 //! meet.
 //!
 //! The idea comes from the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), but the node decides instead of the client. The
-//! node skips a preference that the measured round-trip times rule out. It starts strong and session reads concurrently, because they may
+//! node skips a preference that an outage or the round-trip times rule out. It starts strong and session reads concurrently, because they may
 //! have to wait. It starts a read at any other level only after all higher-ranked preferences have been missed, because a later read
 //! returns fresher data.
 //!
 //! A preference is a consistency level with an optional latency limit.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use hansa_consistency::key::{RegionId, Row};
-use hansa_consistency::quorum::majority_time;
+use futures_util::{FutureExt as _, StreamExt as _};
+use hansa_consistency::configuration::{Moves, Placement};
+use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
+use hansa_consistency::quorum::Voters;
 use hansa_consistency::replica::Status;
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Reply};
+use hansa_consistency::session::Context;
+use hansa_consistency::unstable::{Command, Reason, Reply};
 use hansa_proto::v1;
+use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
 use crate::service::Edge;
 use crate::wire::{self, Options, Wish};
+
+/// The time that a session read may take, beyond an eventual read, before it counts as waiting.
+const GRACE: Duration = Duration::from_millis(10);
 
 /// The preference that was met.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,12 +88,11 @@ impl Edge {
         options: &Options,
         row: Row,
     ) -> Result<ServedRead, Failure> {
-        let (keyspace, command) = (row.shard().keyspace, Command::Get(row));
+        let (shard, command) = (row.shard(), Command::Get(row));
         self.kv.hot.note(&command);
         if !options.wishes.is_empty() {
-            let voting: Vec<RegionId> = self.names().topology().voting_regions(keyspace).collect();
             // Box this large future, so that it does not enlarge the future of every request.
-            return Box::pin(self.read_best(options, &voting, command)).await;
+            return Box::pin(self.read_best(options, shard, command)).await;
         }
         let reply = self.execute(options.request(command)).await?;
         Ok(ServedRead {
@@ -99,20 +105,31 @@ impl Edge {
     async fn read_best(
         &self,
         options: &Options,
-        regions: &[RegionId],
+        shard: ShardId,
         command: Command,
     ) -> Result<ServedRead, Failure> {
         let start_read = |rank: usize| {
             let request = options.wished(rank).request(command.clone());
             async move { (rank, self.execute(request).await) }
         };
-        let nearest = quorum_time(&self.driver.status(), regions);
+        let (names, status) = (self.names(), self.driver.status());
+        let placement = Placement::seen_by(
+            self.node,
+            names.topology(),
+            names.moves().unwrap_or(&Moves::default()),
+            shard,
+        );
+        let nearest = quorum_time(placement.voters(), |node| time_to_voter(&status, node));
         let lane = |wish: &Wish| match too_far(wish, nearest) {
             Some(failure) => WishState::Missed(failure),
             None if wish.races() => WishState::InFlight,
             None => WishState::Later,
         };
         let mut lanes: Vec<WishState> = options.wishes.iter().map(lane).collect();
+        let mut stranded = pin!(
+            self.is_stranded(options, &status, &placement, &command)
+                .fuse()
+        );
         let races = |rank: &usize| matches!(lanes[*rank], WishState::InFlight);
         let mut in_flight: FuturesUnordered<_> =
             (0..lanes.len()).filter(races).map(&start_read).collect();
@@ -130,7 +147,15 @@ impl Edge {
                 lanes[best] = WishState::InFlight;
                 in_flight.push(start_read(best));
             }
-            let Some((rank, outcome)) = in_flight.next().await else {
+            let next = tokio::select! {
+            biased;
+            next = in_flight.next() => next,
+            true = &mut stranded => {
+                skip_stranded(&mut lanes, &options.wishes, names.topology().is_regional(shard.keyspace));
+                continue;
+            }
+            };
+            let Some((rank, outcome)) = next else {
                 return Err(Failure::internal(
                     "internal error: no read was started for a consistency preference",
                 ));
@@ -139,6 +164,57 @@ impl Edge {
                 Ok(reply) => WishState::Answered(Box::new(reply), self.driver.monotonic()),
                 Err(failure) => WishState::Missed(failure),
             };
+        }
+    }
+
+    /// Whether the session waits for writes that would have to come from a region that is down.
+    ///
+    /// A read that depends only on such regions either needs no wait, or waits until they return. A concurrent eventual read shows how long
+    /// no wait takes, whatever the load, the disk or the distance to a replica.
+    async fn is_stranded(
+        &self,
+        options: &Options,
+        status: &Status,
+        placement: &Placement,
+        command: &Command,
+    ) -> bool {
+        let is_up = |node| {
+            node == self.node
+                || status
+                    .peers
+                    .iter()
+                    .any(|it| it.node == node && it.reachable)
+        };
+        let writers = placement.writers();
+        let is_down = |region: RegionId| {
+            writers.regions().contains_key(&region) && !writers.region_reached(region, is_up)
+        };
+        let mut seen = Context::default();
+        for (region, hlc) in options.context.iter().filter(|it| is_down(it.0)) {
+            seen.raise(region, hlc);
+        }
+        if seen.is_empty() {
+            return false;
+        }
+        seen.set_stage(options.context.stage());
+        seen.set_loss_mark(options.context.loss_mark());
+        let read = |level| {
+            let mut options = options.clone();
+            (options.level, options.context) = (level, seen.clone());
+            self.execute(options.request(command.clone()))
+        };
+        let outlasted = async {
+            let began = Instant::now();
+            let is_served = read(Level::Eventual).await.is_ok();
+            sleep(began.elapsed() + GRACE).await;
+            is_served
+        };
+        // Most reads end before this, and cause no further reads.
+        sleep(GRACE).await;
+        tokio::select! {
+        biased;
+        _ = read(Level::Session) => false,
+        is_stranded = outlasted => is_stranded,
         }
     }
 
@@ -174,6 +250,18 @@ impl Edge {
     }
 }
 
+/// Marks the preferences that wait for the session's token as missed. The last preference has no alternative, so it keeps waiting.
+fn skip_stranded(lanes: &mut [WishState], wishes: &[Wish], is_regional: bool) {
+    for (lane, wish) in lanes.iter_mut().zip(wishes).rev().skip(1) {
+        let needs_token =
+            wish.level == Level::Session || (wish.level == Level::Strong && !is_regional);
+        if needs_token && matches!(lane, WishState::InFlight) {
+            let why = "the session has seen writes from a region that is down";
+            *lane = WishState::Missed(Failure::rejected(Reason::SessionUnavailable, why));
+        }
+    }
+}
+
 /// The error of a read that met none of its preferences. It is based on the error of the last and least demanding preference.
 fn no_preference_met(lanes: Vec<WishState>) -> Failure {
     let failures: Vec<Failure> = lanes
@@ -199,25 +287,25 @@ fn no_preference_met(lanes: Vec<WishState>) -> Failure {
     }
 }
 
-/// The round-trip time to a majority of these regions, or `None` if it has not been measured.
-fn quorum_time(status: &Status, regions: &[RegionId]) -> Option<Duration> {
-    nearest_majority(regions, |region| {
-        if region == status.region {
-            return Some(Duration::ZERO);
-        }
-        let peers = status.peers.iter().filter(|peer| peer.region == region);
-        peers.filter_map(|peer| peer.round_trip).min()
-    })
+/// The round-trip time to a node, or `None` if it cannot vote. An unmeasured time counts as zero, so that it rules nothing out.
+fn time_to_voter(status: &Status, node: NodeId) -> Option<Duration> {
+    if node == status.node {
+        return Some(Duration::ZERO);
+    }
+    let peer = status.peers.iter().find(|it| it.node == node)?;
+    (peer.reachable && peer.votes).then(|| peer.round_trip.unwrap_or_default())
 }
 
-fn nearest_majority(
-    regions: &[RegionId],
-    round_trip: impl Fn(RegionId) -> Option<Duration>,
-) -> Option<Duration> {
-    let times = regions.iter().filter_map(|region| round_trip(*region));
-    let mut times: Vec<Duration> = times.collect();
+/// The round-trip time to the nearest quorum. Returns `None` if there is no quorum, in which case the core rejects the read immediately.
+fn quorum_time(voters: &Voters, time_to: impl Fn(NodeId) -> Option<Duration>) -> Option<Duration> {
+    let mut times: Vec<_> = voters
+        .nodes()
+        .filter_map(|node| Some((time_to(node)?, node)))
+        .collect();
     times.sort_unstable();
-    majority_time(&times, regions.len())
+    let last = (0..times.len())
+        .find(|last| voters.reached(|node| times[..=*last].iter().any(|it| it.1 == node)))?;
+    Some(times[last].0)
 }
 
 /// Returns an error if a strong preference cannot be met, because its time limit is shorter than one round trip to a quorum.
@@ -231,20 +319,25 @@ fn too_far(wish: &Wish, quorum: Option<Duration>) -> Option<Failure> {
 mod tests {
     use super::*;
 
-    const REGIONS: [RegionId; 3] = [RegionId(0), RegionId(1), RegionId(2)];
-
-    /// The round-trip time to the nearest majority, given these measurements.
-    fn nearest(measured: [Option<u64>; 3]) -> Option<Duration> {
-        let time = |region: RegionId| measured[usize::from(region.0)].map(Duration::from_millis);
-        nearest_majority(&REGIONS, time)
+    /// The time to the nearest quorum of three regions of equal size, in milliseconds.
+    fn nearest(times: &[Option<u64>]) -> Option<u128> {
+        let nodes: Vec<NodeId> = (0..times.len() as u16).map(NodeId).collect();
+        let regions = (0..)
+            .map(RegionId)
+            .zip(nodes.chunks(times.len() / 3).map(<[_]>::to_vec));
+        let time_to = |node: NodeId| times[usize::from(node.0)].map(Duration::from_millis);
+        quorum_time(&Voters::new(regions.collect()), time_to).map(|it| it.as_millis())
     }
 
     #[test]
-    fn quorum_time_is_the_round_trip_to_the_farthest_region_of_the_nearest_majority() {
-        let ms = Duration::from_millis;
-        assert_eq!(nearest([Some(0), Some(150), Some(90)]), Some(ms(90)));
-        assert_eq!(nearest([Some(0), Some(150), None]), Some(ms(150)));
-        assert_eq!(nearest([Some(0), None, None]), None);
+    fn quorum_time_counts_only_regions_with_a_majority_of_their_replicas() {
+        assert_eq!(nearest(&[Some(0), Some(150), Some(90)]), Some(90));
+        assert_eq!(nearest(&[Some(0), Some(150), None]), Some(150));
+        assert_eq!(nearest(&[Some(0), None, None]), None);
+        assert_eq!(
+            nearest(&[Some(0), Some(1), Some(90), None, Some(150), Some(151)]),
+            Some(151)
+        );
     }
 
     #[test]

@@ -273,6 +273,12 @@ async fn restore(
         ),
         false => (Consistency::Strong, region),
     };
+    if let Some(region) = region.as_ref().filter(|it| !cluster.near.contains(it)) {
+        return Err(Failure::local(format!(
+            "nothing was restored, because no endpoint in region `{region}` responds; add one with --endpoint, or choose another region \
+             with --region"
+        )));
+    }
     let client = client_in(reach, region.as_deref(), false).await?;
     let key = Key::from((&conflict.key, &conflict.sort));
     check_whole_values(&client, &conflict.keyspace, &key, level).await?;

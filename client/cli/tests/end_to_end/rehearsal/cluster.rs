@@ -72,6 +72,10 @@ impl Cluster {
                 .addresses
                 .insert(node, format!("http://{host}:18101"));
         }
+        // This needs all nodes, and ends the time in which every change does.
+        cluster
+            .succeed("keyspace create first --type set --shards 1")
+            .await;
         cluster.succeed("tune --check").await;
         cluster
     }

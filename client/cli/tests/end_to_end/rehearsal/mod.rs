@@ -205,9 +205,7 @@ async fn loss_of_a_node_without_a_second_replica_is_predicted() {
         &keyspaces(1, ""),
     )
     .await;
-    cluster
-        .succeed("keyspace create first --type set --shards 1")
-        .await;
+
     let stopped = rehearse(&cluster, "node+a2", &["a2"], &["plain", "regional"]).await;
     assert!(
         stopped.contains(&"session-tokens".to_owned())
@@ -261,9 +259,7 @@ async fn loss_of_a_node_and_then_of_its_crowded_zone_is_predicted() {
         &keyspaces(3, ""),
     )
     .await;
-    cluster
-        .succeed("keyspace create first --type set --shards 1 --replicas 3")
-        .await;
+
     await_check(
         &cluster,
         &["region a has fewer zones (2) than replicas of plain"],

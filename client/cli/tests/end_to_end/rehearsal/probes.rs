@@ -164,21 +164,11 @@ impl Probe {
             ))
             .await
             .map(drop),
-            ("topology-changes", _) => {
-                {
-                    // The exit code also says whether every node has learned of the change, so look for the keyspace instead.
-                    let created = command(format!(
-                        "keyspace create {marker} --type set --shards 1 --timeout 3s"
-                    ))
-                    .await;
-                    let list = command("keyspace list".to_owned()).await;
-                    list.and_then(|it| {
-                        it.contains(marker)
-                            .then_some(())
-                            .ok_or(format!("{created:?}"))
-                    })
-                }
-            }
+            ("topology-changes", _) => command(format!(
+                "keyspace create {marker} --type set --shards 1 --no-wait"
+            ))
+            .await
+            .map(drop),
             _ => panic!("{feature} has no probe"),
         };
         vec![single]

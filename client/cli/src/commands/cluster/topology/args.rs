@@ -37,8 +37,8 @@ Examples:
     Plan(TargetTopologyArgs),
     /// Apply changes to nodes, regions and keyspaces while the cluster serves requests
     #[command(after_help = "\
-The command returns once the change is committed. This requires a majority of regions, or all regions for the first \
-change. After the first change, the cluster stores the topology itself, and nodes use their topology files only to \
+The command returns once the change is committed. This requires a majority of regions, once all nodes have been \
+running together. After the first change, the cluster stores the topology itself, and nodes use their topology files only to \
 find their peers. The order of entries and the epoch in the file are ignored. Applying the same change twice is safe.
 
 Adding or removing nodes starts rebalancing. Start new nodes with `hansa serve --join`, and keep departing nodes \

@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 40] = [
+const ALERTS: [Alert; 41] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -316,6 +316,13 @@ const ALERTS: [Alert; 40] = [
         severity: Severity::Warning,
         summary: "The self-check at {{ $labels.instance }} is down, or cannot complete some of its probes",
     },
+    Alert {
+        name: "HansaSelfCheckMissesNode",
+        expression: r#"sum by (instance, node) (increase(hansa_self_check_requests_total[10m])) > 0 unless sum by (instance, node) (increase(hansa_self_check_requests_total{outcome="ok"}[10m])) > 0"#,
+        minutes: 15,
+        severity: Severity::Warning,
+        summary: "All requests of the self-check at {{ $labels.instance }} to {{ $labels.node }} are failing",
+    },
 ];
 
 /// Generates the Prometheus rules file.
@@ -402,6 +409,8 @@ tests:
       - {series: 'hansa_self_check_probes_total{instance="cut",probe="eventual",outcome="passed"}', values: '0+9x40'}
       - {series: 'hansa_self_check_stale_reads_total{instance="cut",delay="1s"}', values: '0+5x40'}
       - {series: 'hansa_self_check_eventual_reads_total{instance="cut",delay="1s"}', values: '0+9x40'}
+      - {series: 'hansa_self_check_requests_total{instance="cut",node="a",outcome="ok"}', values: '0+9x40'}
+      - {series: 'hansa_self_check_requests_total{instance="cut",node="b",outcome="UNREACHABLE"}', values: '0+9x40'}
       - {series: 'up{instance="dead",job="hansa-self-check"}', values: '0x40'}
     promql_expr_test:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
@@ -409,6 +418,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="HansaConsistencyViolated",instance="restarted"}', value: 1}
           - {labels: '{alertname="HansaConsistencyViolated",instance="full"}', value: 1}
+          - {labels: '{alertname="HansaSelfCheckMissesNode",instance="cut"}', value: 1}
           - {labels: '{alertname="HansaReadsStale",instance="cut"}', value: 1}
           - {labels: '{alertname="HansaSelfCheckStalled",instance="cut"}', value: 1}
           - {labels: '{alertname="HansaSelfCheckStalled",instance="dead"}', value: 1}

@@ -32,7 +32,7 @@ impl FromStr for WhatIf {
             let known = LEVELS.contains(&level);
             return known
                 .then(|| WhatIf::Level(level.to_owned()))
-                .ok_or_else(|| advice.to_owned());
+                .ok_or_else(|| format!("a default level must be one of {}", LEVELS.join(", ")));
         }
         let (what, rest) = text.split_once(' ').ok_or(advice)?;
         match what {

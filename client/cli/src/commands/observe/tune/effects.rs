@@ -1,6 +1,6 @@
 //! Derives what an outage stops or loses, from the replicas that each shard has left.
 //!
-//! The rules describe a lasting outage of nodes that have not been evicted or removed. `tests/end_to_end/rehearsal/` compares them with
+//! The rules describe a lasting outage of nodes that have not been removed. `tests/end_to_end/rehearsal/` compares them with
 //! real kills.
 
 use std::time::Duration;
@@ -85,8 +85,70 @@ pub(super) struct Rehearsal<'a> {
 }
 
 impl<'a> Rehearsal<'a> {
-    /// The effects on these keyspaces and on the cluster's own data.
+    /// The effects on these keyspaces and on the cluster's own data, the most severe first.
     pub(super) fn effects(&self, keyspaces: &[&'a KeyspaceInfo]) -> Vec<Effect<'a>> {
+        let mut effects = self.of_nodes(keyspaces);
+        for region in self.outage.regions().into_keys() {
+            self.add_broken_links(region, keyspaces, &mut effects);
+        }
+        effects.sort_by_key(|it| (std::cmp::Reverse(it.outcome), it.feature));
+        effects
+    }
+
+    /// To the clients of a region, the nodes that it cannot reach are down too.
+    fn add_broken_links(
+        &self,
+        region: &'a str,
+        keyspaces: &[&'a KeyspaceInfo],
+        effects: &mut Vec<Effect<'a>>,
+    ) {
+        let Some(outage) = &self
+            .outage
+            .seen_from(region)
+            .filter(|_| !self.seen.is_witness(region))
+        else {
+            return;
+        };
+        effects.retain(|it| it.region != Some(region));
+        for found in (Rehearsal {
+            seen: self.seen,
+            outage,
+        })
+        .of_nodes(keyspaces)
+        {
+            let Effect {
+                feature,
+                outcome,
+                shards,
+                ..
+            } = found;
+            let keyspace = keyspaces
+                .iter()
+                .map(|it| it.name.as_str())
+                .find(|it| found.keyspace == Some(it));
+            let needs_links = matches!(
+                feature,
+                Feature::BoundedReads | Feature::TopologyChanges | Feature::AccessChanges
+            );
+            let is_known = || {
+                effects
+                    .iter()
+                    .any(|it| (it.feature, it.keyspace, it.region) == (feature, keyspace, None))
+            };
+            if found.region == Some(region) || (needs_links && !is_known()) {
+                effects.push(Effect {
+                    feature,
+                    outcome,
+                    keyspace,
+                    region: Some(region),
+                    shards,
+                });
+            }
+        }
+    }
+
+    /// The effects if all running nodes can reach each other.
+    fn of_nodes(&self, keyspaces: &[&'a KeyspaceInfo]) -> Vec<Effect<'a>> {
         let mut effects = self.on_cluster();
         for keyspace in keyspaces {
             let shards = states(self.outage, self.outage.groups(&keyspace.name));
@@ -99,11 +161,10 @@ impl<'a> Rehearsal<'a> {
                 ..it
             }));
         }
-        effects.sort_by_key(|it| (std::cmp::Reverse(it.outcome), it.feature));
         effects
     }
 
-    /// Applies a rule to the clients of each region that offers a feature. The clients of a lost region fail over, if they can.
+    /// Applies a rule to each region that offers a feature. The clients of a lost or drained region fail over, if they can.
     fn by_region(
         &self,
         feature: Feature,
@@ -113,7 +174,7 @@ impl<'a> Rehearsal<'a> {
     ) -> Vec<Effect<'a>> {
         let mut regions = self.outage.regions();
         regions.retain(|region, _| !self.seen.is_witness(region) && is_offered(region));
-        if !regions.is_empty() && regions.values().all(|it| it.up == 0) {
+        if !regions.is_empty() && !regions.keys().any(|it| self.outage.accepts_clients(it)) {
             return Vec::from_iter(effect(feature, shards, |_| Some(Outcome::Unavailable)));
         }
         let in_region = |region: &'a str| {
@@ -124,7 +185,7 @@ impl<'a> Rehearsal<'a> {
         };
         regions
             .into_iter()
-            .filter(|it| it.1.up > 0)
+            .filter(|it| self.outage.accepts_clients(it.0))
             .filter_map(|it| in_region(it.0))
             .collect()
     }
@@ -188,7 +249,7 @@ impl<'a> Rehearsal<'a> {
                 matches!(operation, Operation::Read(_)),
             );
             let is_offered = |region: &str| {
-                operation.is_offered(keyspace, region)
+                self.seen.offers(operation, keyspace, region)
                     && (level != Level::Regional || stores(region))
             };
             let rule =
@@ -204,7 +265,15 @@ impl<'a> Rehearsal<'a> {
         let keys = states(self.outage, self.outage.groups(&keyspace.encrypted_by));
         let rule =
             |shard: &ShardState<'_>, from: &str| self.request(false, Level::Strong, shard, from);
-        effects.extend(self.by_region(Feature::SubjectKeys, &keys, stores, rule));
+        effects.extend(self.by_region(
+            Feature::SubjectKeys,
+            &keys,
+            |it| {
+                self.seen
+                    .offers(Operation::Read(Level::Eventual), keyspace, it)
+            },
+            rule,
+        ));
         effects
     }
 
@@ -229,7 +298,13 @@ impl<'a> Rehearsal<'a> {
             true => shard.voters.values().any(ReplicaCount::is_majority_down),
             false => most(&shard.voters, ReplicaCount::is_majority_down),
         };
-        let is_whole = |counts: &CountsByRegion<'_>| counts.values().all(|it| it.up == it.all);
+        let is_whole: fn(&ReplicaCount) -> bool = |it| it.up == it.all;
+        let all_but_evicted = |shard: &ShardState<'_>, test: fn(&ReplicaCount) -> bool| {
+            shard
+                .replicas
+                .iter()
+                .all(|(region, it)| test(it) || self.outage.is_evicted(region))
+        };
         let at_risk = |is: bool| is.then_some(Outcome::AtRisk);
         let is_lost = |shard: &ShardState<'_>| (!shard.has_replica()).then_some(Outcome::Lost);
         let keys = states(self.outage, self.outage.groups(&keyspace.encrypted_by));
@@ -249,17 +324,17 @@ impl<'a> Rehearsal<'a> {
                 unless(!is_stalled(it))
             }),
             effect(Feature::StableStreams, shards, |it| {
-                unless(it.replicas.values().all(ReplicaCount::has_majority))
+                unless(all_but_evicted(it, ReplicaCount::has_majority))
             }),
             effect(Feature::Backups, shards, |it| unless(it.has_replica())),
             effect(Feature::ContinuousBackups, shards, |it| {
                 unless(has_full_copy).or(at_risk(!it.hears_all_writers()))
             }),
             effect(Feature::QuotaShares, shards, |it| {
-                unless(keyspace.r#type != "quota" || is_whole(&it.voters))
+                unless(keyspace.r#type != "quota" || it.voters.values().all(is_whole))
             }),
             effect(Feature::TombstoneCollection, shards, |it| {
-                (!is_whole(&it.replicas)).then_some(Outcome::Delayed)
+                (!all_but_evicted(it, is_whole)).then_some(Outcome::Delayed)
             }),
         ];
         effects.into_iter().flatten().collect()
@@ -272,9 +347,9 @@ impl<'a> Rehearsal<'a> {
             |shard: &ShardState<'_>, from: &str| self.request(false, Level::Strong, shard, from);
         let mut effects = self.by_region(Feature::Consumers, &system, |_| true, rule);
         let voters = self.outage.count(&placement.configuration_voters);
-        let can_decide = match self.seen.topology.configuration_version {
-            0 => voters.values().all(ReplicaCount::has_majority),
-            _ => most(&voters, ReplicaCount::has_majority),
+        let can_decide = match placement.needs_all_voters {
+            true => voters.values().all(|it| it.up == it.all),
+            false => most(&voters, ReplicaCount::has_majority),
         };
         let is_any_down = !self.outage.down_names().is_empty();
         let others = [

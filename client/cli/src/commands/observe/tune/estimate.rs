@@ -120,7 +120,7 @@ fn weighted_median(values: impl Iterator<Item = (u32, u64)>, weight_min: u64) ->
 }
 
 impl ClusterMeasurements {
-    /// Estimates the latencies of a keyspace's requests in each region that is up.
+    /// Estimates the latencies of a keyspace's requests in each region that accepts clients.
     pub(super) fn estimates(&self, keyspace: &KeyspaceInfo) -> Vec<RegionEstimates> {
         let (route_now, route_then) = (self.now.router(keyspace), self.then.router(keyspace));
         let in_region = |region: &String| {
@@ -152,8 +152,7 @@ impl ClusterMeasurements {
                     },
                 ))
             };
-            let offered = Operation::all()
-                .filter(|it| !self.is_witness(region) && it.is_offered(keyspace, region));
+            let offered = Operation::all().filter(|it| self.offers(*it, keyspace, region));
             let samples = self.regions.get(region);
             RegionEstimates {
                 region: region.clone(),
@@ -176,7 +175,7 @@ impl ClusterMeasurements {
         let mut regions: Vec<&String> = matrix
             .regions
             .iter()
-            .filter(|it| is_known(it) && matrix.between(it, it).is_some())
+            .filter(|it| is_known(it) && self.then.accepts_clients(it))
             .collect();
         regions.sort();
         regions.into_iter().map(in_region).collect()

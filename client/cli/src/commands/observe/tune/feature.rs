@@ -66,7 +66,7 @@ pub(crate) enum Feature {
     Backups,
     /// A continuous backup stops if no region has all shards. Otherwise it marks its times as incomplete
     ContinuousBackups,
-    /// Nodes, keyspaces and indexes cannot be added or removed. A cluster's first change needs all regions, and later ones a majority
+    /// The topology, indexes and default levels cannot be changed
     TopologyChanges,
     /// Access rules and tokens cannot be changed or revoked
     AccessChanges,

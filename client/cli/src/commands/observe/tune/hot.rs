@@ -10,6 +10,9 @@ use crate::terminal::text::Encoding;
 
 const SHOWN: usize = 10;
 
+/// The number of characters of a key in the table. JSON output has the whole key.
+const KEY_CHARS: usize = 60;
+
 pub(super) const HEAD: [&str; 5] = ["keyspace", "hot key", "sort", "requests/s", "requested in"];
 
 /// A key with its rate on all nodes, and the regions in which it is hot.
@@ -59,10 +62,18 @@ impl ClusterHotKey<'_> {
     pub(super) fn row(&self) -> Vec<String> {
         vec![
             self.key.keyspace.clone(),
-            Encoding::Raw.show(&self.key.key),
-            Encoding::Raw.show(&self.key.sort),
+            shortened(&self.key.key),
+            shortened(&self.key.sort),
             format!("{:.0}", self.per_second),
             Vec::from_iter(self.regions.iter().copied()).join(", "),
         ]
+    }
+}
+
+fn shortened(key: &[u8]) -> String {
+    let text = Encoding::Raw.show(key);
+    match text.char_indices().nth(KEY_CHARS) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
     }
 }

@@ -1,6 +1,9 @@
 //! The kinds of request that get their own prediction, and the keyspaces that offer them.
 
 use hansa_client::admin::KeyspaceInfo;
+use hansa_node::settings::KEYS_TYPE;
+
+use super::ClusterMeasurements;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Level {
@@ -81,11 +84,12 @@ impl Operation {
         }
     }
 
-    /// Whether a healthy cluster accepts the operation from a region that serves clients.
+    /// Whether the keyspace's own settings allow the operation in a region.
     pub(super) fn is_offered(self, keyspace: &KeyspaceInfo, region: &str) -> bool {
         let (level, kind) = (self.level(keyspace), keyspace.r#type.as_str());
         let has_level = level.is_weak() || keyspace.regional == (level == Level::Regional);
         let suits_type = match self {
+            _ if kind == KEYS_TYPE => false,
             Operation::Read(_) => true,
             Operation::Write(_) if level.is_weak() => {
                 keyspace.mixing != "strong_only" && kind != "bundle"
@@ -96,5 +100,24 @@ impl Operation {
         has_level
             && suits_type
             && (!keyspace.restricted || keyspace.regions.iter().any(|it| it == region))
+    }
+}
+
+impl ClusterMeasurements {
+    /// Whether a healthy cluster accepts an operation in a region. Encrypted values can be used only where their keys are.
+    pub(super) fn offers(
+        &self,
+        operation: Operation,
+        keyspace: &KeyspaceInfo,
+        region: &str,
+    ) -> bool {
+        let keys = self
+            .topology
+            .keyspaces
+            .iter()
+            .find(|it| it.name == keyspace.encrypted_by);
+        operation.is_offered(keyspace, region)
+            && !self.is_witness(region)
+            && keys.is_none_or(|it| it.regions.iter().any(|it| it == region))
     }
 }

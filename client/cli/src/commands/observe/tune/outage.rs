@@ -15,6 +15,8 @@ pub(super) struct Outage {
     pub(super) placement: Arc<ClusterPlacement>,
     nodes: BTreeMap<u32, PlacedNode>,
     down: BTreeSet<u32>,
+    /// The nodes that vote, but reject clients.
+    pub(super) drained: BTreeSet<String>,
 }
 
 /// A shard's replicas in one region.
@@ -57,7 +59,12 @@ impl Outage {
                 .iter()
                 .any(|it| it.node == node.name && !works(it))
         };
+        let drained = check
+            .reports
+            .iter()
+            .filter(|it| it.status.as_ref().is_some_and(|it| it.drained));
         Some(Outage {
+            drained: drained.map(|it| it.node.clone()).collect(),
             down: placement
                 .nodes
                 .iter()
@@ -105,7 +112,7 @@ impl Outage {
             Some(nodes) => self.down.extend(nodes),
             None if found.is_empty() => {
                 return Err(Failure::local(format!(
-                    "cannot simulate the loss of `{target}`: there is no such region, zone or node; `hansa node list` shows the names"
+                    "cannot simulate the loss of `{target}`: there is no such region, zone or node; `hansa topology show` shows the names"
                 )));
             }
             None => {
@@ -117,6 +124,35 @@ impl Outage {
             }
         }
         Ok(())
+    }
+
+    /// The nodes of a region that accept clients.
+    fn servers(&self, region: &str) -> impl Iterator<Item = &PlacedNode> {
+        self.nodes.values().filter(move |it| {
+            it.region == region
+                && !self.down.contains(&it.number)
+                && !self.drained.contains(&it.name)
+        })
+    }
+
+    pub(super) fn accepts_clients(&self, region: &str) -> bool {
+        self.servers(region).next().is_some()
+    }
+
+    pub(super) fn is_evicted(&self, region: &str) -> bool {
+        self.nodes
+            .values()
+            .any(|it| it.region == region && it.evicted)
+    }
+
+    /// The larger outage that a region sees if it cannot reach some running nodes.
+    pub(super) fn seen_from(&self, region: &str) -> Option<Outage> {
+        let mut down = self.down.clone();
+        down.extend(self.servers(region).flat_map(|it| &it.unreachable));
+        (down != self.down).then(|| Outage {
+            down,
+            ..self.clone()
+        })
     }
 
     pub(super) fn down_names(&self) -> Vec<&str> {

@@ -74,8 +74,20 @@ pub(super) fn print(
 ) -> Result<(), Failure> {
     let reports = reports(seen, keyspaces);
     for kind in [Operation::Read, Operation::Write] {
-        print_latencies(&reports, kind, seen.level.as_deref(), output)?;
+        print_latencies(seen, &reports, kind, output)?;
         output::bytes(b"\n")?;
+    }
+    for region in seen
+        .now
+        .matrix
+        .regions
+        .iter()
+        .filter(|it| !seen.now.accepts_clients(it))
+    {
+        output::bytes(
+            format!("Region {region} is left out, because it is down, cut off or drained.\n")
+                .as_bytes(),
+        )?;
     }
     output::bytes(b"Latencies are medians. Those marked * are based on recent requests, and include their contention.\n\n")?;
     let rows = reports.iter().map(|it| {
@@ -105,13 +117,15 @@ pub(super) fn print(
     output.report(&hot::HEAD, &rows)
 }
 
-/// Prints the table of reads or of writes. `level` is a default level to compare with the current one.
+/// Prints the table of reads or of writes.
 fn print_latencies(
+    seen: &ClusterMeasurements,
     reports: &[KeyspaceReport<'_>],
     kind: fn(Level) -> Operation,
-    level: Option<&str>,
+
     output: Output,
 ) -> Result<(), Failure> {
+    let level = seen.level.as_deref();
     let has_regional = reports.iter().any(|it| it.keyspace.regional);
     let levels = Level::ALL
         .into_iter()
@@ -142,7 +156,7 @@ fn print_latencies(
                 columns
                     .iter()
                     .map(|(operation, _)| match it.operations.get(operation) {
-                        None if !operation.is_offered(keyspace, &it.region) => "-".to_owned(),
+                        None if !seen.offers(*operation, keyspace, &it.region) => "-".to_owned(),
                         Some(estimate) if estimate.is_calibrated => ms(Some(estimate.median)) + "*",
                         _ => shown_price(it.of(*operation)),
                     }),

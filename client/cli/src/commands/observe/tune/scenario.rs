@@ -59,6 +59,16 @@ impl Scenario {
         Ok(())
     }
 
+    /// Whether a region has a node that is neither down nor drained.
+    pub(super) fn accepts_clients(&self, region: &String) -> bool {
+        let outage = self
+            .outage
+            .as_ref()
+            .filter(|_| !self.added.contains(region));
+        self.matrix.between(region, region).is_some()
+            && outage.is_none_or(|it| it.accepts_clients(region))
+    }
+
     fn disconnect_empty_regions(&mut self) {
         for (region, _) in self
             .outage

@@ -15,6 +15,10 @@ const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 
 /// Three regions that are 90, 150 and 220 ms apart, and whose syncs take 4 ms. Each has three replicas: two in zone `a`, and one in `b`.
 fn seen() -> ClusterMeasurements {
+    seen_with(|_| {})
+}
+
+fn seen_with(change: fn(&mut PlacedNode)) -> ClusterMeasurements {
     let mut seen = ClusterMeasurements::default();
     let keyspace = KeyspaceInfo {
         name: "k".to_owned(),
@@ -40,7 +44,6 @@ fn seen() -> ClusterMeasurements {
             ..StatusReply::default()
         };
         let topology = TopologyReply {
-            configuration_version: 1,
             keyspaces: vec![keyspace.clone()],
             ..TopologyReply::default()
         };
@@ -51,7 +54,10 @@ fn seen() -> ClusterMeasurements {
         name: format!("n{number}"),
         region: REGIONS[number as usize / 3].to_owned(),
         zone: ["a", "a", "b"][number as usize % 3].to_owned(),
+        ..PlacedNode::default()
     };
+    let mut nodes: Vec<_> = (0..9).map(node).collect();
+    nodes.iter_mut().for_each(change);
     let group = ShardGroup {
         shards: 8,
         layouts: vec![ShardLayout {
@@ -70,7 +76,8 @@ fn seen() -> ClusterMeasurements {
     seen.complete(CheckReply {
         reports: REGIONS.map(report).into(),
         placement: Some(ClusterPlacement {
-            nodes: (0..9).map(node).collect(),
+            nodes,
+            needs_all_voters: false,
             keyspaces: vec![KeyspacePlacement {
                 keyspace: "k".to_owned(),
                 groups: vec![group.clone()],
@@ -106,7 +113,11 @@ fn ms(seen: &ClusterMeasurements, operation: Operation) -> String {
 
 /// The features that have an outcome, each with the region of its clients.
 fn features(changes: &[&str], outcome: Outcome) -> String {
-    let seen = &assuming(seen(), changes);
+    features_of(seen(), changes, outcome)
+}
+
+fn features_of(seen: ClusterMeasurements, changes: &[&str], outcome: Outcome) -> String {
+    let seen = &assuming(seen, changes);
     let rehearsal = Rehearsal {
         seen,
         outage: seen.then.outage.as_ref().unwrap(),
@@ -256,4 +267,70 @@ fn hot_keys_are_summed_over_regions_and_limited_to_the_keyspaces() {
         .map(|it| it.row().join("|"))
         .collect();
     assert_eq!(rows, ["k|b||7|eu, us", "k|a||5|us"]);
+}
+
+#[test]
+fn rehearsal_includes_broken_links() {
+    let cut = || {
+        seen_with(|it| {
+            it.unreachable = match &*it.region {
+                "us" => vec![6, 7, 8],
+                "ap" => vec![0, 1, 2],
+                _ => Vec::new(),
+            }
+        })
+    };
+    assert_eq!(
+        features_of(cut(), &[], Outcome::Unavailable),
+        "bounded-reads@ap bounded-reads@us"
+    );
+    assert!(
+        features_of(cut(), &["lose eu"], Outcome::Unavailable)
+            .contains("strong-writes@ap strong-writes@us")
+    );
+    assert_eq!(features_of(cut(), &["lose eu"], Outcome::Lost), "");
+}
+
+#[test]
+fn drained_nodes_vote_but_take_no_clients() {
+    let drained = || {
+        let mut seen = seen();
+        seen.then.outage.as_mut().unwrap().drained = (0..6).map(|it| format!("n{it}")).collect();
+        seen
+    };
+    assert_eq!(ms(&drained(), Read(Strong)), "ap 150");
+    assert_eq!(features_of(drained(), &[], Outcome::Unavailable), "");
+    assert!(
+        features_of(drained(), &["lose ap"], Outcome::Unavailable)
+            .starts_with("eventual-reads eventual-writes")
+    );
+}
+
+#[test]
+fn evicted_region_holds_back_neither_stable_streams_nor_collection() {
+    let evicted = || seen_with(|it| it.evicted = it.region == "us");
+    assert_eq!(
+        features_of(evicted(), &["lose us"], Outcome::Unavailable),
+        "bounded-reads"
+    );
+    assert_eq!(
+        features_of(evicted(), &["lose us"], Outcome::Delayed),
+        "rebalancing"
+    );
+}
+
+#[test]
+fn encrypted_keyspace_is_served_only_where_its_keys_are() {
+    let mut seen = seen();
+    seen.topology.keyspaces[0].encrypted_by = "people".to_owned();
+    seen.topology.keyspaces.push(KeyspaceInfo {
+        name: "people".to_owned(),
+        regions: vec!["eu".to_owned()],
+        ..KeyspaceInfo::default()
+    });
+    assert_eq!(ms(&seen, Read(Eventual)), "ap -, eu 0, us -");
+    assert!(
+        features_of(seen, &["lose eu"], Outcome::Unavailable)
+            .starts_with("eventual-reads eventual-writes")
+    );
 }

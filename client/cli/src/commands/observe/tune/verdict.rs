@@ -10,12 +10,18 @@ use super::ClusterMeasurements;
 use super::args::{TuneArgs, WhatIf};
 use super::effects::{Effect, Rehearsal};
 use super::feature::{Feature, Outcome};
+use super::outage::Outage;
 use crate::terminal::exit::Failure;
 use crate::terminal::output::{self, Output};
+
+/// The number of keyspaces that a row lists, if there are many.
+const NAMES_SHOWN: usize = 10;
 
 pub(super) struct Verdict<'a> {
     down: Vec<&'a str>,
     already_down: Vec<&'a str>,
+    /// The other current problems that the effects include.
+    notes: Vec<String>,
     effects: Vec<Effect<'a>>,
     args: &'a TuneArgs,
     keyspaces: usize,
@@ -39,6 +45,7 @@ impl<'a> Verdict<'a> {
                 return Ok(Some(Verdict {
                     down: outage.down_names(),
                     already_down: now.down_names(),
+                    notes: notes(now),
                     effects: Rehearsal { seen, outage }.effects(keyspaces),
                     args,
                     keyspaces: keyspaces.len(),
@@ -86,7 +93,7 @@ impl<'a> Verdict<'a> {
                 self.already_down.join(", ")
             );
         }
-        output::bytes(text.as_bytes())?;
+        output::bytes((self.notes.concat() + &text).as_bytes())?;
         if !self.effects.is_empty() {
             output.report(
                 &["outcome", "feature", "clients in", "shards", "keyspaces"],
@@ -140,6 +147,12 @@ impl<'a> Verdict<'a> {
                     && self.args.keyspace.is_none();
                 let names = if are_all {
                     "all keyspaces".to_owned()
+                } else if names.len() > NAMES_SHOWN + 1 {
+                    format!(
+                        "{} and {} more (see -o json)",
+                        names[..NAMES_SHOWN].join(", "),
+                        names.len() - NAMES_SHOWN
+                    )
                 } else {
                     names.join(", ")
                 };
@@ -153,4 +166,20 @@ impl<'a> Verdict<'a> {
             });
         rows.collect()
     }
+}
+
+fn notes(now: &Outage) -> Vec<String> {
+    let broken = |region| {
+        Some(format!(
+            "Region {region} cannot reach {}.\n",
+            now.seen_from(region)?.down_names().join(", ")
+        ))
+    };
+    let drained = now
+        .drained
+        .iter()
+        .map(|it| format!("Node {it} is drained.\n"));
+    drained
+        .chain(now.regions().into_keys().filter_map(broken))
+        .collect()
 }
