@@ -298,3 +298,35 @@ groups:
         annotations:
           summary: "Sink {{ $labels.sink }} cannot compact its Delta table or remove old data from it"
           runbook: docs/operate/runbooks.md#hansatablemaintenancefailing
+      - alert: HansaConsistencyViolated
+        expr: "max by (instance) (hansa_self_check_saved_histories > 0 or increase(hansa_self_check_violations_total[1h]) > 0)"
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The self-check at {{ $labels.instance }} has found a consistency violation"
+          runbook: docs/operate/runbooks.md#hansaconsistencyviolated
+      - alert: HansaReadsStale
+        expr: "rate(hansa_self_check_stale_reads_total{delay=\"1s\"}[10m]) / rate(hansa_self_check_eventual_reads_total{delay=\"1s\"}[10m]) > 0.1"
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the self-check's eventual reads miss a write that is one second old"
+          runbook: docs/operate/runbooks.md#hansareadsstale
+      - alert: HansaSelfCheckStalled
+        expr: "min by (instance) (increase(hansa_self_check_probes_total{outcome=\"passed\"}[10m])) == 0 or on (instance) max by (instance) (up{job=\"hansa-self-check\"}) == 0"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The self-check at {{ $labels.instance }} is down, or cannot complete some of its probes"
+          runbook: docs/operate/runbooks.md#hansaselfcheckstalled
+      - alert: HansaSelfCheckMissesNode
+        expr: "sum by (instance, node) (increase(hansa_self_check_requests_total[10m])) > 0 unless sum by (instance, node) (increase(hansa_self_check_requests_total{outcome=\"ok\"}[10m])) > 0"
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "All requests of the self-check at {{ $labels.instance }} to {{ $labels.node }} are failing"
+          runbook: docs/operate/runbooks.md#hansaselfcheckmissesnode

@@ -8,6 +8,7 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency};
 use hansa_jepsen_check::nemesis::Action;
+use hansa_jepsen_check::random::Random;
 use hansa_jepsen_cluster::cluster::Spec;
 use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
@@ -200,7 +201,7 @@ async fn compare(
             true => vec![("strong_write", contended(client, time).await?)],
             false => OPERATIONS
                 .into_iter()
-                .zip(uncontended(client, &format!("{case}/{region}"), time).await?)
+                .zip(uncontended(client, &format!("{case}/{region}"), node as u64, time).await?)
                 .collect(),
         };
         let predicted = predicted.iter().find(|it| it["region"] == region);
@@ -228,10 +229,14 @@ async fn compare(
 async fn uncontended(
     client: &Client,
     prefix: &str,
+    seed: u64,
     time: Duration,
 ) -> Result<[f64; OPERATIONS.len()]> {
     let (mut times, began) = ([const { Vec::new() }; OPERATIONS.len()], Instant::now());
     let session = client.session();
+    // All nodes share this machine. Without pauses, the regions run in step, and each request meets the background work of the last one.
+    let mut random = Random::new(seed);
+    let mut pause = || sleep(Duration::from_millis(random.between(20, 80)));
     for round in (0u32..).take_while(|_| began.elapsed() < time) {
         let key = |name: &str| format!("{prefix}/{round}/{name}");
         for (times, level) in times.chunks_exact_mut(2).zip([
@@ -239,6 +244,7 @@ async fn uncontended(
             Consistency::Session,
             Consistency::Strong,
         ]) {
+            pause().await;
             timed(
                 &mut times[0],
                 session
@@ -246,6 +252,7 @@ async fn uncontended(
                     .level(level),
             )
             .await?;
+            pause().await;
             timed(
                 &mut times[1],
                 session.get(KEYSPACE, key(level.name())).level(level),

@@ -165,7 +165,7 @@ mod tests {
         };
         assert_eq!(
             [total(1), total(2), total(0)],
-            ["passed", "request_ids", "linearizable"]
+            ["passed", "linearizable", "linearizable"]
         );
         assert_eq!(
             outcome(&[

@@ -269,17 +269,31 @@ class RegionTrip(_message.Message):
     def __init__(self, to: _Optional[str] = ..., rtt_us: _Optional[int] = ..., **kwargs) -> None: ...
 
 class KeyspaceStatus(_message.Message):
-    __slots__ = ("keyspace", "shards", "voting_regions")
+    __slots__ = ("keyspace", "shards", "voting_regions", "regions", "replicas", "quorum")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     VOTING_REGIONS_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    QUORUM_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     shards: int
     voting_regions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, keyspace: _Optional[str] = ..., shards: _Optional[int] = ..., voting_regions: _Optional[_Iterable[str]] = ...) -> None: ...
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    replicas: int
+    quorum: KeyspaceQuorum
+    def __init__(self, keyspace: _Optional[str] = ..., shards: _Optional[int] = ..., voting_regions: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., quorum: _Optional[_Union[KeyspaceQuorum, _Mapping]] = ...) -> None: ...
+
+class KeyspaceQuorum(_message.Message):
+    __slots__ = ("regions", "regions_up")
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_UP_FIELD_NUMBER: _ClassVar[int]
+    regions: int
+    regions_up: int
+    def __init__(self, regions: _Optional[int] = ..., regions_up: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("node", "region", "reachable", "votes", "lost", "clock_disputed", "rtt_us", "staleness_ms", "shards_behind", "evicted")
+    __slots__ = ("node", "region", "reachable", "votes", "lost", "clock_disputed", "rtt_us", "staleness_ms", "shards_behind", "evicted", "zone")
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     REACHABLE_FIELD_NUMBER: _ClassVar[int]
@@ -290,6 +304,7 @@ class PeerStatus(_message.Message):
     STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
     SHARDS_BEHIND_FIELD_NUMBER: _ClassVar[int]
     EVICTED_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
     node: str
     region: str
     reachable: bool
@@ -300,7 +315,8 @@ class PeerStatus(_message.Message):
     staleness_ms: int
     shards_behind: int
     evicted: bool
-    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., reachable: bool = ..., votes: bool = ..., lost: bool = ..., clock_disputed: bool = ..., rtt_us: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., shards_behind: _Optional[int] = ..., evicted: bool = ...) -> None: ...
+    zone: str
+    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., reachable: bool = ..., votes: bool = ..., lost: bool = ..., clock_disputed: bool = ..., rtt_us: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., shards_behind: _Optional[int] = ..., evicted: bool = ..., zone: _Optional[str] = ...) -> None: ...
 
 class MetricsRequest(_message.Message):
     __slots__ = ()
