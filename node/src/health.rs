@@ -164,7 +164,7 @@ impl Health {
                 .is_some_and(|it| it.keyspaces.iter().any(|it| it.quorum.is_some())),
             narrowest: keyspaces
                 .into_iter()
-                .min_by_key(|(_, all, up)| spare(*all, *up)),
+                .min_by_key(|(_, all, up)| (spare(*all, *up), *all)),
             findings,
             is_site,
             regions: all,
@@ -211,7 +211,7 @@ impl Health {
             there += &format!(
                 ", including {up_voting} of the {all_voting} voting regions of keyspace {keyspace}"
             );
-            if self.spare_regions() < spare(all, up) {
+            if self.spare_regions().is_none() {
                 requests = "its strong requests";
             }
         }
