@@ -27,8 +27,12 @@ fn packaged_commit() -> Option<String> {
     rest.split('"').nth(1).map(str::to_owned)
 }
 
-/// The commit that is checked out, if Git tracks these sources.
+/// The commit that is checked out, if Git tracks these sources and this is a release build.
 fn checked_out_commit() -> Option<String> {
+    // Every commit would recompile the binary, so a debug build does not name one.
+    if env::var("PROFILE").is_ok_and(|it| it == "debug") {
+        return None;
+    }
     // Sources that were unpacked inside another project must not report that project's commit.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     // A checkout changes HEAD, and a commit changes the branch's file. A packed branch has no file to watch, so also watch the reflog.

@@ -5,7 +5,7 @@
 //!
 //! The `.proto` files under `proto/hansa/v1` are the reference, and document the unit and limit of every field. The generated code is
 //! checked in under `src/generated`, so building Hansa needs no protobuf compiler. After you change a `.proto` file, regenerate it with
-//! `HANSA_REWRITE=1 cargo test -p hansa-proto`.
+//! `HANSA_REWRITE=1 cargo xtask ci --only protobuf`.
 //!
 //! # Compatibility
 //!

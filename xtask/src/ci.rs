@@ -1,19 +1,21 @@
 //! `cargo xtask ci`, `release-check` and `fix`: selects the gates, runs them and reports their times.
 //!
-//! `ci` runs the checks for every commit, and takes samples of the longest ones. `release-check` runs everything in full.
-//! [`gates`] lists the gates, and [`rotation`] selects the samples.
+//! `ci` runs the checks for every commit concurrently, and takes samples of the longest ones. `release-check` runs everything in full,
+//! one gate at a time. [`gates`] lists the gates, [`rotation`] selects the samples, [`lanes`] schedules and [`report`] summarizes.
 
 mod cpu_time;
 mod gates;
+mod lanes;
+mod report;
 mod rotation;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-pub(crate) use gates::target;
+use anyhow::Context;
 
-use gates::GateKind::{self, Build, Live, Offline, Release, Tests};
-use gates::{GATES, Gate, RELEASE_ONLY, Scope, cargo, succeeds};
+use gates::{GATES, Gate, Lane, RELEASE_ONLY, Scope, cargo, succeeds};
+use report::{Outcome, Verdict};
 use rotation::Rotation;
 
 /// The gates that a command line selects.
@@ -22,18 +24,25 @@ pub(crate) struct Selection {
     is_full: bool,
     /// Whether `--only` names the gates, so that no sample leaves them out.
     runs_named: bool,
+    /// The time after which all unfinished gates fail.
+    limit: Option<Duration>,
 }
 
 impl Selection {
     /// Parses a command line that starts with `ci` or `release-check`. Returns `None` for any other command, for an unknown
     /// option, and for a gate that the command does not have.
     pub(crate) fn parse(words: &[&str]) -> Option<Selection> {
-        let (kinds, rest): (&[GateKind], &[&str]) = match words {
-            ["release-check", rest @ ..] => (&[Build, Tests, Offline, Live, Release], rest),
-            ["ci", "--no-tests", rest @ ..] => (&[Build, Offline, Live], rest),
-            ["ci", "--offline", rest @ ..] => (&[Offline], rest),
-            ["ci", "--live", rest @ ..] => (&[Live], rest),
-            ["ci", rest @ ..] => (&[Build, Tests, Offline, Live], rest),
+        let mut limit = None;
+        let (has, rest): (fn(&Gate) -> bool, &[&str]) = match words {
+            ["release-check", rest @ ..] => (|_| true, rest),
+            ["ci", "--no-tests", rest @ ..] => (|it| it.name != "test", rest),
+            ["ci", "--offline", rest @ ..] => (|it| it.lane == Lane::Idle, rest),
+            ["ci", "--live", rest @ ..] => (Gate::starts_clusters, rest),
+            ["ci", "--within", seconds, rest @ ..] => {
+                limit = Some(Duration::from_secs(seconds.parse::<u32>().ok()?.into()));
+                (|_| true, rest)
+            }
+            ["ci", rest @ ..] => (|_| true, rest),
             _ => return None,
         };
         let (runs_named, names) = match rest {
@@ -42,59 +51,91 @@ impl Selection {
             ["--skip", names @ ..] if !names.is_empty() => (false, names),
             _ => return None,
         };
-        let mut gates: Vec<&Gate> = GATES.iter().filter(|it| kinds.contains(&it.kind)).collect();
+        let is_full = words[0] == "release-check";
+        let is_offered = |gate: &&Gate| has(gate) && (is_full || gate.lane != Lane::Release);
+        let mut gates: Vec<&Gate> = GATES.iter().filter(is_offered).collect();
         let are_known = names
             .iter()
             .all(|name| gates.iter().any(|it| it.name == *name));
         gates.retain(|gate| names.contains(&gate.name) == runs_named);
-        let is_full = kinds.contains(&Release);
         are_known.then_some(Selection {
             gates,
             is_full,
             runs_named,
+            limit,
         })
     }
 }
 
 /// Runs the selected gates, and continues after a failure so that one run reports everything. Returns true if all passed.
 pub(crate) fn run(root: &Path, selection: &Selection) -> anyhow::Result<bool> {
-    let scope = if selection.is_full {
-        Scope::Full
-    } else {
-        let rotation = Rotation::find(root)?;
-        let (variable, number) = (rotation::VARIABLE, rotation.0);
-        println!("xtask: rotation: set {variable}={number} to run the same samples again");
-        Scope::Commit(rotation)
-    };
-    let (mut summary, mut all_passed) = (Vec::new(), true);
-    for gate in &selection.gates {
-        if !selection.runs_named && gate.is_rotated_out(scope) {
-            println!("not run: gate {}: not in this commit's sample", gate.name);
-            continue;
-        }
-        println!("xtask: {}", gate.name);
-        let (began, cpu_before) = (Instant::now(), cpu_time::used());
-        let passed = gate.run(root, scope)?;
-        let cpu = cpu_time::used().zip(cpu_before);
-        let cpu = cpu.map(|(after, before)| after.saturating_sub(before));
-        summary.push(summary_line(gate.name, passed, began.elapsed(), cpu));
-        all_passed &= passed;
+    if selection.is_full {
+        return run_in_sequence(root, &selection.gates, Scope::Full);
     }
-    println!("xtask: summary\n{}", summary.join("\n"));
-    if !selection.is_full {
-        for check in RELEASE_ONLY {
-            println!("not run: {check}: left to `cargo xtask release-check`");
-        }
+    let rotation = Rotation::find(root)?;
+    let (variable, number) = (rotation::VARIABLE, rotation.0);
+    let repeat = format!("xtask: rotation: set {variable}={number} to run the same samples again");
+    println!("{repeat}");
+    let scope = Scope::Commit(rotation);
+    let is_run = |gate: &&Gate| selection.runs_named || !gate.is_rotated_out(scope);
+    let (gates, rotated_out): (Vec<_>, Vec<_>) = selection.gates.iter().copied().partition(is_run);
+    if gates.len() == 1 && selection.limit.is_none() {
+        return run_in_sequence(root, &gates, scope);
     }
+    let began = Instant::now();
+    let outcomes = lanes::run(root, &gates, rotation, selection.limit.map(|it| began + it))?;
+    print_lines(report::omissions(&outcomes));
+    for gate in rotated_out {
+        println!("not run: gate {}: not in this commit's sample", gate.name);
+    }
+    for check in RELEASE_ONLY {
+        println!("not run: {check}: left to `cargo xtask release-check`");
+    }
+    print_lines(report::failures(&outcomes));
+    println!("{repeat}");
+    let all_passed = summarize(&outcomes, began);
+    let (passed, failed) = report::totals(&outcomes);
+    println!("ci: {passed} passed, {failed} failed");
     Ok(all_passed)
 }
 
-/// Formats the result of a gate. `.ci/run` parses this line.
-fn summary_line(name: &str, passed: bool, wall: Duration, cpu: Option<Duration>) -> String {
-    let verdict = if passed { "ok" } else { "FAILED" };
-    let cpu = cpu.map_or_else(|| "?".to_owned(), |it| format!("{:.1}", it.as_secs_f64()));
-    let wall = wall.as_secs_f64();
-    format!("  {name:<14} {verdict:<6} {wall:>7.1} s wall {cpu:>7} s CPU")
+/// Runs one gate for [`lanes`], which reads the CPU time from the output.
+pub(crate) fn run_child(root: &Path, name: &str) -> anyhow::Result<bool> {
+    let gate = GATES.iter().find(|it| it.name == name);
+    let gate = gate.with_context(|| format!("{name} is not a gate"))?;
+    let passed = gate.run(root, Scope::Commit(Rotation::find(root)?))?;
+    print_lines(cpu_time::used().map(report::cpu_line));
+    Ok(passed)
+}
+
+/// Runs the gates in this process, with their output passed through.
+fn run_in_sequence(root: &Path, gates: &[&'static Gate], scope: Scope) -> anyhow::Result<bool> {
+    let (began, mut outcomes) = (Instant::now(), Vec::new());
+    for gate in gates {
+        println!("xtask: {}", gate.name);
+        let (started, cpu_before) = (Instant::now(), cpu_time::used());
+        let verdict = Verdict::of(gate.run(root, scope)?);
+        let cpu = cpu_time::used().zip(cpu_before);
+        outcomes.push(Outcome {
+            name: gate.name,
+            verdict,
+            wall: started.elapsed(),
+            cpu: cpu.map(|(after, before)| after.saturating_sub(before)),
+            output: String::new(),
+        });
+    }
+    Ok(summarize(&outcomes, began))
+}
+
+/// Prints each gate's times. Returns true if all gates passed.
+fn summarize(outcomes: &[Outcome], began: Instant) -> bool {
+    println!("xtask: summary after {} s", began.elapsed().as_secs());
+    print_lines(report::times(outcomes));
+    outcomes.iter().all(|it| it.verdict == Verdict::Passed)
+}
+
+fn print_lines(lines: impl IntoIterator<Item = String>) {
+    lines.into_iter().for_each(|line| println!("{line}"));
 }
 
 /// Applies clippy's automatic fixes, and formats every crate. Modifies source files. Returns true if both steps succeeded.
@@ -127,15 +168,23 @@ mod tests {
 
     #[test]
     fn no_gate_is_missing_and_the_build_comes_first() {
-        assert!(selected("ci").unwrap().starts_with("build test fmt "));
-        assert!(selected("ci --no-tests").unwrap().starts_with("build fmt "));
+        assert!(
+            selected("ci")
+                .unwrap()
+                .starts_with("build test end-to-end fmt ")
+        );
+        assert!(
+            selected("ci --no-tests")
+                .unwrap()
+                .starts_with("build end-to-end ")
+        );
         assert_eq!(
             selected("ci --offline").unwrap(),
-            "fmt sim model clippy clippy-slow check compat doc tidy mutants"
+            "fmt tidy sink-build sim model clippy check compat doc protobuf lint site-model mutants"
         );
         assert_eq!(
             selected("ci --live").unwrap(),
-            "end-to-end run features sdk sites transactions indexes dynamodb matrix"
+            "end-to-end run features sdk sites transactions indexes dynamodb matrix boto3 python deploy typescript client sink packages"
         );
     }
 
@@ -152,20 +201,28 @@ mod tests {
     fn gates_are_selected_by_name_and_unknown_names_are_rejected() {
         assert_eq!(selected("ci --only tidy fmt").unwrap(), "fmt tidy");
         assert_eq!(
-            selected("ci --live --skip end-to-end").unwrap(),
+            selected(
+                "ci --live --skip end-to-end boto3 python deploy typescript client sink packages"
+            )
+            .unwrap(),
             "run features sdk sites transactions indexes dynamodb matrix"
         );
-        for line in ["ci --only", "ci --only sink", "ci --skip x", "ci x", "fix"] {
+        for line in [
+            "ci --only",
+            "ci --only alarms",
+            "ci --skip x",
+            "ci x",
+            "fix",
+        ] {
             assert_eq!(selected(line), None, "{line}");
         }
     }
 
     #[test]
-    fn the_summary_has_the_wall_time_and_the_cpu_time() {
-        let seconds = Duration::from_secs;
-        assert_eq!(
-            summary_line("sim", false, seconds(12), Some(seconds(20))),
-            "  sim            FAILED    12.0 s wall    20.0 s CPU"
-        );
+    fn a_time_limit_leaves_no_gate_out() {
+        assert_eq!(selected("ci --within 1"), selected("ci"));
+        let limited = Selection::parse(&["ci", "--within", "60"]).unwrap();
+        assert_eq!(limited.limit, Some(Duration::from_secs(60)));
+        assert_eq!(selected("ci --within -5"), None);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - `cargo xtask ci` runs the gates for a commit. It writes only to the target directory.
 //! - `cargo xtask release-check` runs every gate in full.
+//! - `cargo xtask run` builds and starts a program of the test build; see [`test_build`].
 //! - `cargo xtask fix` formats the code and applies clippy's automatic fixes.
 //! - `cargo xtask tidy` checks the repository rules that the compiler cannot check; see [`tidy`].
 //! - `cargo xtask dist` builds the release packages; see [`dist`].
@@ -11,7 +12,7 @@
 //! # Reading order
 //!
 //! 1. `ci/gates.rs`: the list of gates and their order. `ci.rs` runs them.
-//! 2. `end_to_end.rs`: the gate that runs the slow tests.
+//! 2. `test_build.rs`: the build that the gates and developers share.
 //! 3. `documented.rs`: the gate that runs the harness commands shown in the documentation.
 //! 4. `tidy/`: the repository rules.
 //! 5. `dist/`: the release packages.
@@ -22,7 +23,7 @@
 mod ci;
 mod dist;
 mod documented;
-mod end_to_end;
+mod test_build;
 mod tidy;
 mod tool;
 
@@ -37,7 +38,11 @@ usage: cargo xtask COMMAND
   ci [--no-tests]  Run the checks for a commit, without changing source files
   ci --offline     Run the timing-independent checks (build the tests first)
   ci --live        Run the checks that start real processes (build the tests first)
+  ci --within SECONDS
+                   Run the checks for a commit, and fail if they take longer
   release-check    Run all checks in full, which takes hours
+  run PROGRAM [ARGUMENT...]
+                   Build a program, such as hansa-sim, in the test build and start it
   fix              Run cargo fmt and clippy --fix, which change source files
   tidy             Check dependency rules, core purity, banned text and docs
   dist [--binary FILE] [--sink-binary FILE] [--out DIR]
@@ -56,10 +61,15 @@ fn main() -> ExitCode {
         line if let Some(selection) = ci::Selection::parse(line) => {
             workspace_root().and_then(|root| ci::run(&root, &selection))
         }
+        // `ci` starts this command for each gate that it runs concurrently with others.
+        ["gate", name] => workspace_root().and_then(|root| ci::run_child(&root, name)),
+        ["run", program, arguments @ ..] => {
+            workspace_root().and_then(|root| test_build::run(&root, program, arguments))
+        }
         ["fix"] => workspace_root().and_then(|root| ci::fix(&root)),
         ["tidy"] => workspace_root().and_then(|root| tidy::run(&root)),
         ["dist", rest @ ..] if let Some(options) = dist::Options::read(rest) => {
-            workspace_root().and_then(|root| dist::run(&root, &ci::target(&root), &options))
+            workspace_root().and_then(|root| dist::run(&root, &test_build::target(&root), &options))
         }
         ["help" | "--help" | "-h"] => {
             println!("{USAGE}");

@@ -17,6 +17,7 @@
 //! | Module | Rules |
 //! | --- | --- |
 //! | [`crates`] | Each crate has only its allowed workspace and external dependencies. |
+//! | [`features`] | The test build's package enables all features that the workspace uses. |
 //! | [`modules`] | A crate's modules have no dependency cycles, and respect its layers if it declares any. |
 //! | [`wings`] | The replica's subsystems have no dependency cycles. |
 //! | [`row_writes`] | The replica writes rows only together with their index entries. |
@@ -36,6 +37,7 @@ mod cargo;
 mod crates;
 mod docs;
 mod extensible;
+mod features;
 mod legacy;
 mod modules;
 mod mutants;
@@ -53,6 +55,7 @@ mod wings;
 
 use std::path::Path;
 
+use crate::test_build;
 use source::Sources;
 use tree::Tree;
 use violation::Violation;
@@ -105,9 +108,12 @@ fn check_workspace(root: &Path, tree: &Tree) -> anyhow::Result<Vec<Violation>> {
     let metadata = cargo::metadata(root)?;
     let mut violations = crates::check(&metadata, tree, arrows::CRATES);
     violations.extend(purity::check_closure(&cargo::closure(root, purity::CORE)?));
-    violations.extend(purity::check_built_features(&cargo::workspace_features(
-        root,
-    )?));
+    let built = cargo::features(root, "--workspace", "normal")?;
+    violations.extend(purity::check_built_features(&built));
+    let package = format!("--package={}", test_build::PACKAGE);
+    let selected = cargo::features(root, &package, "normal,build")?;
+    let tested = cargo::features(root, "--workspace", "normal,build,dev")?;
+    violations.extend(features::check(&metadata, &selected, &tested));
     violations.extend(purity::check_forwarding(&metadata, tree));
     Ok(violations)
 }

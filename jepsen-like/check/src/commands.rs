@@ -118,15 +118,14 @@ pub fn invocation() -> String {
         let mut folders = env::split_paths(&path);
         folders.find_map(|folder| folder.join(program).canonicalize().ok())
     });
+    if found.is_some() && found == ours {
+        return program.to_owned();
+    }
     // A replay must check the same assertions as this build.
-    let profile = match cfg!(debug_assertions) {
-        true => "--profile test --config .cargo/gates.toml",
-        false => "--release",
-    };
-    match (found.is_some() && found == ours, cfg!(feature = "mutants")) {
-        (true, _) => program.to_owned(),
-        (false, true) => format!("cargo run {profile} -p {package} --features mutants --"),
-        (false, false) => format!("cargo run {profile} -p {package} --"),
+    match (cfg!(debug_assertions), cfg!(feature = "mutants")) {
+        (true, _) => format!("cargo xtask run {program}"),
+        (false, true) => format!("cargo run --release -p {package} --features mutants --"),
+        (false, false) => format!("cargo run --release -p {package} --"),
     }
 }
 

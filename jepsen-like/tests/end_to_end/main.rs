@@ -1,5 +1,5 @@
 //! Slow tests that run benchmarks and check very long histories. `cargo test` skips them; run them with
-//! `cargo test --workspace --test end_to_end --config .cargo/gates.toml`.
+//! `cargo xtest --workspace --test end_to_end`.
 
 #![allow(
     clippy::unwrap_used,

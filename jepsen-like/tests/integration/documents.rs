@@ -14,7 +14,7 @@ const HARNESS: [&str; 5] = [
     "target/release/hansa-jepsen ",
     "target/dist/hansa-jepsen ",
     // `hansa-sim` has a subset of the commands of `hansa-jepsen`, with the same options.
-    "cargo run --profile test --config .cargo/gates.toml -p hansa-jepsen-sim -- ",
+    "cargo xtask run hansa-sim ",
     "cargo run --release -p hansa-jepsen -- ",
 ];
 

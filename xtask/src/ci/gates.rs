@@ -2,28 +2,32 @@
 //!
 //! To add a gate, add a [`Gate`] to [`GATES`]. A gate may write only to the target directory and to temporary directories.
 
-use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::Context;
 
 use super::rotation::Rotation;
-use crate::{documented, end_to_end, tidy};
+use crate::test_build::{self, CORE_MUTANTS, binary, target};
+use crate::{documented, tidy};
 use GateAction::{Call, Cargo, Harness, Script};
-use GateKind::{Build, Live, Offline, Release, Tests};
+use Lane::{Build, Clients, Clusters, Idle, Release, Tests};
 
-/// The resources that a gate needs.
+/// Where `cargo xtask ci` runs a gate. The gates of one lane run in sequence, and the lanes run concurrently.
+///
+/// Tests and real processes wait for much of their time, but need the CPU promptly when they wake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum GateKind {
-    /// Builds the programs that the other gates run.
+pub(super) enum Lane {
+    /// Builds the programs that the other gates run. All other lanes wait for it.
     Build,
-    /// The tests.
+    /// `cargo test`, and then the harness on real processes.
     Tests,
-    /// Does not depend on timing, so it can use whatever CPU time is left.
-    Offline,
-    /// Starts real processes. They mostly wait, but need CPU time promptly when they wake.
-    Live,
+    /// Clusters whose ports are probed in overlapping ranges before they are used, so these gates must not run concurrently.
+    Clusters,
+    /// The clients that are not written in Rust.
+    Clients,
+    /// Does not depend on timing, so it uses the remaining CPU time, at the lowest priority.
+    Idle,
     /// Is part of the release check, but not of `cargo xtask ci`.
     Release,
 }
@@ -40,7 +44,9 @@ pub(super) enum Scope {
 /// One gate.
 pub(super) struct Gate {
     pub(super) name: &'static str,
-    pub(super) kind: GateKind,
+    pub(super) lane: Lane,
+    /// An earlier gate in another lane that must end first.
+    needs: Option<&'static str>,
     action: GateAction,
 }
 
@@ -56,65 +62,65 @@ enum GateAction {
     Call(fn(&Path, Scope) -> anyhow::Result<bool>),
 }
 
-const fn gate(name: &'static str, kind: GateKind, action: GateAction) -> Gate {
-    Gate { name, kind, action }
+const fn gate(name: &'static str, lane: Lane, action: GateAction) -> Gate {
+    Gate {
+        name,
+        lane,
+        needs: None,
+        action,
+    }
 }
 
 /// All gates, in order.
 ///
-/// The offline gates start with `fmt`, because cargo runs one build at a time and the concurrent `cargo test` should go
-/// first. The gates for mutants come last, because in the release check they replace the binaries with builds that have mutants.
+/// Cargo runs one build at a time, also at the lowest priority. So in the idle lane, a gate that needs no build comes first and follows
+/// `sink-build`: the other lanes then find their executables without waiting. The release check ends with the gates that replace the
+/// binaries.
 pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
     gate("test", Tests, Call(test)),
-    gate("fmt", Offline, Cargo(FMT)),
-    gate("sim", Offline, Call(simulate)),
-    gate("model", Offline, Harness(MODEL)),
-    gate("clippy", Offline, Cargo(CLIPPY)),
-    gate("clippy-slow", Offline, Cargo(CLIPPY_END_TO_END)),
-    gate("check", Offline, Cargo(CHECK)),
-    gate("compat", Offline, Cargo(COMPAT)),
-    gate("doc", Offline, Call(doc)),
-    gate("tidy", Offline, Call(check_rules)),
-    gate("end-to-end", Live, Call(slow_tests)),
-    gate("run", Live, Harness(RUN)),
-    gate("features", Live, Harness(FEATURES)),
-    gate("sdk", Live, Harness(SDK)),
-    gate("sites", Live, Call(sites)),
-    gate("transactions", Live, Call(transactions)),
-    gate("indexes", Live, Call(indexes)),
-    gate("dynamodb", Live, Call(dynamodb)),
-    gate("matrix", Live, Call(matrix)),
-    gate("documented", Release, Call(documented_commands)),
-    gate("damage-sweep", Release, Call(damage_sweep)),
-    gate("lint", Release, Script(".ci/lint/run", &[])),
-    gate(
-        "site-model",
-        Release,
-        Script("jepsen-like/models/edge_sites.py", &["1000"]),
-    ),
-    gate("client", Release, Script("deploy/test-client.sh", BINARY)),
-    gate("boto3", Release, Script("node/dynamodb/ci", BINARY)),
-    gate("python", Release, Script("client/python/ci", BINARY)),
-    gate(
-        "typescript",
-        Release,
-        Script("client/typescript/ci", BINARY),
-    ),
+    gate("end-to-end", Clusters, Call(slow_tests)),
+    gate("fmt", Idle, Cargo(FMT)),
+    gate("tidy", Idle, Call(check_rules)),
+    gate("sink-build", Idle, Script("sink/ci", &["--build"])),
+    gate("sim", Idle, Call(simulate)),
+    gate("model", Idle, Harness(MODEL)),
+    gate("clippy", Idle, Call(clippy)),
+    gate("check", Idle, Cargo(CHECK)),
+    gate("compat", Idle, Cargo(COMPAT)),
+    gate("doc", Idle, Call(doc)),
+    gate("protobuf", Idle, Cargo(PROTOBUF)),
+    gate("lint", Idle, Script(".ci/lint/run", &[])),
+    gate("site-model", Idle, Call(site_model)),
+    gate("run", Tests, Harness(RUN)),
+    gate("features", Tests, Harness(FEATURES)),
+    gate("sdk", Tests, Harness(SDK)),
+    gate("sites", Tests, Call(sites)),
+    gate("transactions", Tests, Call(transactions)),
+    gate("indexes", Tests, Call(indexes)),
+    gate("dynamodb", Tests, Call(dynamodb)),
+    gate("matrix", Tests, Call(matrix)),
+    gate("boto3", Clients, Script("node/dynamodb/ci", BINARY)),
+    gate("python", Clients, Script("client/python/ci", BINARY)),
     gate(
         "deploy",
-        Release,
+        Clients,
         Script("deploy/test-manifests.sh", BINARY),
     ),
-    gate("sink", Release, Script("sink/ci", &[])),
-    gate("restores", Release, Call(restores)),
     gate(
-        "packages",
-        Release,
-        Script("deploy/test-packages.sh", PACKAGES),
+        "typescript",
+        Clusters,
+        Script("client/typescript/ci", BINARY),
     ),
+    gate("client", Clusters, Script("deploy/test-client.sh", BINARY)),
+    gate("sink", Clusters, Script("sink/ci", &[])).after("sink-build"),
+    gate("documented", Release, Call(documented_commands)),
+    gate("damage-sweep", Release, Call(damage_sweep)),
+    gate("restores", Release, Call(restores)),
+    gate("packages", Clusters, Call(packages)).after("sink-build"),
+    gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
-    gate("mutants", Offline, Call(mutants)),
+    gate("mutants", Idle, Call(mutants)),
     gate("node-mutants", Release, Call(node_mutants)),
     gate("alarms", Release, Call(alarms)),
 ];
@@ -138,36 +144,62 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
 /// Stands for the path of `hansa` in the arguments of a script.
 const HANSA: &str = "HANSA";
 const BINARY: &[&str] = &["--binary", HANSA];
-const PACKAGES: &[&str] = &["--binary", HANSA, "--all"];
-
-/// Optimizes the harness and the storage engines.
-const OPTIMIZED: &str = "--config=.cargo/gates.toml";
-
-/// Compiles the core's mutants into the tests and the harness, so that one build serves all gates. The node and the CLI are
-/// built without their `mutants` features, so `hansa` cannot enable a mutant.
-const CORE_MUTANTS: &str = "--features=hansa-jepsen/mutants";
 
 /// Also compiles the node's mutants, and lets `hansa` enable a mutant.
-const ALL_MUTANTS: &str = "--features=hansa-jepsen/mutants,hansa/mutants";
+const ALL_MUTANTS: &str = "--features=hansa-test-build/mutants,hansa/mutants";
+
+/// Includes the targets that need libraries of their own. All gates that only check code use it, so that they share the checked libraries.
+const TOOLS: &str = "--features=hansa-tools/benchmark,hansa-tools/protobuf";
 
 /// Skips the mutant tests of the canaries and the harness, which take minutes.
 const SKIP_MUTANT_TESTS: &[&str] = &[
     "--skip=canaries::canaries_notice_that_a_rule_is_broken",
-    "--skip=model::tests::every_mutant_is_detected",
+    "--skip=model::every_mutant_is_detected",
     "--skip=sim::mutants::",
     "--skip=run::mutants::",
     "--skip=planned::broken::",
 ];
 
+/// Selects the slow tests, which `cargo test` and `--all-targets` leave out.
+const END_TO_END: &[&str] = &["--test", "end_to_end"];
+
+/// With `--show-output`, a test that passes can report what the machine did not permit.
+const RUN_ALL: &[&str] = &["--no-fail-fast", "--", "--show-output"];
+
 /// Skips the slow tests of the benchmarks and the checkers.
 const SKIP_HARNESS_TESTS: &[&str] = &["--skip=bench::", "--skip=scale::"];
 
-const TEST_MUTANTS: &[&str] = &["test", OPTIMIZED, ALL_MUTANTS, "--workspace", "--locked"];
+const TEST_MUTANTS: &[&str] = &["test", ALL_MUTANTS, "--workspace", "--locked"];
 
 /// Type-checks the tests without mutants, as a plain `cargo test` builds them.
-const CHECK: &[&str] = &["check", "--workspace", "--all-targets", "--locked"];
+const CHECK: &[&str] = &["check", "--workspace", "--all-targets", TOOLS, "--locked"];
 /// Type-checks the frozen program of each release against today's crates (`compat/README.md`).
-const COMPAT: &[&str] = &["check", "--workspace", "--test", "release_*", "--locked"];
+const COMPAT: &[&str] = &[
+    "check",
+    "--workspace",
+    "--test",
+    "release_*",
+    TOOLS,
+    "--locked",
+];
+/// Compares the generated gRPC code with the `.proto` files.
+const PROTOBUF: &[&str] = &[
+    "test",
+    "--workspace",
+    "--test",
+    "protobuf",
+    TOOLS,
+    "--locked",
+];
+const SINK_WITHOUT_DELTA: &[&str] = &[
+    "clippy",
+    "--manifest-path=sink/Cargo.toml",
+    "--no-default-features",
+    "--all-targets",
+    "--locked",
+    "--",
+    "-Dwarnings",
+];
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
 const MODEL: &[&str] = &["model", "--schedules", "100000"];
@@ -191,7 +223,7 @@ const SAMPLE_RUNS: &str = "40";
 /// The time limit of a sample, in seconds. A mutant may prevent a simulated run from ending.
 const SAMPLE_SECONDS: &str = "100";
 /// The exit code of `timeout` when the time limit is reached.
-const TIMED_OUT: i32 = 124;
+pub(super) const TIMED_OUT: i32 = 124;
 
 /// The fixed steps of the feature run.
 const FEATURES: &[&str] = &[
@@ -258,32 +290,24 @@ const RUN: &[&str] = &[
     "--replace",
 ];
 
-/// Clippy, with warnings as errors. With mutants enabled, it sees all code except the few stubs that replace them.
-const CLIPPY: &[&str] = &[
-    "clippy",
-    "--workspace",
-    ALL_MUTANTS,
-    "--all-targets",
-    "--locked",
-    "--",
-    "-D",
-    "warnings",
-];
-
-/// `--all-targets` does not include the test targets that `cargo test` skips.
-const CLIPPY_END_TO_END: &[&str] = &[
-    "clippy",
-    "--workspace",
-    ALL_MUTANTS,
-    "--test",
-    "end_to_end",
-    "--locked",
-    "--",
-    "-D",
-    "warnings",
-];
-
 impl Gate {
+    const fn after(self, name: &'static str) -> Gate {
+        Gate {
+            needs: Some(name),
+            ..self
+        }
+    }
+
+    /// Whether this gate may start only after an earlier gate has ended.
+    pub(super) fn waits_for(&self, earlier: &Gate) -> bool {
+        [Build, self.lane].contains(&earlier.lane) || self.needs == Some(earlier.name)
+    }
+
+    /// Whether `ci --live` selects this gate.
+    pub(super) fn starts_clusters(&self) -> bool {
+        ![Build, Idle].contains(&self.lane) && self.name != "test"
+    }
+
     /// Whether the samples of this scope leave out the gate.
     pub(super) fn is_rotated_out(&self, scope: Scope) -> bool {
         matches!(scope, Scope::Commit(it) if ROTATING.contains(&self.name) && it.pick(&ROTATING) != self.name)
@@ -303,18 +327,23 @@ impl Gate {
 /// The options of `cargo test` that select the build. All gates must agree on them, or cargo would build twice.
 fn build_options(scope: Scope) -> &'static [&'static str] {
     match scope {
-        Scope::Commit(_) => &["--workspace", "--locked", OPTIMIZED, CORE_MUTANTS],
-        Scope::Full => &["--workspace", "--locked", OPTIMIZED],
+        Scope::Commit(_) => &["--workspace", "--locked", CORE_MUTANTS],
+        Scope::Full => &["--workspace", "--locked"],
     }
 }
 
 /// Builds the tests, the harness and the product that it starts.
 fn build(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    succeeds(cargo_test(root, scope).arg("--no-run"))
+    let build = |targets: &[&str]| succeeds(cargo_test(root, scope).arg("--no-run").args(targets));
+    Ok(build(&[])? && build(END_TO_END)?)
 }
 
 fn test(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    succeeds(cargo_test(root, scope).arg("--").args(SKIP_MUTANT_TESTS))
+    succeeds(
+        cargo_test(root, scope)
+            .args(RUN_ALL)
+            .args(SKIP_MUTANT_TESTS),
+    )
 }
 
 fn slow_tests(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -322,7 +351,8 @@ fn slow_tests(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         Scope::Commit(_) => SKIP_HARNESS_TESTS,
         Scope::Full => &[],
     };
-    end_to_end::run(root, build_options(scope), filters)
+    let mut command = cargo_test(root, scope);
+    succeeds(command.args(END_TO_END).args(RUN_ALL).args(filters))
 }
 
 /// Runs every case of the sweep. Other tests must not see the variable, because `hansa` would reject it.
@@ -336,10 +366,46 @@ fn doc(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = cargo(root);
     command.env("RUSTDOCFLAGS", "-D warnings");
     command.args(["doc", "--no-deps", "--locked"]);
-    succeeds(match scope {
-        Scope::Commit(_) => command.args(["--package=hansa-client", "--package=hansa-consistency"]),
+    let packages = [
+        "hansa-client",
+        "hansa-consistency",
+        "hansa-tools",
+        test_build::PACKAGE,
+    ];
+    match scope {
+        Scope::Commit(_) => command.args(packages.map(|it| format!("--package={it}"))),
         Scope::Full => command.arg("--workspace"),
-    })
+    };
+    succeeds(command.arg(TOOLS))
+}
+
+/// Runs clippy with warnings as errors. With mutants enabled, it sees all code except the few stubs that replace them.
+fn clippy(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    let run = |targets: &[&str]| {
+        let mut command = cargo(root);
+        command.args(["clippy", "--workspace", "--locked", ALL_MUTANTS, TOOLS]);
+        succeeds(command.args(targets).args(["--", "-Dwarnings"]))
+    };
+    Ok(run(&["--all-targets"])? & run(END_TO_END)?)
+}
+
+fn site_model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let seeds = if scope == Scope::Full { "1000" } else { "200" };
+    script(root, "jepsen-like/models/edge_sites.py", &[seeds])
+}
+
+/// Installs and uses the packages. The release check also compiles the packaged crates.
+fn packages(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let builds = if scope == Scope::Full {
+        "--all"
+    } else {
+        "--skip-builds"
+    };
+    script(
+        root,
+        "deploy/test-packages.sh",
+        &["--binary", HANSA, builds],
+    )
 }
 
 fn check_rules(root: &Path, _: Scope) -> anyhow::Result<bool> {
@@ -510,16 +576,6 @@ fn harness(root: &Path) -> Command {
     command
 }
 
-/// Returns cargo's target directory.
-pub(crate) fn target(root: &Path) -> PathBuf {
-    env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from)
-}
-
-/// Returns the path of a program that the `build` gate built.
-fn binary(root: &Path, name: &str) -> PathBuf {
-    target(root).join("debug").join(name)
-}
-
 /// True when the command exited with 0; an error when it could not be started.
 pub(super) fn succeeds(command: &mut Command) -> anyhow::Result<bool> {
     Ok(status(command)?.success())
@@ -532,42 +588,14 @@ fn status(command: &mut Command) -> anyhow::Result<ExitStatus> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
-    const CI_SCRIPT: &str = include_str!("../../../.ci/run");
-
-    /// The words of an array that `.ci/run` declares.
-    fn array(name: &str) -> Vec<&'static str> {
-        let (_, rest) = CI_SCRIPT.split_once(&format!(" {name}=(")).unwrap();
-        rest.split_once(')').unwrap().0.split_whitespace().collect()
-    }
-
     #[test]
-    fn the_ci_script_builds_and_selects_the_same_tests_as_the_gates() {
-        let options = build_options(Scope::Commit(Rotation(0)));
-        assert_eq!(array("build_options"), options[1..]);
-        assert_eq!(array("skip_mutant_tests"), SKIP_MUTANT_TESTS);
-    }
-
-    #[test]
-    fn the_release_check_runs_the_scripts_that_ci_runs() {
-        let is_part = |line: &&str| {
-            line.starts_with("part ") || line.starts_with("start ") || line.contains(") part ")
-        };
-        // A script is the first path in its line. It can follow a program such as `chrt` or `python3`.
-        let scripts: BTreeSet<&str> = CI_SCRIPT
-            .lines()
-            .map(str::trim_start)
-            .filter(is_part)
-            .filter_map(|line| line.split_whitespace().find(|it| it.contains('/')))
-            .collect();
-        let gates = GATES.iter().filter_map(|gate| match gate.action {
-            Script(path, _) => Some(path),
-            _ => None,
-        });
-        assert_eq!(gates.collect::<BTreeSet<_>>(), scripts);
+    fn a_gate_needs_only_an_earlier_gate() {
+        for (index, gate) in GATES.iter().enumerate() {
+            let is_earlier = |name| GATES[..index].iter().any(|it| it.name == name);
+            assert!(gate.needs.is_none_or(is_earlier), "{}", gate.name);
+        }
     }
 
     #[test]

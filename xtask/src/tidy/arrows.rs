@@ -161,6 +161,16 @@ pub(crate) const CRATES: &[CrateRule] = &[
         ]),
     },
     CrateRule {
+        name: "hansa-test-build",
+        ours: &["hansa-client", "hansa-dynamodb", "hansa-jepsen"],
+        outside: Outside::AnyBut(&[]),
+    },
+    CrateRule {
+        name: "hansa-tools",
+        ours: &["hansa-consistency"],
+        outside: Outside::AnyBut(&[]),
+    },
+    CrateRule {
         name: "xtask",
         ours: &[],
         outside: Outside::AnyBut(&["tokio", "tonic"]),

@@ -71,24 +71,20 @@ pub(crate) fn closure(root: &Path, package: &str) -> anyhow::Result<String> {
     )
 }
 
-/// Every package of a plain build of the workspace with its features: `name version
-/// (path)|feature,feature`.
+/// Every package that `selection` reaches through dependencies of the given `kinds`, with its features. [`packages`] parses the result.
 ///
-/// This queries the whole workspace at once, because cargo unifies the features of all packages that are built
-/// together.
-pub(crate) fn workspace_features(root: &Path) -> anyhow::Result<String> {
-    let arguments = [
-        "tree",
-        "--workspace",
-        "-e",
-        "normal",
-        "--prefix",
-        "none",
-        "--locked",
-        "-f",
-        "{p}|{f}",
-    ];
-    output(root, &arguments)
+/// Cargo unifies the features of all packages that are selected together.
+pub(crate) fn features(root: &Path, selection: &str, kinds: &str) -> anyhow::Result<String> {
+    let format = ["--prefix=none", "--format={p}|{f}"];
+    let query = ["tree", selection, "--edges", kinds, "--locked"];
+    output(root, &[&query[..], &format].concat())
+}
+
+/// Splits each line of [`features`] into `name version (path)` and `feature,feature`.
+pub(crate) fn packages(lines: &str) -> impl Iterator<Item = (&str, &str)> {
+    // A package that was printed before ends in ` (*)`.
+    let lines = lines.lines().map(|line| line.trim_end_matches(" (*)"));
+    lines.filter_map(|line| line.split_once('|'))
 }
 
 /// The standard output of cargo in `root`.

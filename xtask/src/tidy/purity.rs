@@ -21,7 +21,8 @@ pub(crate) const CORE: &str = "hansa-consistency";
 
 /// The only packages whose own `mutants` feature may enable mutants. The harness needs them in its simulator, and the
 /// node and its binary need them for the harness's real processes.
-const FORWARDERS: [&str; 6] = [
+const FORWARDERS: [&str; 7] = [
+    "hansa-test-build",
     "hansa-jepsen",
     "hansa-jepsen-check",
     "hansa-jepsen-cluster",
@@ -139,14 +140,10 @@ pub(crate) fn check_closure(tree_lines: &str) -> Vec<Violation> {
 }
 
 /// Checks that no package of a default build has the `mutants` feature enabled. `lines` comes from
-/// [`super::cargo::workspace_features`].
+/// [`super::cargo::features`].
 pub(crate) fn check_built_features(lines: &str) -> Vec<Violation> {
     let mut packages: Vec<&str> = Vec::new();
-    for line in lines.lines() {
-        // A package that was printed before ends in ` (*)`.
-        let Some((package, features)) = line.trim_end_matches(" (*)").split_once('|') else {
-            continue;
-        };
+    for (package, features) in super::cargo::packages(lines) {
         if features.split(',').any(|feature| feature == MUTANTS) {
             packages.extend(package.split_whitespace().next());
         }

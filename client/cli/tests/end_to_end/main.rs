@@ -1,5 +1,5 @@
 //! Slow tests that run whole clusters of `hansa` processes. `cargo test` skips them; run them with
-//! `cargo test --workspace --test end_to_end --config .cargo/gates.toml`.
+//! `cargo xtest --workspace --test end_to_end`.
 
 #![allow(
     clippy::unwrap_used,

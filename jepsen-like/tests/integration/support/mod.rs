@@ -1,75 +1,52 @@
 //! The `hansa` binary that tests of real processes start.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::OnceLock;
 
-use crate::say::say;
-
-/// The binary of this build profile. This package does not depend on it, so it is built here if it is missing or older
-/// than its sources.
+/// The binary that `HANSA_BIN` names, or else the binary of this build. This package does not depend on it, so cargo builds it only if
+/// `hansa` is selected too.
 pub(crate) fn program() -> PathBuf {
-    static FOUND: OnceLock<PathBuf> = OnceLock::new();
-    let find = || {
-        if let Some(named) = std::env::var_os("HANSA_BIN") {
-            return named.into();
-        }
-        let own = std::env::current_exe().unwrap();
-        let beside = own.parent().and_then(Path::parent).unwrap().join("hansa");
-        if let Some(reason) = reason_to_build(&beside) {
-            say(&format!(
-                "building {}, because {reason}. This can take minutes; set HANSA_BIN to use an existing binary",
-                beside.display()
-            ));
-            let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-            let mut command = Command::new(cargo);
-            command.args(["build", "--quiet", "--package", "hansa"]);
-            command.current_dir(env!("CARGO_MANIFEST_DIR"));
-            if !cfg!(debug_assertions) {
-                command.arg("--release");
-            }
-            assert!(command.status().unwrap().success(), "no binary");
-        }
-        beside
+    if let Some(named) = std::env::var_os("HANSA_BIN") {
+        return named.into();
+    }
+    let own = std::env::current_exe().unwrap();
+    let deps = own.parent().unwrap();
+    let binary = deps.with_file_name("hansa");
+    let advice = "select --workspace instead of one package, or set HANSA_BIN";
+    let Ok(built) = fs::metadata(&binary) else {
+        panic!("{} does not exist: {advice}", binary.display());
     };
-    FOUND.get_or_init(find).clone()
+    for source in sources(deps, built.ino()) {
+        let changed = fs::metadata(&source).and_then(|it| it.modified());
+        assert!(
+            !changed.is_ok_and(|it| it > built.modified().unwrap()),
+            "{} is newer than {}: {advice}",
+            source.display(),
+            binary.display()
+        );
+    }
+    binary
 }
 
-/// Returns the reason why the binary must be built, or `None` if it is current.
-fn reason_to_build(binary: &Path) -> Option<String> {
-    let Ok(built) = std::fs::metadata(binary).and_then(|it| it.modified()) else {
-        return Some("it does not exist".to_owned());
-    };
+/// The files that the compiler read for the product's libraries, and for the executable with this inode.
+///
+/// The compiler lists them in a makefile beside each of its outputs, with one line `FILE:` for each.
+fn sources(deps: &Path, inode: u64) -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let parts = [
-        "client/src",
-        "client/cli/src",
-        "consistency/src",
-        "node/backup/src",
-        "node/src",
-        "proto/src",
-        "proto/certs/src",
-    ];
-    let mut folders: Vec<PathBuf> = parts.iter().map(|part| root.join(part)).collect();
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-            let path = entry.path();
-            if is_test_module(&path) {
-                continue;
-            }
-            if entry.file_type().unwrap().is_dir() {
-                folders.push(path);
-            } else if entry.metadata().unwrap().modified().unwrap() > built {
-                let source = path.strip_prefix(&root).unwrap();
-                return Some(format!("{} is newer", source.display()));
-            }
+    let mut sources = Vec::new();
+    for entry in fs::read_dir(deps).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        let library = name
+            .strip_prefix("lib")
+            .and_then(|it| it.strip_suffix(".rlib"));
+        let output = library.unwrap_or(&name);
+        let is_product = output.starts_with("hansa") && !output.starts_with("hansa_jepsen");
+        if is_product && (library.is_some() || entry.metadata().is_ok_and(|it| it.ino() == inode)) {
+            let makefile = fs::read_to_string(deps.join(format!("{output}.d"))).unwrap();
+            let files = makefile.lines().filter_map(|it| it.strip_suffix(':'));
+            sources.extend(files.map(|it| root.join(it)));
         }
     }
-    None
-}
-
-/// Whether a file or folder contains only unit tests. Cargo does not rebuild the binary when they change, so they can stay newer than it.
-fn is_test_module(path: &Path) -> bool {
-    let name = path.file_stem().unwrap().to_string_lossy();
-    name == "tests" || name.ends_with("_tests") || name == "round_trip"
+    sources
 }

@@ -1,4 +1,4 @@
-//! Benchmarks of the core without a network, a disk or a clock: `cargo bench -p hansa-consistency`.
+//! Benchmarks of the core without a network, a disk or a clock: `cargo bench -p hansa-tools --features benchmark`.
 //!
 //! Stores are in-memory ordered maps and messages arrive immediately, so the figures cover only the protocol logic. For a cluster of three,
 //! they include the steps of all nodes. `hansa-jepsen bench` measures a node as a whole process.

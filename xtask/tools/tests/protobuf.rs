@@ -1,5 +1,7 @@
 //! Checks that the checked-in generated code matches the `.proto` files. Regenerate it with
-//! `HANSA_REWRITE=1 cargo test -p hansa-proto`.
+//! `HANSA_REWRITE=1 cargo xtask ci --only protobuf`.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::{Path, PathBuf};
 
@@ -106,7 +108,7 @@ fn with_released_stream_types(mut code: String) -> String {
 
 #[test]
 fn generated_code_matches_the_proto_files() {
-    let workspace: PathBuf = [env!("CARGO_MANIFEST_DIR"), ".."].iter().collect();
+    let workspace: PathBuf = [env!("CARGO_MANIFEST_DIR"), "../.."].iter().collect();
     for package in PACKAGES {
         let folder = workspace.join(package.folder);
         let out = tempfile::tempdir().unwrap();
@@ -123,7 +125,7 @@ fn generated_code_matches_the_proto_files() {
             let path = path.display();
             assert!(
                 written == now,
-                "{path} is outdated: HANSA_REWRITE=1 cargo test -p hansa-proto makes it again"
+                "{path} is outdated: run `HANSA_REWRITE=1 cargo xtask ci --only protobuf`"
             );
         }
     }
