@@ -157,10 +157,11 @@ impl ProbeTask {
     /// Checks the history, and counts its requests from `first_new` on. Returns whether no checker objected.
     async fn report(&mut self, name: &'static str, first_new: usize) -> bool {
         let mut outcome = verdict::of(&self.probe.history, first_new);
-        if matches!(outcome, Outcome::Violated(_))
+        if let Outcome::Violated(violation) = &outcome
+            && verdict::is_explained_by_loss(&self.probe.history)
             && let Some(why) = self.other_explanation().await
         {
-            outcome = Outcome::Inconclusive(why.to_owned());
+            outcome = Outcome::Excused(violation.clone(), why);
         }
         self.results
             .record(name, &outcome, &self.probe.history, first_new);

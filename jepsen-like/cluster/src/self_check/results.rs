@@ -20,7 +20,10 @@ use super::probes::{DELAYS, Kind, RECHECK};
 use super::verdict::{Outcome, PROPERTIES, is_served};
 use crate::target::hansa::ask;
 
-const FILE_PREFIX: &str = "violation-";
+const VIOLATION_PREFIX: &str = "violation-";
+
+/// The prefix of an excused history. Such a file must not raise the alert, or take the place of a violation.
+const EXCUSED_PREFIX: &str = "inconclusive-";
 
 type Counters<const N: usize, V = &'static str> = Family<[(&'static str, V); N], Counter>;
 
@@ -34,7 +37,7 @@ pub(crate) struct Results {
     stale_reads: Counters<1>,
     saved: Gauge,
     folder: PathBuf,
-    /// The most histories in the folder. The first violations explain the most, so later ones are dropped.
+    /// The most histories with each prefix in the folder. The first violations explain the most, so later ones are dropped.
     keep: usize,
 }
 
@@ -147,22 +150,35 @@ impl Results {
                 ));
             }
         }
+        let save = |prefix: &str| {
+            self.save(prefix, history).map_or_else(
+                |error| format!("not saved: {error}"),
+                |path| path.display().to_string(),
+            )
+        };
+        // One cause makes many probes inconclusive, so log only some of them.
+        let is_sampled = self.total("inconclusive").is_multiple_of(20);
         match outcome {
             Outcome::Violated(violation) => {
                 self.violations
                     .get_or_create(&[("property", violation.property)])
                     .inc();
-                let saved = self.save(history).map_or_else(
-                    |error| format!("not saved: {error}"),
-                    |path| path.display().to_string(),
-                );
+                let saved = save(VIOLATION_PREFIX);
                 self.log(&format!(
                     "VIOLATED {}\n  history: {saved}",
                     violation.render(history)
                 ));
             }
-            // One cause affects many probes, so log only some of them.
-            Outcome::Inconclusive(why) if self.total("inconclusive").is_multiple_of(20) => {
+            Outcome::Excused(violation, why) => {
+                let saved = save(EXCUSED_PREFIX);
+                if is_sampled {
+                    self.log(&format!(
+                        "inconclusive: probe {name}: {why}\n  {}\n  history: {saved}",
+                        violation.render(history)
+                    ));
+                }
+            }
+            Outcome::Inconclusive(why) if is_sampled => {
                 self.log(&format!("inconclusive: probe {name}: {why}"))
             }
             _ => {}
@@ -170,16 +186,16 @@ impl Results {
         self.count_probe(name, outcome);
     }
 
-    fn saved_histories(&self) -> usize {
+    fn saved_histories(&self, prefix: &str) -> usize {
         let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         entries
-            .filter(|it| it.file_name().to_string_lossy().starts_with(FILE_PREFIX))
+            .filter(|it| it.file_name().to_string_lossy().starts_with(prefix))
             .count()
     }
 
-    fn save(&self, history: &History) -> Result<PathBuf> {
+    fn save(&self, prefix: &str, history: &History) -> Result<PathBuf> {
         ensure!(
-            self.saved_histories() < self.keep,
+            self.saved_histories(prefix) < self.keep,
             "the directory already has {} histories (--keep)",
             self.keep
         );
@@ -188,9 +204,7 @@ impl Results {
             .unwrap_or_default()
             .as_secs();
         let key = history.records.first().map_or("", |it| &it.run);
-        let path = self
-            .folder
-            .join(format!("{FILE_PREFIX}{seconds}-{key}.jsonl"));
+        let path = self.folder.join(format!("{prefix}{seconds}-{key}.jsonl"));
         fs::create_dir_all(&self.folder)?;
         let file = NamedTempFile::new_in(&self.folder)?;
         // `hansa-jepsen check` would compare the receipts with the few regions of this history, so use a field that it ignores.
@@ -250,7 +264,8 @@ impl Results {
     }
 
     fn page(&self) -> String {
-        self.saved.set(self.saved_histories() as i64);
+        self.saved
+            .set(self.saved_histories(VIOLATION_PREFIX) as i64);
         let mut page = String::new();
         // Writing to a string cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut page, &self.registry);
@@ -283,6 +298,35 @@ mod tests {
         assert_eq!(results.never_passed(), ["strong"]);
         results.count_probe("strong", &Outcome::Passed);
         assert!(results.never_passed().is_empty());
+    }
+
+    #[test]
+    fn excused_history_is_saved_without_raising_the_alert_or_displacing_a_violation() {
+        let folder = tempfile::tempdir().unwrap();
+        let results = Results::new(folder.path(), 1).unwrap();
+        let violation = Violation {
+            property: "linearizable",
+            explanation: "a test".to_owned(),
+            operations: Vec::new(),
+        };
+        let history = History {
+            records: vec![Record::invoked(0, Op::Get, "k/a", Level::Strong, 0)],
+        };
+        let saved = || [EXCUSED_PREFIX, VIOLATION_PREFIX].map(|it| results.saved_histories(it));
+        results.record(
+            "strong",
+            &Outcome::Excused(violation.clone(), "a jump"),
+            &history,
+            0,
+        );
+        assert_eq!((saved(), results.total("inconclusive")), ([1, 0], 1));
+        assert!(
+            results
+                .page()
+                .contains("hansa_self_check_saved_histories 0\n")
+        );
+        results.record("strong", &Outcome::Violated(violation), &history, 0);
+        assert_eq!(saved(), [1, 1]);
     }
 
     #[test]

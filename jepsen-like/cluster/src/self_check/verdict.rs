@@ -3,7 +3,7 @@
 use hansa_jepsen_check::checker::{
     self, Verdict, Violation, linearizable, phantom, read_your_writes, request_ids, well_formed,
 };
-use hansa_jepsen_check::history::{History, Level, Record, Status};
+use hansa_jepsen_check::history::{History, Level, Op, Record, Status};
 
 /// The properties, the most specific first.
 pub(super) const PROPERTIES: [&str; 4] = [
@@ -20,6 +20,8 @@ pub(super) enum Outcome {
     Unavailable,
     /// The history proves nothing, for this reason.
     Inconclusive(String),
+    /// A checker objected, but the key may have lost its value for this legitimate reason. Counts as inconclusive.
+    Excused(Violation, &'static str),
     Violated(Violation),
 }
 
@@ -31,7 +33,7 @@ impl Outcome {
         match self {
             Outcome::Passed => passed,
             Outcome::Unavailable => unavailable,
-            Outcome::Inconclusive(_) => inconclusive,
+            Outcome::Inconclusive(_) | Outcome::Excused(..) => inconclusive,
             Outcome::Violated(_) => violated,
         }
     }
@@ -44,26 +46,52 @@ pub(super) fn is_served(record: &Record) -> bool {
 
 /// Checks the whole history. Only the requests from `first_new` on count toward availability.
 pub(super) fn of(history: &History, first_new: usize) -> Outcome {
-    let names = [well_formed::NAME].into_iter().chain(PROPERTIES);
-    for property in names.filter_map(|name| checker::ALL.iter().find(|it| it.name == name)) {
-        match (property.check)(history) {
-            Verdict::Ok => {}
-            Verdict::Unknown { why } => return Outcome::Inconclusive(why),
-            Verdict::Violation(it)
-                if it.property == read_your_writes::NAME && !shows_surviving_write(history) =>
-            {
-                return Outcome::Inconclusive(
-                    "the session's write may have been lost with a disk, as its receipt allows"
-                        .to_owned(),
-                );
-            }
-            Verdict::Violation(it) => return Outcome::Violated(it),
+    match first_objection(history) {
+        Verdict::Unknown { why } => Outcome::Inconclusive(why),
+        Verdict::Violation(it)
+            if it.property == read_your_writes::NAME
+                && !shows_surviving_write(history)
+                && is_explained_by_loss(history) =>
+        {
+            Outcome::Excused(
+                it,
+                "the session's write may have been lost with a disk, as its receipt allows",
+            )
         }
+        Verdict::Violation(it) => Outcome::Violated(it),
+        Verdict::Ok if history.records[first_new..].iter().all(is_served) => Outcome::Passed,
+        Verdict::Ok => Outcome::Unavailable,
     }
-    match history.records[first_new..].iter().all(is_served) {
-        true => Outcome::Passed,
-        false => Outcome::Unavailable,
-    }
+}
+
+fn first_objection(history: &History) -> Verdict {
+    let names = [well_formed::NAME].into_iter().chain(PROPERTIES);
+    names
+        .filter_map(|name| checker::ALL.iter().find(|it| it.name == name))
+        .map(|property| (property.check)(history))
+        .find(|it| !it.is_ok())
+        .unwrap_or(Verdict::Ok)
+}
+
+/// Whether a history has no violation if its key may have lost its value during the probe.
+///
+/// A loss has two effects: reads find nothing, and a second compare-and-set can create the key again. A loss cannot double an increment,
+/// or produce a value that no request wrote.
+pub(super) fn is_explained_by_loss(history: &History) -> bool {
+    let finds_nothing = |it: &Record| match (it.status, it.op) {
+        (Status::Ok, Op::Get) => it.value.is_none(),
+        (Status::Ok, Op::Read) => it.integer() == Some(0),
+        _ => false,
+    };
+    let mut rest = history.clone();
+    rest.records.retain(|it| !finds_nothing(it));
+    let is_consistent = |it: &History| !matches!(first_objection(it), Verdict::Violation(_));
+    let was_replaced = |(at, record): (usize, &Record)| {
+        let mut without = rest.clone();
+        without.records.remove(at);
+        record.op == Op::Cas && record.status == Status::Ok && is_consistent(&without)
+    };
+    is_consistent(&rest) || rest.records.iter().enumerate().any(was_replaced)
 }
 
 /// Whether the last read of a session probe has found the write where it was made.
@@ -77,14 +105,14 @@ fn shows_surviving_write(history: &History) -> bool {
 #[cfg(test)]
 mod tests {
     use hansa_jepsen_check::history::Level::{Eventual, Session, Strong};
-    use hansa_jepsen_check::history::Op::{self, Get, Incr, Put, Read};
-    use hansa_jepsen_check::history::{Datum, Status};
+    use hansa_jepsen_check::history::Op::{Cas, Get, Incr, Put, Read};
+    use hansa_jepsen_check::history::{Datum, Expect, Swap};
 
     use super::super::probes::AMOUNT;
     use super::*;
 
-    /// Checks consecutive requests. The number is a count of increments, or whether a register has its value.
-    fn outcome(requests: &[(Op, Level, Status, i64)]) -> &'static str {
+    /// A history of consecutive requests. The number is a count of increments, or whether a register has its value.
+    fn history(requests: &[(Op, Level, Status, i64)]) -> History {
         let record = |(at, &(op, level, status, number)): (u64, &(Op, Level, Status, i64))| {
             let mut record = Record::invoked(at, op, "self_check/k/x", level, at * 10);
             (record.status, record.complete_ns) = (status, Some(at * 10 + 5));
@@ -98,12 +126,13 @@ mod tests {
             }
             record
         };
-        match of(
-            &History {
-                records: (0..).zip(requests).map(record).collect(),
-            },
-            0,
-        ) {
+        History {
+            records: (0..).zip(requests).map(record).collect(),
+        }
+    }
+
+    fn outcome(requests: &[(Op, Level, Status, i64)]) -> &'static str {
+        match of(&history(requests), 0) {
             Outcome::Violated(it) => it.property,
             other => other.name(),
         }
@@ -152,6 +181,48 @@ mod tests {
             [session(1, 1), session(0, 1), session(0, 0)],
             ["passed", "read_your_writes", "inconclusive"]
         );
+    }
+
+    #[test]
+    fn loss_explains_a_missing_value_but_not_a_doubled_increment() {
+        let total = |count| {
+            history(&[
+                (Incr, Strong, OK, 1),
+                (Incr, Strong, OK, 1),
+                (Read, Strong, OK, count),
+            ])
+        };
+        assert!(is_explained_by_loss(&total(0)));
+        assert!(!is_explained_by_loss(&total(2)));
+        let read = |status, found| history(&[(Put, Strong, status, 1), (Get, Strong, OK, found)]);
+        assert!(is_explained_by_loss(&read(OK, 0)));
+        assert!(!is_explained_by_loss(&read(Status::Fail, 1)));
+    }
+
+    #[test]
+    fn loss_explains_two_winners_of_a_race_but_not_a_third_value() {
+        let race = |found: &str| {
+            let mut race = history(&[
+                (Cas, Strong, OK, 1),
+                (Cas, Strong, OK, 1),
+                (Get, Strong, OK, 1),
+            ]);
+            for (at, new) in ["first", "second"].into_iter().enumerate() {
+                let record = &mut race.records[at];
+                record.value = Some(Datum::Swap(Swap {
+                    expect: Expect::Absent,
+                    new: new.to_owned(),
+                }));
+                record.request_id = Some(format!("1-1-{}", at + 1));
+                record.etag = Some(format!("0{}", at + 1));
+            }
+            race.records[2].value = Some(Datum::Text(found.to_owned()));
+            race.records[2].etag = Some("02".to_owned());
+            race
+        };
+        assert_eq!(of(&race("second"), 0).name(), "violated");
+        assert!(is_explained_by_loss(&race("second")));
+        assert!(!is_explained_by_loss(&race("third")));
     }
 
     #[test]
