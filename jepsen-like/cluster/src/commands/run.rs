@@ -153,7 +153,7 @@ pub fn run(args: RunArgs) -> anyhow::Result<bool> {
     }
     ensure!(
         !args.production.has_options(),
-        "--keyspace, --rate and the credentials need --self-check; nothing was started"
+        "--keyspace, --rate, --metrics-listen and the credentials need --self-check; nothing was started"
     );
     let args = args.completed();
     let options = args.options()?;
@@ -499,6 +499,23 @@ mod tests {
                 .and_then(|it| run(it.run))
                 .unwrap_err();
             assert!(error.to_string().contains("--self-check"), "{error}");
+        }
+    }
+
+    #[test]
+    fn self_check_options_are_noticed_at_their_default_values() {
+        let has_options = |options: &str| {
+            let line = format!("run --target remote --endpoint none --clients 1 {options}");
+            let run = Line::try_parse_from(line.split_whitespace()).unwrap().run;
+            run.production.has_options()
+        };
+        assert!(!has_options(""));
+        for options in [
+            "--rate 5",
+            "--keyspace self_check",
+            "--metrics-listen 127.0.0.1:9475",
+        ] {
+            assert!(has_options(options), "{options}");
         }
     }
 

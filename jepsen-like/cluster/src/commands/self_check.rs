@@ -1,6 +1,6 @@
 //! `hansa-jepsen run --target remote --self-check`: checks a production cluster continuously.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use crate::self_check::{self, DEFAULT_KEYSPACE, DEFAULT_RATE, Options, Token};
 
 /// The interval between two summaries in the log.
 const SUMMARY_EVERY: Duration = Duration::from_secs(60);
+
+const DEFAULT_METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9475);
 
 /// The options of `run` that describe a load, faults or a local cluster.
 const LOAD_OPTIONS: [&str; 19] = [
@@ -47,12 +49,12 @@ pub(super) struct SelfCheckArgs {
     /// With `--target remote`, send a few requests per second to one keyspace until stopped, and report violations.
     #[arg(long, requires = "endpoint", conflicts_with_all = LOAD_OPTIONS)]
     pub(super) self_check: bool,
-    /// Keyspace to write to; it must be of type map and have a TTL.
-    #[arg(long, value_name = "NAME", default_value = DEFAULT_KEYSPACE, requires = "self_check")]
-    keyspace: String,
-    /// Requests per second, for the whole cluster.
-    #[arg(long, default_value_t = DEFAULT_RATE, requires = "self_check", value_parser = clap::value_parser!(u32).range(1..=100))]
-    rate: u32,
+    /// Keyspace to write to; it must be of type map and have a TTL (default: self_check).
+    #[arg(long, value_name = "NAME", requires = "self_check")]
+    keyspace: Option<String>,
+    /// Requests per second, for the whole cluster (default: 5).
+    #[arg(long, requires = "self_check", value_parser = clap::value_parser!(u32).range(1..=100))]
+    rate: Option<u32>,
     /// Use TLS, and trust the ca.crt in this directory.
     #[arg(long, value_name = "DIR", requires = "self_check")]
     certs: Option<PathBuf>,
@@ -67,24 +69,27 @@ pub(super) struct SelfCheckArgs {
     /// Authenticate with the token in this file, which can be replaced at any time (default: the variable HANSA_TOKEN).
     #[arg(long, value_name = "FILE", requires = "self_check")]
     token_file: Option<PathBuf>,
-    /// Address at which to serve /metrics.
-    #[arg(
-        long,
-        value_name = "IP:PORT",
-        default_value = "127.0.0.1:9475",
-        requires = "self_check"
-    )]
-    metrics_listen: SocketAddr,
+    /// Address at which to serve /metrics (default: 127.0.0.1:9475).
+    #[arg(long, value_name = "IP:PORT", requires = "self_check")]
+    metrics_listen: Option<SocketAddr>,
 }
 
 impl SelfCheckArgs {
-    /// Whether an option has a value that only the self-check would use. Clap does not require `--self-check` if a load option excludes it.
+    /// Whether an option of the self-check was given. Clap does not require `--self-check` if a load option excludes it.
     pub(super) fn has_options(&self) -> bool {
-        self.keyspace != DEFAULT_KEYSPACE
-            || self.rate != DEFAULT_RATE
-            || self.certs.is_some()
-            || self.token_file.is_some()
-            || self.user.is_some()
+        // The pattern names every field, so that a new option cannot be left out.
+        !matches!(
+            self,
+            SelfCheckArgs {
+                self_check: _,
+                keyspace: None,
+                rate: None,
+                certs: None,
+                user: None,
+                token_file: None,
+                metrics_listen: None,
+            }
+        )
     }
 
     /// Runs until `time` has passed or a signal arrives. Returns whether there was no violation.
@@ -112,14 +117,15 @@ impl SelfCheckArgs {
                 .token_file
                 .map(Token::File)
                 .or(variable.map(Token::Text)),
-            keyspace: self.keyspace,
-            rate: self.rate,
+            keyspace: self.keyspace.unwrap_or_else(|| DEFAULT_KEYSPACE.to_owned()),
+            rate: self.rate.unwrap_or(DEFAULT_RATE),
         };
         let results = Results::new(folder, keep)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(serve(&options, &results, self.metrics_listen, time))?;
+        let address = self.metrics_listen.unwrap_or(DEFAULT_METRICS_LISTEN);
+        runtime.block_on(serve(&options, &results, address, time))?;
         results.log(&results.summary());
         let is_clean = results.total("violated") == 0;
         let unverified = results.never_passed().join(", ");
