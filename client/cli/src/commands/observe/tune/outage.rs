@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hansa_client::admin::{CheckReply, ClusterPlacement, NodeReport, PlacedNode, ShardGroup};
+use hansa_client::admin::{
+    CheckReply, ClusterPlacement, KeyspaceInfo, NodeReport, PlacedNode, ShardGroup,
+};
 
 use crate::terminal::exit::Failure;
 
@@ -181,6 +183,15 @@ impl Outage {
         self.count(self.nodes.keys())
     }
 
+    /// The first of these keyspaces, or of the keyspaces with their encryption keys, that the placement lacks.
+    pub(super) fn unplaced<'a>(&self, keyspaces: &[&'a KeyspaceInfo]) -> Option<&'a str> {
+        keyspaces
+            .iter()
+            .flat_map(|&it| [it.name.as_str(), it.encrypted_by.as_str()])
+            .find(|name| !name.is_empty() && self.groups(name).is_empty())
+    }
+
+    /// Empty if the placement lacks the keyspace, which then looks unaffected. Call [`Outage::unplaced`] before a rehearsal.
     pub(super) fn groups(&self, keyspace: &str) -> &[ShardGroup] {
         let found = self
             .placement

@@ -1,5 +1,6 @@
 //! Tests of the estimates and the rehearsal, on replies that describe a small cluster.
 
+use clap::Parser;
 use hansa_client::admin::{
     ClusterPlacement, KeyspacePlacement, NodeReport, PeerStatus, PlacedNode, RequestLatency,
     ShardGroup, ShardLayout,
@@ -333,4 +334,27 @@ fn encrypted_keyspace_is_served_only_where_its_keys_are() {
         features_of(seen, &["lose eu"], Outcome::Unavailable)
             .starts_with("eventual-reads eventual-writes")
     );
+}
+
+#[test]
+fn check_fails_if_the_placement_lacks_a_keyspace_or_its_keys() {
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: TuneArgs,
+    }
+    let args = Line::try_parse_from(["tune", "--check"]).unwrap().args;
+    let seen = seen();
+    let error = |name: &str, encrypted_by: &str| {
+        let keyspace = KeyspaceInfo {
+            name: name.to_owned(),
+            encrypted_by: encrypted_by.to_owned(),
+            ..seen.topology.keyspaces[0].clone()
+        };
+        let failure = Verdict::of(&seen, &[&keyspace], &args).err();
+        failure.map(|it| it.to_string())
+    };
+    assert_eq!(error("k", ""), None);
+    assert!(error("new", "").unwrap().contains("keyspace `new`"));
+    assert!(error("k", "people").unwrap().contains("keyspace `people`"));
 }

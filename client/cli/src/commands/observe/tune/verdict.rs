@@ -39,20 +39,26 @@ impl<'a> Verdict<'a> {
         }
         let why = match (&seen.now.outage, &seen.then.outage) {
             _ if !seen.then.added.is_empty() => {
-                "a hypothetical region has no nodes; remove `add-region`"
+                "a hypothetical region has no nodes; remove `add-region`".to_owned()
             }
-            (Some(now), Some(outage)) => {
-                return Ok(Some(Verdict {
-                    down: outage.down_names(),
-                    already_down: now.down_names(),
-                    notes: notes(now),
-                    effects: Rehearsal { seen, outage }.effects(keyspaces),
-                    args,
-                    keyspaces: keyspaces.len(),
-                }));
-            }
+            // The topology and the placement come from separate replies, possibly from different nodes.
+            (Some(now), Some(outage)) => match outage.unplaced(keyspaces) {
+                Some(name) => format!(
+                    "the node does not report the placement of keyspace `{name}`, which may have just been created or dropped; try again"
+                ),
+                None => {
+                    return Ok(Some(Verdict {
+                        down: outage.down_names(),
+                        already_down: now.down_names(),
+                        notes: notes(now),
+                        effects: Rehearsal { seen, outage }.effects(keyspaces),
+                        args,
+                        keyspaces: keyspaces.len(),
+                    }));
+                }
+            },
             _ => {
-                "the node does not report the placement of the shards; upgrade it to version 0.3.0 or later"
+                "the node does not report the placement of the shards; upgrade it to version 0.3.0 or later".to_owned()
             }
         };
         let problem = format!("cannot determine what would stop: {why}");
