@@ -31,6 +31,10 @@
 //! 6. `version.rs`: the text of `hansa --version`.
 
 #![forbid(unsafe_code)]
+#![deny(
+    clippy::print_stderr,
+    reason = "`eprintln!` panics if it cannot write; use `output::note`"
+)]
 
 mod args;
 mod commands;

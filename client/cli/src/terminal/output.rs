@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -141,7 +142,7 @@ impl Output {
     /// Prints a progress note to standard error. Prints nothing in the JSON formats, which reserve that stream for errors.
     pub(crate) fn remark(self, line: &str) {
         if !self.is_json() {
-            let _ = writeln!(io::stderr(), "{line}");
+            note(line);
         }
     }
 
@@ -206,6 +207,11 @@ impl Output {
         let text = explanation(receipt);
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
+}
+
+/// Prints a line to standard error, in every format. Unlike `eprintln!`, it does not panic if that stream is closed or full.
+pub(crate) fn note(line: impl Display) {
+    let _ = writeln!(io::stderr(), "{line}");
 }
 
 fn aligned(arrangement: ContentArrangement, head: &[&str], rows: &[Vec<String>]) -> String {

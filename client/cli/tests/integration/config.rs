@@ -36,6 +36,34 @@ fn files_from_config_init_pass_config_check() {
     assert_eq!(again.status.code(), Some(2), "nothing is overwritten");
 }
 
+#[test]
+fn note_on_a_full_standard_error_does_not_fail_the_command() {
+    let folder = tempfile::tempdir().unwrap();
+    hansa(folder.path(), &["config", "init"]);
+    // A file in place of the data directory causes a note.
+    let check = [
+        "config",
+        "check",
+        "--config",
+        "node.toml",
+        "--data-dir",
+        "node.toml",
+    ];
+    let checked = hansa(folder.path(), &check);
+    assert!(
+        text(&checked.stderr).contains("was not checked"),
+        "{checked:?}"
+    );
+    let checked = Command::new(env!("CARGO_BIN_EXE_hansa"))
+        .args(check)
+        .env_clear()
+        .current_dir(folder.path())
+        .stderr(fs::File::options().write(true).open("/dev/full").unwrap())
+        .output()
+        .unwrap();
+    assert_eq!(checked.status.code(), Some(0));
+}
+
 /// All `node*.toml` below a folder.
 fn node_files(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {

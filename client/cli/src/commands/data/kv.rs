@@ -44,7 +44,7 @@ use self::args::{
 use self::level::RequestedLevel;
 use crate::connect::{StoredSession, client_in};
 use crate::terminal::exit::{Code, Failure};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note};
 use crate::terminal::text::Encoding;
 
 /// The state that every `kv` subcommand uses.
@@ -79,7 +79,7 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
     if let Some(hint) = session_hint(options, output)
         && io::stderr().is_terminal()
     {
-        eprintln!("{hint}");
+        note(hint);
     }
     // The nearest endpoint can differ between two commands.
     if options

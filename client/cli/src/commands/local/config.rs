@@ -25,7 +25,7 @@ use super::monitoring;
 use super::node_args::NodeArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::hint::invocation;
-use crate::terminal::output::{Output, OutputOptions, bytes};
+use crate::terminal::output::{Output, OutputOptions, bytes, note};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ConfigCommand {
@@ -337,10 +337,10 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
         // An unreadable directory is not an error, because the node often runs as a different user than this command. The node repeats
         // the check at startup.
         Err(IdentityError::Io { path, source, .. }) => {
-            eprintln!(
+            note(format!(
                 "note: the data directory was not checked: cannot read {}: {source}",
                 path.display()
-            );
+            ));
             return Ok(());
         }
         found => found.map_err(|error| wrong(error.to_string()))?,

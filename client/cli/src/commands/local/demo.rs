@@ -62,6 +62,7 @@ mod smoke;
 mod table;
 mod workload;
 
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -73,6 +74,7 @@ use self::schedule::ScheduledCut;
 use self::shape::{CutTarget, NODES_PER_REGION_MAX, Rtt, SITES_MAX};
 use crate::commands::data::dynamodb::change_settings;
 use crate::terminal::exit::{Code, Failure};
+use crate::terminal::output::note;
 
 pub(crate) use self::lifeline::parent_gone;
 
@@ -204,7 +206,10 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
     let Some(mut cluster) = started else {
         return Ok(interrupted(&args));
     };
-    eprintln!("ready after {:.1} s", cluster.ready_after.as_secs_f64());
+    note(format!(
+        "ready after {:.1} s",
+        cluster.ready_after.as_secs_f64()
+    ));
     let outcome = tokio::select! {
         outcome = play(&mut cluster, &args) => outcome,
         () = signals.next() => Ok(interrupted(&args)),
@@ -212,13 +217,13 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
     // Keep the logs and data of a failed run for diagnosis.
     if !matches!(outcome, Ok(Code::Ok)) {
         cluster.files.keep();
-        eprintln!(
+        note(format!(
             "data and logs are kept in {}",
             cluster.files.path().display()
-        );
+        ));
     }
     for name in cluster.stop().await {
-        eprintln!("{name} did not shut down in time and was killed");
+        note(format!("{name} did not shut down in time and was killed"));
     }
     outcome.map_err(|error| Failure::Node(format!("{error:#}")))
 }
@@ -226,7 +231,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
 /// The exit code after a signal. Interrupting the live view is normal, but an interrupted test or benchmark has failed.
 fn interrupted(args: &DemoArgs) -> Code {
     if args.smoke || args.bench_strong {
-        eprintln!("interrupted before all checks had finished");
+        note("interrupted before all checks had finished");
         return Code::No;
     }
     Code::Ok
@@ -237,25 +242,29 @@ async fn play(cluster: &mut Cluster, args: &DemoArgs) -> anyhow::Result<Code> {
     if args.smoke || args.bench_strong {
         // Print the note to standard error, because these two modes reserve standard output for their results. The default mode prints
         // the note itself, in `live.rs`.
-        eprint!("{BUILD_NOTE}");
+        let _ = io::stderr().write_all(BUILD_NOTE.as_bytes());
     }
     if args.bench_strong {
         return bench::run(cluster).await.map(code);
     }
     match cluster.load().await? {
-        0 => eprintln!("the sample data is already loaded"),
-        lines => eprintln!("loaded {lines} sample records"),
+        0 => note("the sample data is already loaded"),
+        lines => note(format!("loaded {lines} sample records")),
     }
     if args.smoke {
         return Ok(code(smoke::run(cluster, args.history.as_deref()).await));
     }
     if let Err(error) = dataset::create_index(&cluster.clients[0]).await {
-        eprintln!("warning: cannot create the sample index `by-country`: {error}");
+        note(format!(
+            "warning: cannot create the sample index `by-country`: {error}"
+        ));
     }
     if args.secure
         && let Err(error) = change_settings(&cluster.clients[0], None, true).await
     {
-        eprintln!("warning: cannot allow DynamoDB indexes with sort keys: {error}");
+        note(format!(
+            "warning: cannot allow DynamoDB indexes with sort keys: {error}"
+        ));
     }
     live::run(cluster, &args.cut).await.map(|()| Code::Ok)
 }

@@ -35,7 +35,7 @@ use crate::connect::nodes::{ClusterInfo, ReachableNodes, RepliesByNode};
 use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
 use crate::terminal::exit::{ACCESS, Code, Failure, code_after_printing};
 use crate::terminal::hint::{invocation, quoted};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note};
 
 /// The maximum number of attempts for a token change that conflicts with concurrent changes.
 const ROUNDS_MAX: usize = 10;
@@ -354,7 +354,7 @@ impl ClusterRules {
             .change_credentials(name, |user| user.tokens.retain(|it| it.id != id))
             .await?;
         if had_administrator && !has_administrator(&self.rules) {
-            eprintln!("{LAST_ADMINISTRATOR_REVOKED}");
+            note(LAST_ADMINISTRATOR_REVOKED);
         }
         pending.end(output.either(
             &json!({"id": id, "pending": pending.0}),

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::authority::{Authority, Names, StoredCertificate, USER_DAYS, create, held};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
-use crate::terminal::output::{Output, OutputOptions};
+use crate::terminal::output::{Output, OutputOptions, note};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertsCommand {
@@ -118,10 +118,10 @@ fn show(output: Output, dir: &Path) -> Result<(), Failure> {
     for one in &mut held {
         match Chain::read(dir, &one.file).and_then(|it| it.validity(SystemTime::now())) {
             Ok(validity) => (one.ends_at, one.ends) = (validity.ends_at(), validity.ends()),
-            Err(error) => eprintln!(
+            Err(error) => note(format!(
                 "note: the expiry date of {} ignores its issuers: {error}",
                 one.file
-            ),
+            )),
         }
     }
     if output.is_json() {

@@ -20,6 +20,7 @@ use super::board::{count, histogram};
 use super::cluster::Cluster;
 use super::ready::LOOK_EVERY;
 use super::shape::REGIONS;
+use crate::terminal::output::note;
 
 /// Operations of each kind per region.
 const OPERATIONS: u32 = 200;
@@ -91,7 +92,9 @@ pub(crate) async fn run(cluster: &Cluster) -> Result<bool> {
     let (mut rows, mut medians) = (Vec::new(), Vec::new());
     let mut good = true;
     for (region, name) in REGIONS.into_iter().enumerate() {
-        eprintln!("{name}: measuring {OPERATIONS} strong gets and {OPERATIONS} strong puts");
+        note(format!(
+            "{name}: measuring {OPERATIONS} strong gets and {OPERATIONS} strong puts"
+        ));
         let round_trip = cluster.shape.majority_round_trip(region);
         let (gets, puts) = measure(cluster, region).await?;
         for (series, op) in [(gets, "get"), (puts, "put")] {

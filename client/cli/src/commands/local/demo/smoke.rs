@@ -45,6 +45,7 @@ use super::cluster::Cluster;
 use super::history::History;
 use super::ready::LOOK_EVERY;
 use super::shape::REGIONS;
+use crate::terminal::output::note;
 
 /// The region that is isolated.
 const CUT_REGION: usize = 2;
@@ -74,7 +75,7 @@ pub(crate) async fn run(cluster: &mut Cluster, history: Option<&Path>) -> bool {
     line.insert("demo".to_owned(), "smoke".into());
     line.insert("ok".to_owned(), outcome.is_ok().into());
     if let Err(error) = &outcome {
-        eprintln!("FAILED: {error:#}");
+        note(format!("FAILED: {error:#}"));
         line.insert("error".to_owned(), format!("{error:#}").into());
     }
     line.append(&mut figures);
@@ -187,7 +188,7 @@ fn summarise(run_state: &SharedRunState, figures: &mut SmokeResults) -> Result<(
 }
 
 fn step(what: &str) {
-    eprintln!("smoke: {what}");
+    note(format!("smoke: {what}"));
 }
 
 fn millis(time: Duration) -> Json {

@@ -12,7 +12,7 @@ use super::effects::{Effect, Rehearsal};
 use super::feature::{Feature, Outcome};
 use super::outage::Outage;
 use crate::terminal::exit::Failure;
-use crate::terminal::output::{self, Output};
+use crate::terminal::output::{self, Output, note};
 
 /// The number of keyspaces that a row lists, if there are many.
 const NAMES_SHOWN: usize = 10;
@@ -65,7 +65,7 @@ impl<'a> Verdict<'a> {
         if args.check {
             return Err(Failure::local(problem));
         }
-        eprintln!("warning: {problem}");
+        note(format!("warning: {problem}"));
         Ok(None)
     }
 

@@ -13,6 +13,7 @@ use rcgen::{Issuer, KeyPair};
 
 use super::made::{Names, authority, end_no_later_than};
 use crate::terminal::exit::Failure;
+use crate::terminal::output::note;
 
 /// The file name extension of a certificate.
 const CERTIFICATE: &str = ".crt";
@@ -164,10 +165,10 @@ impl Authority {
         }
         let mut params = names.params(days).map_err(failed)?;
         if end_no_later_than(&mut params, *ends_at) {
-            eprintln!(
+            note(format!(
                 "note: the certificate for {name} expires with the certificate authority on {ends}; replace the \
                  certificate authority before then with `hansa certs renew --ca`"
-            );
+            ));
         }
         let key = KeyPair::generate().map_err(failed)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
