@@ -3,14 +3,14 @@
 mod cluster;
 mod probes;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use hansa_client::{Consistency, Wish};
 use serde_json::Value as Json;
 
 use self::cluster::{Cluster, eventually};
-use self::probes::Probe;
+use self::probes::{Outage, Probe};
 
 const LOCAL: [&str; 6] = [
     "eventual-reads",
@@ -105,10 +105,13 @@ async fn rehearse(
     for node in killed {
         cluster.kill(node).await;
     }
+    let outage = &Outage {
+        marker,
+        killed,
+        began: Instant::now(),
+    };
     eventually(async || tune("").await).await;
-    // A bound that the outage has not outlasted yet can still be met.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    let agree = async |probe: Probe| {
+    let effect_on = |probe: Probe| {
         let is_about = |it: &&Json| {
             let is = |field: &str, value: &str| it[field].is_null() || it[field] == value;
             // A consumer also needs the stream of its keyspace.
@@ -116,27 +119,48 @@ async fn rehearse(
                 || (probe.feature == "consumers" && is("feature", "streams"));
             is_needed && is("keyspace", probe.keyspace) && is("region", &probe.node[..1])
         };
-        let effect = effects.iter().find(is_about);
+        effects.iter().find(is_about)
+    };
+    let agree = async |probe: Probe| {
+        let effect = effect_on(probe);
+        let is_at_risk = effect.is_some_and(|it| it["outcome"] == "at-risk");
         // Some requests fail only at their deadline. The others get enough time for a busy machine.
         let deadline = Duration::from_secs(if effect.is_some() { 4 } else { 40 });
+        // A busy machine can add failures of any kind, so those are retried. It cannot add successes.
         eventually(async || {
-            let results = probe.run(cluster, marker, deadline).await;
-            let failures = results.iter().filter(|it| it.is_err()).count();
+            let context = format!("{marker}, {probe:?}: predicted {effect:?}");
+            let results = probe.run(cluster, outage, deadline).await;
+            let results = results.map_err(|why| format!("{context}, but {why}"))?;
+            let problem = format!("{context}, but got {results:?}");
+            let errors: Vec<&String> = results.iter().filter_map(|it| it.as_ref().err()).collect();
+            let all_fail = errors.len() == results.len();
             let agrees = match effect {
-                None => failures == 0,
-                Some(it) if it["outcome"] == "at-risk" => true,
+                None => errors.is_empty(),
+                Some(_) if is_at_risk => true,
                 Some(it) if it["shards"] == it["all_shards"] || results.len() == 1 => {
-                    failures == results.len()
+                    assert!(all_fail || !probe.stops_at_once(), "{problem}");
+                    all_fail
                 }
-                Some(_) => 0 < failures && failures < results.len(),
+                Some(_) => !errors.is_empty() && !all_fail,
             };
-            agrees.then_some(()).ok_or(format!(
-                "{marker}, {probe:?}: predicted {effect:?}, but got {results:?}"
-            ))
+            let are_explained = errors
+                .iter()
+                .all(|it| probe.is_caused_by_outage(it, is_at_risk));
+            (agrees && are_explained).then_some(()).ok_or(problem)
         })
         .await;
     };
-    for probes in all_probes(cluster, keyspaces).await.chunks(16) {
+    let mut all = all_probes(cluster, keyspaces).await;
+    // A region that cannot commit any write has no change to deliver. Its `eventual-writes` probe verifies that prediction.
+    let source = Probe {
+        feature: "eventual-writes",
+        keyspace: "plain",
+        node: cluster.servers().await[0],
+    };
+    if effect_on(source).is_some_and(|it| it["shards"] == it["all_shards"]) {
+        all.retain(|it| it.feature != "stream-delivery");
+    }
+    for probes in all.chunks(16) {
         join_all(probes.iter().copied().map(agree)).await;
     }
     let unreachable = probes::unreachable_shares(&cluster.client("b1").await, marker, total).await;
