@@ -118,10 +118,11 @@ impl Follower<'_> {
                     }
                     for lost in &page.lost {
                         let until = humantime::format_rfc3339_seconds(lost.to);
-                        eprintln!(
+                        note!(
                             "sink {}: region {} lost some writes that it acknowledged before \
                              {until}",
-                            self.source.name, lost.region
+                            self.source.name,
+                            lost.region
                         );
                     }
                     if page.waits_for.is_empty() {

@@ -184,7 +184,7 @@ impl Health {
 
     /// Writes a line to standard error, without throttling.
     pub(crate) fn log(&self, what: &str) {
-        eprintln!("sink {}: {what}", self.name);
+        note!("sink {}: {what}", self.name);
     }
 
     /// Logs a problem that may repeat. Each call site is throttled separately, so one problem does not hide another.

@@ -95,9 +95,9 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let count = put(&client, &options, rows).await.with_context(partly)?;
     finish(reading).await.with_context(partly)?;
     for warning in warnings {
-        eprintln!("warning: {warning}");
+        note!("warning: {warning}");
     }
-    eprintln!("imported {count} rows into {}", options.into);
+    note!("imported {count} rows into {}", options.into);
     Ok(())
 }
 

@@ -29,6 +29,25 @@
 //!     nodes for it, and `store.rs` opens directories and buckets.
 //! 11. `restore.rs`: the `restore`, `restore-cluster` and `undo` commands, which read a continuous backup.
 
+#![deny(
+    clippy::print_stderr,
+    reason = "`eprintln!` panics if it cannot write; use `note!`"
+)]
+
+/// Like `eprint!`, but does not panic if standard error is closed or full.
+macro_rules! note_inline {
+    ($($argument:tt)*) => {{
+        let _ = ::std::io::Write::write_fmt(&mut ::std::io::stderr(), format_args!($($argument)*));
+    }};
+}
+
+/// Like `eprintln!`, but does not panic if standard error is closed or full.
+macro_rules! note {
+    ($($argument:tt)*) => {
+        note_inline!("{}\n", format_args!($($argument)*))
+    };
+}
+
 mod archive;
 mod backoff;
 mod capture;
@@ -144,9 +163,9 @@ async fn main() -> ExitCode {
     match outcome {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("error: {error:#}");
+            note!("error: {error:#}");
             if connect::is_unauthenticated(&error) {
-                eprintln!(
+                note!(
                     "hansa-sink has no default user: pass --user, such as `--user root`, or a valid --token-file. In a configuration \
                      file, set `user` or `token_file`."
                 );

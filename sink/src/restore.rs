@@ -155,7 +155,7 @@ async fn find_jobs(
             }
         }
     };
-    eprintln!("restoring `{}` to {}", names[0], describe(time_ms));
+    note!("restoring `{}` to {}", names[0], describe(time_ms));
     let mut jobs = Vec::new();
     for (name, earlier) in names.iter().zip(earlier) {
         let (point, target) = (archive.point(name, time_ms)?, options.target_of(name));
@@ -183,7 +183,7 @@ fn wanted_keyspaces(
     }
     for mut part in known.into_iter().filter(|it| it.part_of == *parent) {
         if !sources.iter().any(|it| it.name == part.name) {
-            eprintln!(
+            note!(
                 "warning: part `{}` is not restored; restore it separately, with --into {}",
                 part.name,
                 options.target_of(&part.name)

@@ -55,7 +55,7 @@ where
             Event::Ended(error, ran_for) => {
                 running -= 1;
                 sink.enter(State::Failed);
-                eprintln!("error: sink {}: {error:#}", sink.name());
+                note!("error: sink {}: {error:#}", sink.name());
                 if ran_for > backoff::LONGEST {
                     *backoff = Backoff::default();
                 }

@@ -35,14 +35,14 @@ impl Archive {
             let Some(older) = older.filter(|_| !is_outage(&error)).cloned() else {
                 return Err(error);
             };
-            eprintln!(
+            note!(
                 "warning: {error:#}; using the older full backup of {}",
                 format_time(older.complete_ms)
             );
             let period = older.started_ms..=point.full.complete_ms;
             let mut losses = point.chain.lost_writes.iter();
             if losses.any(|it| period.contains(&it.to_ms)) {
-                eprintln!(
+                note!(
                     "warning: the cluster has lost writes since that full backup, so the result can contain those writes"
                 );
             }

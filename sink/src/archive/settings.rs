@@ -157,7 +157,7 @@ impl Archive {
                 && let Ok(bytes) = self.read_version(kind, other, key).await
             {
                 let path = layout::settings(kind, other);
-                eprintln!("warning: {error:#}; using the copy in {path}");
+                note!("warning: {error:#}; using the copy in {path}");
                 return Ok(bytes);
             }
         }

@@ -61,7 +61,7 @@ pub(crate) async fn configure(backup: &Backup, health: Arc<Health>) -> anyhow::R
     let stored = async {
         let (catalog, policy) = (load(&destination).await?, backup.policy());
         for name in unknown_keyspaces(&catalog, &policy) {
-            eprintln!(
+            note!(
                 "warning: `keyspaces` names `{name}`, which the backup does not contain: check the spelling, because the backups of \
                  unlisted keyspaces expire"
             );
@@ -114,7 +114,7 @@ pub(super) async fn store_policy(
         if Lease::seize(destination, catalog).await?.is_some() {
             let old_keys = previous.as_ref().and_then(|it| it.keys_to.clone());
             if let Some(old_keys) = old_keys.filter(|it| Some(it) != policy.keys_to.as_ref()) {
-                eprintln!(
+                note!(
                     "warning: erasures no longer reach the keys of data subjects in {old_keys}: delete that location"
                 );
             }
@@ -149,7 +149,7 @@ pub(super) async fn take_full(
         }
     }
     if !names.is_empty() {
-        eprintln!("waiting for the full backups of {names:?}");
+        note!("waiting for the full backups of {names:?}");
     }
     let mut text = String::new();
     for name in &names {
@@ -172,7 +172,7 @@ pub(super) async fn take_full(
         }
     }
     if let Some(error) = &answer.error {
-        eprint!("{text}");
+        note_inline!("{text}");
         bail!("{error}");
     }
     Ok(text)
@@ -192,7 +192,7 @@ pub(super) async fn prune_at(destination: &Destination, process_ms: u64) -> anyh
         }) => bail!("{error}"),
         Some(_) => watch.catalog,
         None => {
-            eprintln!("no process is writing the backup, so this command prunes it");
+            note!("no process is writing the backup, so this command prunes it");
             prune_without_writer(destination, watch.catalog, process_ms).await?
         }
     };
@@ -256,7 +256,7 @@ impl<'a> Watch<'a> {
         let id = fastrand::u64(..);
         let path = Request { id, task }.path();
         self.destination.create(&path, Bytes::new()).await?;
-        eprintln!("waiting for the process that writes the backup");
+        note!("waiting for the process that writes the backup");
         while self.next_commit().await? {
             if let Some(answer) = self.catalog.answers.iter().find(|it| it.request == id) {
                 return Ok(Some(answer.clone()));

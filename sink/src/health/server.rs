@@ -38,7 +38,7 @@ pub(crate) async fn listen(address: SocketAddr, sinks: Arc<[Arc<Health>]>) -> an
             "cannot listen on {address}: set `metrics_listen` to a free address of this machine"
         )
     })?;
-    eprintln!(
+    note!(
         "serving health and metrics on http://{}",
         listener.local_addr()?
     );

@@ -127,7 +127,7 @@ impl Caller {
                 return Err(error);
             }
             if !has_warned && began.elapsed() >= SETTLES_WITHIN {
-                eprintln!("warning: {error}; retrying");
+                note!("warning: {error}; retrying");
                 has_warned = true;
             }
             let next = (index + 1) % self.nodes.len();

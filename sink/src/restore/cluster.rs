@@ -186,15 +186,13 @@ async fn make_plan(
             format_time(goal.time_ms)
         );
     }
-    eprintln!("restoring cluster `{old_id}` to {}", describe(time_ms));
+    note!("restoring cluster `{old_id}` to {}", describe(time_ms));
     let (catalog, topology) = (archive.catalog(), archive.topology_at(time_ms).await?);
     for (kind, what) in [(Kind::Topology, "topology"), (Kind::Rules, "access rules")] {
         let version = catalog.version_at(kind, time_ms);
         if let Some(later) = version.filter(|it| it.since_ms > time_ms) {
             let since = format_time(later.since_ms);
-            eprintln!(
-                "warning: the backup has the {what} only from {since} on, and uses that time"
-            );
+            note!("warning: the backup has the {what} only from {since} on, and uses that time");
         }
     }
     let selection = selector.select(catalog, &topology, time_ms)?;

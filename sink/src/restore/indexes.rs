@@ -29,7 +29,7 @@ pub(super) async fn saved(archive: &Archive, time_ms: u64) -> Vec<SavedIndex> {
         Ok(_) => "the backup could not list the indexes at this time".to_owned(),
         Err(error) => format!("cannot read the definitions of the indexes: {error:#}"),
     };
-    eprintln!("warning: {problem}; create any indexes with `hansa index create`");
+    note!("warning: {problem}; create any indexes with `hansa index create`");
     Vec::new()
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn create(
         let (keyspace, name) = (&index.keyspace, &index.name);
         match create_one(&client, index, retry_until).await {
             Ok(_) => println!("created index `{name}` of `{keyspace}`"),
-            Err(error) => eprintln!(
+            Err(error) => note!(
                 "warning: cannot create index `{name}` of `{keyspace}`: {error}; create it later with:\n  {}",
                 index.command_after_error_in(error.field())
             ),
@@ -82,7 +82,7 @@ pub(super) async fn check_unique(
         if expected.iter().any(SavedIndex::is_unique) {
             bail!("the rows are written, but {problem}");
         }
-        eprintln!("warning: {problem}");
+        note!("warning: {problem}");
         return Ok(());
     };
     let mut problems = Vec::new();
@@ -98,7 +98,7 @@ pub(super) async fn check_unique(
     }
     for index in unconfirmed(listed, keyspaces) {
         match uniqueness_problem(&index) {
-            Some(problem) if index.checking => eprintln!("warning: {problem}"),
+            Some(problem) if index.checking => note!("warning: {problem}"),
             problem => problems.extend(problem),
         }
     }

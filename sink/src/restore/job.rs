@@ -56,7 +56,7 @@ impl Job {
         if !record.is_complete {
             basis.limit(archive, &mut point)?;
             for missing in &basis.missing {
-                eprintln!("warning: the backup of `{name}` is incomplete at that time: {missing}");
+                note!("warning: the backup of `{name}` is incomplete at that time: {missing}");
             }
         }
         Ok(Job {
@@ -75,7 +75,7 @@ impl Job {
         archive: &Archive,
     ) -> anyhow::Result<()> {
         if !self.is_resumed {
-            eprintln!("{}: checking the backup's files", self.source.name);
+            note!("{}: checking the backup's files", self.source.name);
             archive.check(&mut self.point).await?;
             self.record.basis = Some(Basis::of(archive, &self.point));
             let (point, temporary) = (&self.point, options.temporary_directory());
@@ -168,7 +168,7 @@ impl Job {
     ) -> anyhow::Result<()> {
         let (target, record) = (&self.target, &mut self.record);
         if record.is_complete {
-            eprintln!("{target}: an earlier command has already completed this restore");
+            note!("{target}: an earlier command has already completed this restore");
             return Ok(());
         }
         let mut store = RecordStore::new(Caller::new(nodes, target)?, target);
@@ -183,8 +183,8 @@ impl Job {
             record.basis = Some(basis);
         }
         match self.is_resumed {
-            true => eprintln!("{target}: resuming after {} rows", record.counts.restored),
-            false => eprintln!("{target}: writing rows"),
+            true => note!("{target}: resuming after {} rows", record.counts.restored),
+            false => note!("{target}: writing rows"),
         }
         let (point, temporary) = (&self.point, options.temporary_directory());
         copy_rows(&archive, point, &temporary, target, &mut store, record).await

@@ -124,7 +124,7 @@ impl KeyOptions {
         target: &Nodes,
     ) -> anyhow::Result<()> {
         if has_saved_keys(archive.catalog(), keyspace, target).await? {
-            eprintln!(
+            note!(
                 "{keyspace}: keeping the keys of an earlier restore, because loading them again could \
                  reverse an erasure; subjects that were created since then count as erased"
             );
@@ -134,13 +134,13 @@ impl KeyOptions {
         let shards = saved.context("the backup has not saved them")?.shards;
         let (store, key) = (archive.key_store(self.saved_keys.as_ref())?, archive.key()?);
         let (mut listing, caller) = (store.list().await?, Caller::new(target, keyspace)?);
-        eprintln!("{keyspace}: loading the saved keys of data subjects");
+        note!("{keyspace}: loading the saved keys of data subjects");
         for shard in 0..shards {
             let pages = store.read(&mut listing, keyspace, shard, &key).await;
             let pages = pages.with_context(|| format!("shard {shard} in `keys_to`"))?;
             merge(&caller, keyspace, pages).await?;
         }
-        eprintln!(
+        note!(
             "warning: erasures in cluster `{}` do not reach these saved keys; delete them once the \
              cluster has its own backup, unless cluster `{}` is still being backed up",
             target.cluster_id,
@@ -182,7 +182,7 @@ impl KeyOptions {
             shards_of(&source, keyspace)?,
             Caller::new(target, keyspace)?,
         );
-        eprintln!("copying the keys in `{keyspace}` from cluster `{found}`");
+        note!("copying the keys in `{keyspace}` from cluster `{found}`");
         for shard in 0..shards {
             let pages = read_shard(&source, keyspace, shard).await;
             let pages =

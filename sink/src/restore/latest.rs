@@ -29,7 +29,7 @@ pub(super) fn check_gap(catalog: &Catalog, keyspace: &str, time_ms: u64) -> anyh
          --at {before_gap} for those rows, or --at {} for the empty keyspace",
         format_time(time_ms)
     );
-    eprintln!(
+    note!(
         "warning: the backup of `{keyspace}` has a gap, and `latest` is after it; if rows were lost in the gap, restore the earlier \
          time {before_gap}"
     );

@@ -36,9 +36,9 @@ impl Progress {
     pub(super) fn show(&mut self, text: impl FnOnce() -> String) {
         match (self.is_terminal, self.shown_at.elapsed()) {
             (true, age) if age >= EVERY_ON_TERMINAL => {
-                eprint!("{ERASE_LINE}{}: {}", self.keyspace, text());
+                note_inline!("{ERASE_LINE}{}: {}", self.keyspace, text());
             }
-            (false, age) if age >= EVERY_IN_LOG => eprintln!("{}: {}", self.keyspace, text()),
+            (false, age) if age >= EVERY_IN_LOG => note!("{}: {}", self.keyspace, text()),
             _ => return,
         }
         self.shown_at = Instant::now();
@@ -48,7 +48,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.is_terminal {
-            eprint!("{ERASE_LINE}");
+            note_inline!("{ERASE_LINE}");
         }
     }
 }

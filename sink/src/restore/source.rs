@@ -125,7 +125,7 @@ impl ArchiveOptions {
         if time_ms <= reached || time_ms - reached > LAG_MAX_MS || self.wait.is_zero() {
             return Ok(time_ms);
         }
-        eprintln!(
+        note!(
             "waiting for the backup, which has reached {}",
             format_time(reached)
         );
@@ -182,7 +182,7 @@ pub(super) async fn settings_at(
         Ok(topology) => topology.keyspaces,
         Err(error) => {
             let name = &newest.name;
-            eprintln!("warning: {error:#}; using the newest settings of `{name}`");
+            note!("warning: {error:#}; using the newest settings of `{name}`");
             return Ok(newest);
         }
     };

@@ -130,10 +130,10 @@ impl Findings {
                 "transactions in `{keyspace}` may be partial at that time: {problems}. Choose another time, wait if the backup is \
                  still catching up, or pass --allow-partial"
             );
-            eprintln!("warning: transactions in `{keyspace}` may be partial: {problems}");
+            note!("warning: transactions in `{keyspace}` may be partial: {problems}");
         }
         if let Some(end_ms) = self.early_end_ms {
-            eprintln!(
+            note!(
                 "warning: the backup of `{keyspace}` is complete only up to {}, so a transaction that started after {} may be split \
                  between keyspaces",
                 format_time(end_ms),
@@ -174,7 +174,7 @@ pub(super) async fn latest_whole(
     }
     let time_ms = time_ms.max(oldest_ms);
     if time_ms < newest_ms {
-        eprintln!(
+        note!(
             "`latest` leaves out the last {} ms of the backup, in which transactions were running; --allow-partial includes them",
             newest_ms - time_ms
         );

@@ -366,7 +366,7 @@ impl Window {
         let temporary = backup.temporary_directory();
         let findings = Findings::of(archive, &self.point, self.to_ms, &temporary).await?;
         if findings.has_transaction_after(self.point.time_ms) {
-            eprintln!(
+            note!(
                 "warning: transactions wrote to `{}` in the window; an undo can split a transaction, because it leaves alone the rows \
                  that were written later, are outside --key-prefix or are in other keyspaces",
                 self.keyspace
@@ -448,7 +448,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
     let prefix = options.key_prefix.as_deref().unwrap_or_default();
     let mut names = source.selected(&archive)?;
     if options.key_prefix.as_deref() == Some("") {
-        eprintln!(
+        note!(
             "warning: --key-prefix is empty, so the undo covers the whole keyspace `{}`",
             source.keyspace
         );
@@ -456,7 +456,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
     for part in &nodes.topology.keyspaces {
         let is_left_out = part.part_of == source.keyspace && !names.contains(&part.name);
         if is_left_out && may_hold(&part.name, prefix, &nodes) {
-            eprintln!(
+            note!(
                 "warning: the changes to part `{}` are not undone",
                 part.name
             );
@@ -464,8 +464,8 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
     }
     names.retain(|it| *it == source.keyspace || may_hold(it, prefix, &nodes));
     let to_ms = backup.reach(&mut archive, &names, to, false).await?;
-    eprintln!("undoing the changes to `{}`", source.keyspace);
-    eprintln!(
+    note!("undoing the changes to `{}`", source.keyspace);
+    note!(
         "  after  {}\n  up to  {}",
         describe(from_ms),
         describe(to_ms)
@@ -514,7 +514,7 @@ fn confirm(same_window: &str) -> anyhow::Result<()> {
         "nothing was written, because there is no terminal to confirm the plan; run the command \
          again with {same_window} --yes"
     );
-    eprint!("Apply this plan? [y/N] ");
+    note_inline!("Apply this plan? [y/N] ");
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;
     let is_yes = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");

@@ -95,7 +95,7 @@ impl Rules {
         let number = catalog.version_at(Kind::Rules, time_ms).map(|it| it.number);
         let last = catalog.rules.last();
         if last.is_some_and(|it| it.is_denied || Some(it.number) != number) {
-            eprintln!(
+            note!(
                 "warning: the access rules may have changed after that time; revoke again any token, certificate or grant that was \
                  revoked later"
             );
@@ -111,7 +111,7 @@ impl Rules {
         };
         let mut rules = Rules::parse(&json)?;
         for change in rules.fit(&names) {
-            eprintln!("warning: {change}");
+            note!("warning: {change}");
         }
         rules.are_in_effect(&Caller::any(nodes)?).await?;
         Ok(Some(rules))

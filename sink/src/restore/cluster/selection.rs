@@ -93,7 +93,7 @@ impl Selector<'_> {
             if self.lacking(catalog, &topology, time_ms).is_empty() {
                 for name in self.required(catalog, &newest) {
                     if topology.keyspaces.iter().all(|it| it.name != name) {
-                        eprintln!(
+                        note!(
                             "warning: keyspace `{name}` is too new to be restorable, so `latest` is before its creation"
                         );
                     }
