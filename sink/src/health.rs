@@ -235,23 +235,6 @@ impl Health {
         }
     }
 
-    /// Counts changes that a Delta table has received without their values, because the values had expired.
-    pub(crate) fn expired(&self, changes: usize) {
-        self.lock().counters.table.get_or_insert_default().expired += changes as u64;
-    }
-
-    pub(crate) fn set_maintenance_failing(&self, is_failing: bool) {
-        let mut inner = self.lock();
-        let table = inner.counters.table.get_or_insert_default();
-        table.is_maintenance_failing = is_failing;
-    }
-
-    pub(crate) fn set_maintenance_waiting(&self, is_waiting: bool) {
-        let mut inner = self.lock();
-        let table = inner.counters.table.get_or_insert_default();
-        table.is_maintenance_waiting = is_waiting;
-    }
-
     /// Counts changes that the destination has rejected.
     pub(crate) fn failed(&self, changes: usize) {
         self.lock().counters.failed += changes as u64;
@@ -277,6 +260,26 @@ impl Health {
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
+    }
+}
+
+#[cfg(feature = "delta")]
+impl Health {
+    /// Counts changes that a Delta table has received without their values, because the values had expired.
+    pub(crate) fn expired(&self, changes: usize) {
+        self.lock().counters.table.get_or_insert_default().expired += changes as u64;
+    }
+
+    pub(crate) fn set_maintenance_failing(&self, is_failing: bool) {
+        let mut inner = self.lock();
+        let table = inner.counters.table.get_or_insert_default();
+        table.is_maintenance_failing = is_failing;
+    }
+
+    pub(crate) fn set_maintenance_waiting(&self, is_waiting: bool) {
+        let mut inner = self.lock();
+        let table = inner.counters.table.get_or_insert_default();
+        table.is_maintenance_waiting = is_waiting;
     }
 }
 

@@ -12,6 +12,8 @@
 //! The program does not handle signals. Every sink must tolerate being killed at any moment, and resumes from its saved
 //! position.
 //!
+//! Delta table sinks and the `import` command need the Cargo feature `delta`, which is on by default.
+//!
 //! # Reading order
 //!
 //! 1. `config/`: parses and validates the configuration file. `file.rs` reads small files, and `connect.rs` builds the
@@ -60,13 +62,16 @@ mod fields;
 mod file;
 mod follow;
 mod health;
+#[cfg(feature = "delta")]
 mod import;
 mod kafka;
+#[cfg(feature = "delta")]
 mod lake;
 mod member;
 mod nodes;
 mod pseudonym;
-#[cfg(test)]
+// The reference lists the `import` command.
+#[cfg(all(test, feature = "delta"))]
 mod reference;
 mod restore;
 mod store;
@@ -111,6 +116,7 @@ enum Command {
     /// Put back the rows that changed within a time window
     Undo(Box<restore::UndoOptions>),
     /// Import the rows of a Parquet file into a keyspace (safe to repeat)
+    #[cfg(feature = "delta")]
     Import(Box<import::Options>),
 }
 
@@ -158,6 +164,7 @@ async fn main() -> ExitCode {
             .await
             .map(|()| ExitCode::SUCCESS),
         Command::Undo(options) => restore::undo(*options).await.map(|()| ExitCode::SUCCESS),
+        #[cfg(feature = "delta")]
         Command::Import(options) => import::run(*options).await.map(|()| ExitCode::SUCCESS),
     };
     match outcome {
@@ -226,6 +233,7 @@ async fn serve(
     kind: &SinkKind,
 ) -> anyhow::Result<()> {
     match kind {
+        #[cfg(feature = "delta")]
         SinkKind::Lake(lake) => lake::run(client, connection, source, lake).await,
         SinkKind::Backup(backup) => capture::run(connection, &source.health, backup).await,
         SinkKind::Detect(rule) => detect::run(client, source, rule).await,

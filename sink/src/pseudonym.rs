@@ -3,18 +3,15 @@
 //! A *pseudonym* is an HMAC-SHA256 in hexadecimal. The keys are replaced as soon as a change arrives, in `follow.rs` and
 //! `member.rs`, so no later code can send or log a real key. The event ID is a hash of the replaced keys, so it cannot
 //! be computed from a guessed key either.
-//!
-//! The cursor of an initial scan contains the last key that was read. A sink must therefore encrypt a cursor that it
-//! stores outside the cluster.
+
+#[cfg(feature = "delta")]
+mod cursor;
 
 use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use hansa_client::{Bytes, Change, Key};
 
 use crate::file::read_text;
@@ -22,18 +19,9 @@ use crate::file::read_text;
 /// The minimum length of a secret in bytes. Anyone who has one key and its pseudonym can test guesses of the secret.
 const SECRET_BYTES_MIN: usize = 32;
 
-/// The start of an encrypted cursor. A sink of an earlier release fails on such a cursor, instead of writing real keys.
-const ENCRYPTED: &str = "encrypted:";
-
-/// The keys that are derived from one secret.
+/// The secret from which a sink derives its pseudonyms.
 pub(crate) struct Pseudonyms {
     secret: hmac::Key,
-    cursor_cipher: LessSafeKey,
-}
-
-/// With AES-GCM-SIV, a fixed nonce reveals only whether two cursors are equal. The sink relies on that comparison.
-fn fixed_nonce() -> Nonce {
-    Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
 impl Pseudonyms {
@@ -51,14 +39,7 @@ impl Pseudonyms {
              `openssl rand -hex 32`"
         );
         let secret = hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes());
-        let cursor_key = hmac::sign(&secret, b"cursor:");
-        let cursor_key = UnboundKey::new(&AES_256_GCM_SIV, cursor_key.as_ref())
-            .ok()
-            .context("internal error: cannot derive the key for cursors")?;
-        Ok(Pseudonyms {
-            secret,
-            cursor_cipher: LessSafeKey::new(cursor_key),
-        })
+        Ok(Pseudonyms { secret })
     }
 
     /// Each use has its own label, so that no key has the same HMAC as a value of another use.
@@ -96,30 +77,13 @@ impl Pseudonyms {
     pub(crate) fn scope(&self, key_prefix: &str) -> String {
         self.digest("scope:", key_prefix.as_bytes())
     }
-
-    pub(crate) fn encrypt_cursor(&self, cursor: &str) -> anyhow::Result<String> {
-        let mut bytes = cursor.as_bytes().to_vec();
-        self.cursor_cipher
-            .seal_in_place_append_tag(fixed_nonce(), Aad::empty(), &mut bytes)
-            .ok()
-            .context("internal error: cannot encrypt the cursor")?;
-        Ok(format!("{ENCRYPTED}{}", STANDARD.encode(bytes)))
-    }
-
-    /// Returns `None` if the cursor is damaged, or was not encrypted with this secret.
-    pub(crate) fn decrypt_cursor(&self, text: &str) -> Option<String> {
-        let mut bytes = STANDARD.decode(text.strip_prefix(ENCRYPTED)?).ok()?;
-        let cipher = &self.cursor_cipher;
-        let cursor = cipher.open_in_place(fixed_nonce(), Aad::empty(), &mut bytes);
-        String::from_utf8(cursor.ok()?.to_vec()).ok()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pseudonyms(letter: &str) -> Pseudonyms {
+    pub(super) fn pseudonyms(letter: &str) -> Pseudonyms {
         Pseudonyms::parse(&format!("{}\r\n", letter.repeat(32))).unwrap()
     }
 
@@ -168,15 +132,5 @@ mod tests {
         ] {
             assert!(Pseudonyms::parse(&text).is_err(), "{text:?}");
         }
-    }
-
-    #[test]
-    fn cursor_can_be_decrypted_only_with_the_same_secret() {
-        let (own, other) = (pseudonyms("a"), pseudonyms("b"));
-        let text = own.encrypt_cursor("after ada").unwrap();
-        assert_eq!(own.encrypt_cursor("after ada").unwrap(), text);
-        assert_eq!(own.decrypt_cursor(&text).unwrap(), "after ada");
-        assert_eq!(other.decrypt_cursor(&text), None);
-        assert_eq!(own.decrypt_cursor("after ada"), None);
     }
 }

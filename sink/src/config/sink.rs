@@ -1,6 +1,9 @@
 //! One `[[sink]]` table of the configuration file. Determines the kind of sink, and checks that the settings apply to
 //! that kind.
 
+#[cfg(feature = "delta")]
+mod lake;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -17,30 +20,13 @@ use crate::fields::Fields;
 use crate::follow::Source;
 use crate::health::Health;
 use crate::kafka::Topic;
-use crate::lake::{Lake, TableLocation};
 use crate::member::Membership;
 use crate::pseudonym::Pseudonyms;
 use crate::webhook::{Filter, Mode, Secrets, Webhook};
 
-/// The default commit interval of a Delta table. It gives reasonably large files that are still fresh enough for reports.
-const EVERY: Duration = Duration::from_secs(300);
-
 /// The range of `every` and `window`. Level stable advances about once a second. A restart rereads one such period, and nodes keep a
 /// day of history by default.
 const SPANS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(12 * 3600);
-
-/// The range of `keep`. A table loses whole days, so a shorter period would promise more than it does.
-const KEEPS: RangeInclusive<Duration> =
-    Duration::from_secs(24 * 3600)..=Duration::from_secs(36_525 * 24 * 3600);
-
-/// The S3 storage classes whose objects can be read without a restore request.
-const STORAGE_CLASSES: [&str; 5] = [
-    "STANDARD",
-    "STANDARD_IA",
-    "ONEZONE_IA",
-    "INTELLIGENT_TIERING",
-    "GLACIER_IR",
-];
 
 /// The default response timeout, which is the minimum that Standard Webhooks recommends.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -74,7 +60,8 @@ const OF_MEMBERS: &[&str] = &[
 
 /// The kind of a sink, with its settings.
 pub(crate) enum SinkKind {
-    Lake(Lake),
+    #[cfg(feature = "delta")]
+    Lake(crate::lake::Lake),
     Detect(AlertRule),
     Webhook(Membership, Arc<Webhook>),
     Kafka(Membership, Topic),
@@ -235,7 +222,13 @@ impl Sink {
         match to.split_once("://") {
             Some(("http" | "https", _)) => self.webhook(source, to),
             Some(("kafka", address)) => self.kafka(address),
+            #[cfg(feature = "delta")]
             Some(("file" | "s3", _)) => self.lake(to),
+            #[cfg(not(feature = "delta"))]
+            Some(("file" | "s3", _)) => bail!(
+                "this build of hansa-sink cannot write Delta tables: build it with the Cargo \
+                 feature `delta`"
+            ),
             _ => bail!("`to` must start with https://, http://, kafka://, file:// or s3://"),
         }
     }
@@ -265,24 +258,6 @@ impl Sink {
             );
         }
         Ok(())
-    }
-
-    fn lake(&self, to: &str) -> anyhow::Result<SinkKind> {
-        self.takes_only("a table", &[&["every", "keep", "storage_class"]])?;
-        let location = TableLocation::parse(to)?;
-        ensure!(
-            self.storage_class.is_none() || matches!(location, TableLocation::Bucket { .. }),
-            "`storage_class` does not apply to a table in a directory: remove it"
-        );
-        let (every, keep) = (self.every.as_ref(), self.keep.as_deref());
-        let class = self.storage_class.as_deref();
-        Ok(SinkKind::Lake(Lake {
-            location,
-            every: every.map_or(Ok(EVERY), |it| time("every", it, SPANS))?,
-            keep: keep.map(|it| time("keep", it, KEEPS)).transpose()?,
-            storage_class: class.map(storage_class).transpose()?,
-            has_existed: false.into(),
-        }))
     }
 
     fn rule(&self, count: &Count, alerts: &str) -> anyhow::Result<SinkKind> {
@@ -396,17 +371,6 @@ impl Sink {
             timeout: timeout.map_or(Ok(TIMEOUT), |it| time("timeout", it, TIMEOUTS))?,
         })
     }
-}
-
-fn storage_class(name: &str) -> anyhow::Result<&'static str> {
-    let class = STORAGE_CLASSES.into_iter().find(|it| *it == name);
-    class.with_context(|| {
-        format!(
-            "`storage_class` is {name:?}: use a class that can be read without a restore request, \
-             which is one of {}",
-            STORAGE_CLASSES.join(", ")
-        )
-    })
 }
 
 pub(super) fn check_name(name: &str) -> anyhow::Result<()> {

@@ -3,11 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use object_store::ObjectStoreExt as _;
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::weed::{KEYS, Weed};
 use crate::world::{World, sink, until};
 
 /// Runs `hansa-sink backup COMMAND` on the folder `archive`.
@@ -150,7 +148,16 @@ async fn archive_of_format_1_is_restored() {
 /// Checks that a large shard reaches S3 intact in several parts. The node's keyspace `alerts` must be empty.
 ///
 /// This shares the store of another test, because a new SeaweedFS takes many seconds to accept its first large write.
-pub(crate) async fn check_multipart_upload(node: &Node, store: &Weed, bucket_name: &str) {
+#[cfg(feature = "delta")]
+pub(crate) async fn check_multipart_upload(
+    node: &Node,
+    store: &crate::weed::Weed,
+    bucket_name: &str,
+) {
+    use object_store::ObjectStoreExt as _;
+
+    use crate::weed::KEYS;
+
     let (folder, archive) = (node.folder.path(), format!("s3://{bucket_name}/hansa"));
     // One partition key keeps the rows in one shard. They fill two parts of 8 MiB and begin a third.
     for number in 0..18_u8 {

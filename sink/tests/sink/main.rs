@@ -9,12 +9,16 @@
 mod backup;
 mod detect;
 mod dynamodb;
+#[cfg(feature = "delta")]
 mod fields;
 mod history;
+#[cfg(feature = "delta")]
 mod import;
 mod kafka;
+#[cfg(feature = "delta")]
 mod lake;
 mod node;
+#[cfg(feature = "delta")]
 mod pseudonyms;
 mod rebuild;
 mod receiver;

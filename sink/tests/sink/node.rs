@@ -84,6 +84,7 @@ impl Node {
     }
 
     /// Writes a key, and waits until level stable has delivered the write.
+    #[cfg(feature = "delta")]
     pub(crate) async fn put_stable(&self, key: &str) {
         let mut changes = self.client.changes("data").key(key).stable();
         until("level stable", async || {

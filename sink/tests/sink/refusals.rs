@@ -18,6 +18,7 @@ fn refusal(content: &str, words: &str) -> String {
     said
 }
 
+#[cfg(feature = "delta")]
 #[test]
 fn an_invalid_configuration_reports_the_fix_and_shows_no_secret() {
     let good =
@@ -166,6 +167,7 @@ fn an_invalid_topic_reports_the_fix_and_shows_no_secret() {
     are_refused(&(recipe("toml", "kafka://") + "#more"), &rows);
 }
 
+#[cfg(feature = "delta")]
 #[test]
 fn a_file_that_is_not_parquet_is_not_imported() {
     for content in ["", "user,segment\n1,a\n", "PAR1\0\0\0\0PAR1"] {
@@ -175,6 +177,17 @@ fn a_file_that_is_not_parquet_is_not_imported() {
         );
         assert!(said.contains("not a complete Parquet file"), "{said}");
     }
+}
+
+#[cfg(not(feature = "delta"))]
+#[test]
+fn a_table_is_rejected_without_the_delta_feature() {
+    let advice = "the Cargo feature `delta`";
+    let rows = [
+        ("file:///data", "file:///data", advice),
+        ("file:///data", "s3://me:hush@data", advice),
+    ];
+    are_refused(&recipe("toml", "\"lake\""), &rows);
 }
 
 #[test]

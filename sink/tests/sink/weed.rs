@@ -37,6 +37,7 @@ impl Weed {
     }
 
     /// Like [`Weed::start`], but the store also accepts requests without a signature, for clients whose clocks are faked.
+    #[cfg(feature = "delta")]
     pub(crate) fn start_with_unsigned_access(binary: &Path, folder: &Path, s3_port: u16) -> Weed {
         let identities = r#"{"identities": [
             {"name": "anonymous", "actions": ["Read", "Write", "List"]},
