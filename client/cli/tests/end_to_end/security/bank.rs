@@ -160,6 +160,11 @@ impl Bank {
         format!("{}:1710{node}", self.host)
     }
 
+    /// The address of a port on this cluster's host.
+    pub(crate) fn address(&self, port: usize) -> String {
+        format!("{}:{port}", self.host)
+    }
+
     fn hansa(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
         command.env_clear().current_dir(self.dir.path());

@@ -8,7 +8,13 @@ use serde_json::{Value as Json, json};
 
 use super::bank::{Bank, DE, FR, US, wait_until};
 
-fn call(bank: &Bank, node: usize, token: Option<&str>, name: &str, request: &Json) -> Json {
+pub(super) fn call(
+    bank: &Bank,
+    node: usize,
+    token: Option<&str>,
+    name: &str,
+    request: &Json,
+) -> Json {
     let asked = format!("POST /v1/kv/{name}");
     let reply = bank.http(node, &asked, token, &request.to_string());
     serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()

@@ -4,6 +4,8 @@
 //! `stored.tar.gz` represents users' existing data, so never regenerate it to make this test pass. This test generated it, in a run with
 //! `HANSA_STORED_INTO` set to the archive's path.
 
+mod release_0_3;
+
 use std::process::Command;
 
 use super::bank::{Bank, DE, FR, US};
