@@ -79,8 +79,6 @@ mod own_entries;
 mod peer;
 mod pending;
 mod random;
-#[cfg(test)]
-mod replication_tests;
 mod replies;
 mod rows;
 mod seals;
@@ -92,6 +90,8 @@ mod step;
 mod stored;
 mod strong;
 mod tally;
+#[cfg(test)]
+mod tests;
 mod trips;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +108,8 @@ use crate::version::{Ballot, Origin};
 
 pub use crate::limits::batches::BatchSizes;
 pub use crate::unstable::{BackgroundTask, KEYSPACE_LOST};
+#[doc(hidden)]
+pub use dispatch::inspection;
 pub(crate) use logs::history::{LogPosition, history_begin};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};

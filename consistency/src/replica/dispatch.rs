@@ -23,8 +23,11 @@
 //! | `index_queries.rs` | Dividing an index query among replicas, and merging their pages |
 //! | `links.rs` | Sender checks, heartbeats, and peers that connect or disconnect |
 //! | `prefetch.rs`, `prefetch_reader.rs` | Predictions of the records that a step reads |
+//! | `inspection.rs` | Access to private state, for the integration tests |
 
 mod index_queries;
+#[doc(hidden)]
+pub mod inspection;
 mod links;
 mod prefetch;
 mod prefetch_reader;

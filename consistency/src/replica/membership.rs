@@ -163,8 +163,7 @@ impl Membership {
         self.held_back.jobs.insert(id);
     }
 
-    /// Stops writes from waiting for the startup check.
-    #[cfg(test)]
+    /// Stops writes from waiting for the startup check. Only tests call this.
     pub(super) fn expect_no_answers(&mut self) {
         self.held_back.until = std::time::Duration::ZERO;
     }

@@ -3,9 +3,7 @@
 //! A row is *unsettled* if it has a value that was accepted in Paxos but is not known to be chosen. A strong operation *absorbs* an
 //! eventual write by merging it into the next chosen value.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::{Bound, ControlFlow};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +18,7 @@ use hansa_consistency::limits::{
 };
 use hansa_consistency::message::{Snapshot, Vote};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::port::{Damaged, Family, Reader};
+use hansa_consistency::port::Family;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention};
 use hansa_consistency::request::{Applied, Found, Level};
@@ -30,6 +28,8 @@ use hansa_consistency::unstable::{
 };
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
+
+use crate::support::DurableDisk;
 
 const ME: NodeId = NodeId(0);
 /// A node in the other region. It is not a real replica: the tests create its messages, such as its confirmation at startup that the tested
@@ -42,54 +42,10 @@ const COUNTERS: u16 = 2;
 const SPREAD: u16 = 3;
 const MANY: u16 = 512;
 
-/// A disk whose writes are durable immediately, and whose rows can be damaged.
-#[derive(Default)]
-struct Disk {
-    stored: BTreeMap<(Family, Bytes), Bytes>,
-    damaged: BTreeSet<(Family, Bytes)>,
-    scans_of_rows: Cell<usize>,
-}
-
-impl Reader for Disk {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
-        let key = (family, Bytes::copy_from_slice(key));
-        match self.damaged.contains(&key) {
-            true => Err(Damaged {
-                family,
-                key: key.1,
-                what: "its checksum does not hold".into(),
-            }),
-            false => Ok(self.stored.get(&key).cloned()),
-        }
-    }
-
-    fn scan(
-        &self,
-        family: Family,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Damaged> {
-        self.scans_of_rows
-            .update(|it| it + usize::from(family == Family::Data));
-        let start = Bound::Included((family, Bytes::copy_from_slice(from)));
-        for ((_, key), value) in self
-            .stored
-            .range((start, Bound::Unbounded))
-            .take_while(|((f, key), _)| *f == family && to.is_none_or(|to| &key[..] < to))
-        {
-            if visit(key, value.clone()).is_break() {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
 /// The replica, its disk, its messages to itself, and its replies to clients.
 struct Alone {
     replica: Replica,
-    disk: Disk,
+    disk: DurableDisk,
     now: Now,
     start: u64,
     asked: u64,
@@ -98,7 +54,7 @@ struct Alone {
     notes: Vec<Note>,
 }
 
-fn open(disk: &Disk, start: u64, now: Now) -> Replica {
+fn open(disk: &DurableDisk, start: u64, now: Now) -> Replica {
     let keyspace = |value_type, regions: &[RegionId]| Keyspace {
         value_type,
         regions: regions.into(),
@@ -162,7 +118,7 @@ impl Alone {
             monotonic: Duration::from_secs(10),
             wall_ms: 1_700_000_000_000,
         };
-        let disk = Disk::default();
+        let disk = DurableDisk::default();
         let mut alone = Alone {
             replica: open(&disk, 1, now),
             disk,

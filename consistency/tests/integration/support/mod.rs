@@ -17,12 +17,14 @@
 //! | `processes.rs` | The coordinators and recoveries of transactions |
 //! | `post.rs` | The network |
 //! | `disk.rs` | The in-memory disk |
+//! | `durable_disk.rs` | A disk without syncs, for tests that drive a single replica instead of the cluster |
 //! | `words.rs` | Parsing of commands |
 //! | `render.rs` | Formatting of replies and rows |
 
 pub(crate) mod cluster;
 mod configure;
 mod disk;
+mod durable_disk;
 mod indexes;
 mod play;
 pub(crate) mod post;
@@ -34,4 +36,5 @@ mod steps;
 mod transactions;
 pub(crate) mod words;
 
+pub(crate) use durable_disk::DurableDisk;
 pub(crate) use play::Play;

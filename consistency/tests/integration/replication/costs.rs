@@ -5,12 +5,13 @@
 
 use std::cell::Cell;
 
+use hansa_consistency::port::Write;
+
 use super::*;
-use crate::record::Record;
 
 /// Counts the reads of rows.
 struct CountingReader<'a> {
-    disk: &'a Disk,
+    disk: &'a DurableDisk,
     rows_read: Cell<usize>,
 }
 
@@ -53,18 +54,6 @@ fn eventual_put_reads_its_row_once() {
 }
 
 #[test]
-fn cached_row_is_discarded_when_the_step_writes_it() {
-    let (bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
-    let mut turn = Turn::new(bench.now, &bench.disk);
-    turn.keep_row(row.clone(), None);
-    let written = Entry::from_record(&entry(&row, 1, 1)).unwrap();
-    let change = &written.changes[0];
-    let (record, _) = Record::apply(None, RegionId(1), &written, change, Rules::default());
-    turn.store(Family::Data, row.as_bytes().clone(), &record);
-    assert_eq!(turn.take_row(&row), Ok(Some(record)));
-}
-
-#[test]
 fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
     let mut bench = Fixture::new(3, 3, 1);
     bench.confirm_store(1);
@@ -72,11 +61,24 @@ fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
     bench.put(&row, 100);
     let (shard, origin) = (row.shard(), bench.own_origin());
     bench.receive(1, acknowledgement(shard, origin, 1));
-    let stored = bench.disk.0[&(Family::Log, layout::entry(shard, origin, 1))].clone();
+    let stored = bench.disk.stored[&(Family::Log, layout::entry(shard, origin, 1))].clone();
     for node in [1, 2, 3] {
         let appends = bench.appends_to(node);
         assert_eq!(appends[0].run.entries[0].as_ptr(), stored.as_ptr());
     }
+}
+
+/// Ends a batch, and returns its writes without storing them.
+fn end_batch(bench: &mut Fixture) -> Vec<Write> {
+    let mut effects = Vec::new();
+    bench
+        .replica
+        .handle(bench.now, Event::EndBatch, &bench.disk, &mut effects);
+    let writes = |effect| match effect {
+        Effect::Persist(writes) => writes,
+        other => panic!("{other:?}"),
+    };
+    effects.into_iter().flat_map(writes).collect()
 }
 
 #[test]
@@ -93,14 +95,14 @@ fn storing_log_positions_once_per_batch_gives_the_same_store_as_storing_them_eve
                 bench.receive(1, entries(row, runs, false));
             }
         }
-        let writes = deferring.replica.end_batch();
+        let writes = end_batch(&mut deferring);
         assert_eq!(writes.len(), 5, "two records per origin, and the sequence");
         for write in writes {
             let key = (write.family, write.key);
-            deferring.disk.0.insert(key, write.value.unwrap());
+            deferring.disk.stored.insert(key, write.value.unwrap());
         }
-        assert_eq!(deferring.disk.0, plain.disk.0);
-        assert!(deferring.replica.end_batch().is_empty());
+        assert_eq!(deferring.disk.stored, plain.disk.stored);
+        assert!(end_batch(&mut deferring).is_empty());
     }
     assert_eq!(deferring.sent, plain.sent);
     assert_eq!(deferring.replies, plain.replies);
@@ -108,28 +110,18 @@ fn storing_log_positions_once_per_batch_gives_the_same_store_as_storing_them_eve
 }
 
 #[test]
-fn store_sequence_is_written_at_once_if_a_step_changes_only_a_log_position() {
-    let mut bench = Fixture::new(1, 1, 1);
-    let mut turn = Turn::new(bench.now, &bench.disk);
-    turn.move_log(row(1, 0).shard(), origin(1));
-    bench.replica.note_bookkeeping(&mut turn);
-    assert!(turn.wrote(Family::Meta, &Bytes::from_static(layout::SEQUENCE)));
-}
-
-#[test]
 fn abandoned_strong_write_leaves_no_timer() {
     let (mut bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
     let put = Command::Put(row.clone(), Bytes::from_static(b"value"));
     let request = Request::new(put, Level::Strong, Duration::from_secs(20));
-    let client = pending::Requester::Client(OpId(1));
-    let job = bench.replica.open_job(client, request);
-    let mut turn = Turn::new(bench.now, &bench.disk);
-    bench.replica.enqueue(&mut turn, job, row.clone());
-    let has_timer = |replica: &Replica| {
-        let mut timers = replica.timers.iter();
-        timers.any(|(_, timer)| matches!(timer, Timer::Attempt(..)))
-    };
-    assert!(has_timer(&bench.replica));
-    assert_eq!(bench.replica.abandon(&row), [job]);
-    assert!(!has_timer(&bench.replica));
+    let job = inspection::enqueue(
+        &mut bench.replica,
+        bench.now,
+        &bench.disk,
+        row.clone(),
+        request,
+    );
+    assert!(bench.has_timer("Attempt"));
+    assert_eq!(inspection::abandon(&mut bench.replica, &row), [job]);
+    assert!(!bench.has_timer("Attempt"));
 }

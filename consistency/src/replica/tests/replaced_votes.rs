@@ -6,13 +6,12 @@ use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 
 /// Accepts ballots with these numbers for one row in one step, and returns the step's writes.
-fn accept_in_one_step(replica: &mut Replica, disk: &Disk, numbers: &[u64]) -> Vec<Write> {
-    let (row, value) = (row(1, 0), Arc::new(StrongValue::default()));
-    let mut turn = Turn::new(Now::default(), disk);
+fn accept_in_one_step(replica: &mut Replica, numbers: &[u64]) -> Vec<Write> {
+    let (row, value) = (row(), Arc::new(StrongValue::default()));
+    let mut turn = Turn::new(Now::default(), &EmptyStore);
     turn.reuse(std::mem::take(&mut replica.buffers));
     for &n in numbers {
-        let origin = origin(1);
-        replica.store_accepted(&mut turn, &row, Ballot { n, origin }, &value);
+        replica.store_accepted(&mut turn, &row, Ballot { n, origin: PEER }, &value);
     }
     let mut effects = Vec::new();
     replica.buffers = turn.finish(1, &mut effects);
@@ -24,7 +23,7 @@ fn accept_in_one_step(replica: &mut Replica, disk: &Disk, numbers: &[u64]) -> Ve
 
 /// The numbers of the ballots that these writes accept.
 fn ballot_numbers(writes: &[Write]) -> Vec<u64> {
-    let key = layout::slot(&row(1, 0), layout::ACCEPTED);
+    let key = layout::slot(&row(), layout::ACCEPTED);
     let votes = writes
         .iter()
         .filter(|it| it.family == Family::Slot && it.key == key);
@@ -40,9 +39,9 @@ fn ballot_numbers(writes: &[Write]) -> Vec<u64> {
 
 #[test]
 fn vote_that_its_own_step_overwrites_still_counts() {
-    let (mut bench, mut written) = (Fixture::new(1, 1, 1), Vec::new());
-    let replaced = bench.replica.record_replaced_votes(|replica| {
-        written = accept_in_one_step(replica, &bench.disk, &[1, 2, 3]);
+    let (mut replica, mut written) = (open(), Vec::new());
+    let replaced = replica.record_replaced_votes(|replica| {
+        written = accept_in_one_step(replica, &[1, 2, 3]);
     });
     assert_eq!(ballot_numbers(&replaced), [1, 2]);
     assert_eq!(ballot_numbers(&written), [3]);
@@ -50,7 +49,7 @@ fn vote_that_its_own_step_overwrites_still_counts() {
 
 #[test]
 fn replaced_votes_are_recorded_only_on_request() {
-    let mut bench = Fixture::new(1, 1, 1);
-    accept_in_one_step(&mut bench.replica, &bench.disk, &[1, 2]);
-    assert_eq!(bench.replica.buffers.replaced_votes, None);
+    let mut replica = open();
+    accept_in_one_step(&mut replica, &[1, 2]);
+    assert_eq!(replica.buffers.replaced_votes, None);
 }

@@ -1,8 +1,8 @@
-//! Unit tests of replication. Each test drives one replica with scripted peer messages, and checks the messages that it
+//! Tests of replication. Each test drives one replica with scripted peer messages, and checks the messages that it
 //! sends and the state that it keeps.
 //!
-//! `replication_tests/forwarding.rs` covers forwarded requests, and `replication_tests/large_sets.rs` covers the cost
-//! of changing a large set. `replication_tests/costs.rs` counts the work of a put.
+//! `forwarding.rs` covers forwarded requests, and `large_sets.rs` covers the cost of changing a large set. `costs.rs` counts the work of a
+//! put.
 //!
 //! A *push* sends new log entries unasked, and a *pull* requests missing entries. A peer's *closed timestamp* is the time up to which this
 //! replica has all of that peer's writes. A *neighbour* is another replica in the same region.
@@ -12,7 +12,6 @@ mod forwarding;
 mod indexes;
 mod large_sets;
 mod ranges;
-mod replaced_votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,62 +20,44 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::*;
-use crate::codec::Encode;
-use crate::key::ClusterId;
-use crate::key::KeyspaceId;
-use crate::layout;
-use crate::limits::{
+use hansa_consistency::clock::{Hlc, Now};
+use hansa_consistency::codec::Encode;
+use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row, ShardId};
+use hansa_consistency::layout;
+use hansa_consistency::limits::{
     EXCHANGE_GROUPS, EXCHANGE_SHARDS_MAX, PULLS_PER_PEER_MAX, PUSH_AGAIN_MS, PUSH_BYTES_MAX,
 };
-use crate::message::{Append, Echo, Heartbeat, Prefix, Run, Statement};
-use crate::port::Family;
-use crate::record::{Change, Entry};
-use crate::request::Level;
-use crate::session::Context;
-use crate::topology::{Keyspace, Mixing, ValueType};
-use crate::unstable::{Command, Event, Reply, Request, TaskKind};
-use crate::value::State;
-use crate::version::{Dot, Seq, Stamp, Tag};
+use hansa_consistency::message::{Append, Echo, Heartbeat, Prefix, Run, Statement};
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::port::{Damaged, Family, Reader};
+use hansa_consistency::record::{Change, Entry};
+use hansa_consistency::replica::inspection::{self, ShardSummary};
+use hansa_consistency::replica::{Config, Opened, Replica, Retention, Status};
+use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::session::Context;
+use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::unstable::{
+    Command, Effect, Envelope, Event, Message, Reason, Refusal, Reply, Request,
+};
+use hansa_consistency::value::State;
+use hansa_consistency::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
+
+use crate::support::DurableDisk;
 
 const WALL_MS: u64 = 1_700_000_000_000;
-
-/// An in-memory store in which every write is durable immediately.
-#[derive(Default)]
-struct Disk(BTreeMap<(Family, Bytes), Bytes>);
-
-impl Reader for Disk {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
-        Ok(self.0.get(&(family, Bytes::copy_from_slice(key))).cloned())
-    }
-
-    fn scan(
-        &self,
-        family: Family,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Damaged> {
-        let pairs = self.0.range((family, Bytes::copy_from_slice(from))..);
-        for ((at, key), value) in pairs {
-            let inside = *at == family && to.is_none_or(|to| &key[..] < to);
-            if !inside || visit(key, value.clone()).is_break() {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
 
 /// A cluster of three regions of equal size. Node 0 is the replica under test.
 struct Fixture {
     replica: Replica,
-    disk: Disk,
+    topology: Arc<Topology>,
+    disk: DurableDisk,
     now: Now,
     sent: Vec<(NodeId, Message)>,
     replies: BTreeMap<OpId, Result<Reply, Refusal>>,
     next_op: u64,
     pings: u64,
+    /// The number of the last heartbeat that the replica has sent to each peer since it started.
+    pinged: BTreeMap<NodeId, u64>,
     /// The bytes of keys and values that were written to each column family.
     written: BTreeMap<Family, usize>,
     /// Whether `feed` sends `Event::EndBatch` after each event.
@@ -102,7 +83,13 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
     }
 }
 
-fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk) -> Replica {
+fn opened(
+    topology: Arc<Topology>,
+    start: u64,
+    lost: bool,
+    now: Now,
+    disk: &DurableDisk,
+) -> Replica {
     let config = Config {
         node: NodeId(0),
         topology,
@@ -115,16 +102,7 @@ fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk
         lost,
     };
     let mut replica = Replica::open(config, opened, start, now, disk).unwrap();
-    // Report the peers' clocks, because the replica does not write until it knows them.
-    for peer in replica.peers.keys() {
-        let told = time::HeartbeatTime {
-            clock_ms: now.wall_ms,
-            agreed_ms: 0,
-        };
-        replica
-            .time
-            .record_peer_time(*peer, told, Duration::ZERO, now);
-    }
+    inspection::assume_equal_clocks(&mut replica, now);
     replica
 }
 
@@ -134,26 +112,28 @@ impl Fixture {
     }
 
     fn of(nodes: u16, topology: Topology) -> Fixture {
-        let disk = Disk::default();
+        let disk = DurableDisk::default();
         let now = Now {
             monotonic: Duration::from_secs(10),
             wall_ms: WALL_MS,
         };
         let topology = Arc::new(topology);
-        let replica = opened(topology, 1, false, now, &disk);
+        let replica = opened(topology.clone(), 1, false, now, &disk);
         let mut bench = Fixture {
             replica,
+            topology,
             disk,
             now,
             sent: Vec::new(),
             replies: BTreeMap::new(),
             next_op: 0,
             pings: 0,
+            pinged: BTreeMap::new(),
             written: BTreeMap::new(),
             ends_batches: true,
         };
         bench.feed(Event::Started);
-        bench.expect_no_answers();
+        inspection::expect_no_answers(&mut bench.replica);
         for node in 1..nodes * 3 {
             bench.feed(Event::LinkUp(NodeId(node)));
         }
@@ -162,26 +142,30 @@ impl Fixture {
     }
 
     fn restart(&mut self, start: u64, lost: bool) {
-        let topology = self.replica.topology.clone();
+        let topology = self.topology.clone();
         self.replica = opened(topology, start, lost, self.now, &self.disk);
+        self.pinged.clear();
         self.feed(Event::Started);
-        self.expect_no_answers();
-        for node in self.replica.peers.keys().copied().collect::<Vec<NodeId>>() {
+        inspection::expect_no_answers(&mut self.replica);
+        for node in self.peers() {
             self.feed(Event::LinkUp(node));
         }
         self.sent.clear();
     }
 
-    /// Lets writes proceed although the peers have not confirmed that this node's store has lost no data.
-    fn expect_no_answers(&mut self) {
-        self.replica.membership.expect_no_answers();
+    fn status(&self) -> Status {
+        self.replica.status(self.now)
+    }
+
+    fn peers(&self) -> Vec<NodeId> {
+        self.status().peers.iter().map(|it| it.node).collect()
     }
 
     /// Delivers a peer's confirmation that this node's store has lost no data.
     fn confirm_store(&mut self, from: u16) {
         let answer = Message::StartAnswer {
             seen: 0,
-            seen_start: self.replica.me.start,
+            seen_start: self.status().start,
             lost: false,
         };
         self.receive(from, answer);
@@ -204,12 +188,17 @@ impl Fixture {
                         *self.written.entry(write.family).or_default() += bytes;
                         let key = (write.family, write.key);
                         match write.value {
-                            Some(value) => self.disk.0.insert(key, value),
-                            None => self.disk.0.remove(&key),
+                            Some(value) => self.disk.stored.insert(key, value),
+                            None => self.disk.stored.remove(&key),
                         };
                     }
                 }
-                Effect::Send { to, envelope } => self.sent.push((to, envelope.message)),
+                Effect::Send { to, envelope } => {
+                    if let Message::Heartbeat(heartbeat) = &envelope.message {
+                        self.pinged.insert(to, heartbeat.ping);
+                    }
+                    self.sent.push((to, envelope.message));
+                }
                 Effect::Reply { id, result, .. } => {
                     self.replies.insert(id, result);
                 }
@@ -233,7 +222,7 @@ impl Fixture {
 
     fn receive_as(&mut self, from: u16, incarnation: u32, message: Message) {
         let envelope = Envelope {
-            cluster: self.replica.topology.cluster,
+            cluster: self.topology.cluster,
             from: NodeId(from),
             start: 1,
             incarnation,
@@ -277,7 +266,7 @@ impl Fixture {
 
     fn heartbeat(&mut self, from: u16, lost: bool) -> Message {
         self.pings += 1;
-        let echo = self.replica.peers[&NodeId(from)].pinged;
+        let echo = self.pinged.get(&NodeId(from)).copied().unwrap_or(0);
         Message::Heartbeat(Heartbeat {
             evicted: Vec::new(),
             renewed: Vec::new(),
@@ -308,7 +297,7 @@ impl Fixture {
 
     /// Delivers a first heartbeat from every peer. The peers do not vote yet, so their closed timestamps do not advance.
     fn greet(&mut self) {
-        for node in self.replica.peers.keys().copied().collect::<Vec<NodeId>>() {
+        for node in self.peers() {
             let mut greeting = self.heartbeat(node.0, false);
             if let Message::Heartbeat(heartbeat) = &mut greeting {
                 heartbeat.votes = false;
@@ -318,12 +307,26 @@ impl Fixture {
         self.sent.clear();
     }
 
-    fn held(&self, shard: ShardId) -> &Shard {
-        &self.replica.shards[&shard]
+    fn holds(&self, shard: ShardId) -> bool {
+        inspection::shard(&self.replica, shard).is_some()
+    }
+
+    fn held(&self, shard: ShardId) -> ShardSummary {
+        inspection::shard(&self.replica, shard).unwrap()
     }
 
     fn own_origin(&self) -> Origin {
-        *self.replica.logs.origins().last().unwrap()
+        inspection::own_origin(&self.replica).unwrap()
+    }
+
+    fn closed_timestamp(&self, shard: ShardId, node: NodeId) -> Hlc {
+        inspection::closed_timestamp(&self.replica, shard, node)
+    }
+
+    /// Whether the replica has a timer of this kind.
+    fn has_timer(&self, kind: &str) -> bool {
+        let timers = inspection::timers(&self.replica);
+        timers.iter().any(|it| it.starts_with(kind))
     }
 
     /// Removes and returns the messages that were sent to a node.
@@ -568,9 +571,9 @@ fn pull_reply_does_not_apply_uncommitted_entries_that_follow_it() {
         roster: 0,
     };
     bench.receive(1, Message::Append(append));
-    assert_eq!(bench.held(row.shard()).logs[&origin(1)].logged, 3);
+    assert_eq!(bench.held(row.shard()).logged[&origin(1)], 3);
     bench.receive(2, entries(&row, vec![run(&row, 1, 1, 1)], false));
-    assert_eq!(bench.held(row.shard()).applied(origin(1)), 1);
+    assert_eq!(bench.held(row.shard()).applied[&origin(1)], 1);
 }
 
 // --- the local log
@@ -593,10 +596,10 @@ fn closed_timestamp_reported_by_another_replica_is_adopted_only_after_its_entrie
     };
     let ends = vec![(origin(2), 2)];
     bench.receive(1, stated(ends.clone(), vec![run(&row, 2, 1, 1)]));
-    let safe = bench.replica.closed_timestamp(row.shard(), NodeId(2));
+    let safe = bench.closed_timestamp(row.shard(), NodeId(2));
     assert_eq!(safe, Hlc::ZERO, "the second entry is missing");
     bench.receive(1, stated(ends, vec![run(&row, 2, 2, 1)]));
-    assert_eq!(bench.replica.closed_timestamp(row.shard(), NodeId(2)), hlc);
+    assert_eq!(bench.closed_timestamp(row.shard(), NodeId(2)), hlc);
 }
 
 #[test]
@@ -611,8 +614,8 @@ fn announced_log_positions_survive_a_data_loss_at_the_peer() {
         heartbeat.assigned = vec![(shard, origin(1), seq)];
         bench.receive(1, Message::Heartbeat(heartbeat));
     }
-    let behind = &bench.replica.peers[&NodeId(1)].behind[&shard];
-    assert_eq!(behind.stated, BTreeMap::from([(origin(1), 5)]));
+    let announced = inspection::announced(&bench.replica, NodeId(1), shard);
+    assert_eq!(announced, Some(&BTreeMap::from([(origin(1), 5)])));
 }
 
 #[test]
@@ -625,11 +628,11 @@ fn cancelled_and_expired_writes_leave_no_pending_reply() {
     };
     let expired = put(&mut bench);
     let cancelled = put(&mut bench);
-    assert_eq!(bench.held(row.shard()).waiting.len(), 2);
+    assert_eq!(bench.held(row.shard()).awaited_entries, 2);
     bench.feed(Event::Cancelled { id: cancelled });
     bench.wait(6000);
     assert!(bench.replies[&expired].is_err());
-    assert!(bench.held(row.shard()).waiting.is_empty());
+    assert_eq!(bench.held(row.shard()).awaited_entries, 0);
 }
 
 #[test]
@@ -660,7 +663,7 @@ fn neighbours_get_each_entry_once_in_bounded_chunks() {
         let (shard, origin, seq) = (row.shard(), run.origin, next - 1);
         bench.receive(1, acknowledgement(shard, origin, seq));
     }
-    assert_eq!(bench.held(row.shard()).applied(bench.own_origin()), 100);
+    assert_eq!(bench.held(row.shard()).applied[&bench.own_origin()], 100);
 }
 
 #[test]
@@ -691,7 +694,7 @@ fn pending_write_completes_when_a_peer_returns_its_entry_as_committed() {
     let row = row(1, 0);
     let id = bench.put(&row, 1);
     let (shard, origin) = (row.shard(), bench.own_origin());
-    let stored = bench.disk.0[&(Family::Log, layout::entry(shard, origin, 1))].clone();
+    let stored = bench.disk.stored[&(Family::Log, layout::entry(shard, origin, 1))].clone();
     let run = Run {
         origin,
         first: 1,
@@ -699,8 +702,8 @@ fn pending_write_completes_when_a_peer_returns_its_entry_as_committed() {
     };
     bench.receive(3, entries(&row, vec![run], false));
     assert!(bench.replies[&id].is_ok());
-    assert!(bench.held(shard).uncommitted.is_empty());
-    assert_eq!(bench.replica.logs.uncommitted().oldest(), None);
+    assert!(!bench.held(shard).has_uncommitted);
+    assert_eq!(bench.status().entries_uncommitted, 0);
 }
 
 #[test]
@@ -741,8 +744,8 @@ fn writes_without_a_regional_majority_are_rejected_before_memory_runs_out() {
     });
     let refusal = refused.unwrap().unwrap_err();
     assert_eq!(refusal.reason, Reason::Overloaded);
-    assert_eq!(refusal.applied, crate::request::Applied::No);
-    let logged = bench.held(row.shard()).logs[&bench.own_origin()].logged;
+    assert_eq!(refusal.applied, Applied::No);
+    let logged = bench.held(row.shard()).logged[&bench.own_origin()];
 
     // A majority responds again, which frees the memory.
     let (shard, origin) = (row.shard(), bench.own_origin());
@@ -760,16 +763,16 @@ fn acknowledgements_are_discarded_when_a_peer_loses_its_disk() {
     let (shard, origin, seq) = (row.shard(), bench.own_origin(), 1);
     let acknowledge = acknowledgement(shard, origin, seq);
     bench.receive(1, acknowledge.clone());
-    assert_eq!(bench.held(shard).acknowledged.len(), 1);
+    assert_eq!(bench.held(shard).acknowledgements, 1);
     let lost = bench.heartbeat(1, true);
     bench.receive(1, lost);
-    assert_eq!(bench.held(shard).acknowledged.len(), 0);
+    assert_eq!(bench.held(shard).acknowledgements, 0);
 
     bench.receive(2, acknowledge);
-    assert_eq!(bench.held(shard).acknowledged.len(), 1);
+    assert_eq!(bench.held(shard).acknowledgements, 1);
     let back = bench.heartbeat(2, false);
     bench.receive_as(2, 6000, back);
-    assert_eq!(bench.held(shard).acknowledged.len(), 0);
+    assert_eq!(bench.held(shard).acknowledgements, 0);
 }
 
 // --- requests
@@ -782,24 +785,16 @@ fn finished_requests_leave_no_timer() {
     }
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
-    assert_eq!(bench.replica.sessions.waiting(), 1);
-    assert_eq!(bench.replica.waited_for(), [row(1, 0).shard()]);
-    bench.feed(Event::Cancelled { id });
-    assert!(!bench.replica.has_waiting_requests());
-    let left: Vec<_> = bench
-        .replica
-        .timers
-        .iter()
-        .map(|(_, t)| t.clone())
-        .collect();
+    assert_eq!(bench.status().sessions_waiting, 1);
     assert_eq!(
-        left,
-        [
-            Timer::Task(TaskKind::Collect),
-            Timer::Heartbeat,
-            Timer::Maintenance,
-            Timer::Answered
-        ]
+        inspection::awaited_shards(&bench.replica),
+        [row(1, 0).shard()]
+    );
+    bench.feed(Event::Cancelled { id });
+    assert_eq!(inspection::awaited_shards(&bench.replica), []);
+    assert_eq!(
+        inspection::timers(&bench.replica),
+        ["Task(Collect)", "Heartbeat", "Maintenance", "Answered"]
     );
 }
 
@@ -810,7 +805,7 @@ fn expired_session_read_stops_waiting() {
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
     bench.wait(6000);
     assert!(bench.replies[&id].is_err());
-    assert!(!bench.replica.has_waiting_requests());
+    assert_eq!(inspection::awaited_shards(&bench.replica), []);
 }
 
 /// Starts a session read and waits until it is forwarded. Returns the operation, the receiving node and the request's number.
@@ -868,7 +863,7 @@ fn forwarding_skips_a_replica_that_lost_data() {
     let (foreign, holders) = (0..)
         .map(|number| row(64, number))
         .find_map(|row| {
-            let replicas = bench.replica.topology.replicas(row.shard());
+            let replicas = bench.topology.replicas(row.shard());
             let near = replicas[&RegionId(0)][0];
             (near != NodeId(0)).then_some((row, replicas))
         })
@@ -894,13 +889,13 @@ fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
         .map(|number| row(64, number))
         .find(|row| {
             let shard = row.shard();
-            let replicas = bench.replica.topology.replicas(shard);
+            let replicas = bench.topology.replicas(shard);
             // Pick a shard whose replica in region 1 is not that region's first node. The test could otherwise pass by accident, because
             // the first node wins ties.
-            bench.replica.shards.contains_key(&shard) && replicas[&RegionId(1)][0] != NodeId(3)
+            bench.holds(shard) && replicas[&RegionId(1)][0] != NodeId(3)
         })
         .unwrap();
-    let holder = bench.replica.topology.replicas(row.shard())[&RegionId(1)][0];
+    let holder = bench.topology.replicas(row.shard())[&RegionId(1)][0];
     let (_, to, _) = forwarded_read(&mut bench, &row);
     assert_eq!(NodeId(to), holder);
 }
@@ -925,11 +920,11 @@ fn restart_restores_the_lowest_closed_timestamp_of_all_shards() {
     bench.receive(1, Message::Heartbeat(announced));
     let later = Hlc::from_ms(bench.now.wall_ms);
     bench.wait(5000);
-    assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), later);
-    assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), complete);
+    assert_eq!(bench.closed_timestamp(first, NodeId(1)), later);
+    assert_eq!(bench.closed_timestamp(second, NodeId(1)), complete);
     bench.restart(2, false);
-    assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), complete);
-    assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), complete);
+    assert_eq!(bench.closed_timestamp(first, NodeId(1)), complete);
+    assert_eq!(bench.closed_timestamp(second, NodeId(1)), complete);
 
     // The entry arrives. The closed timestamp advances, and survives the next restart.
     bench.receive(1, entries(&rows[1], vec![run(&rows[1], 1, 1, 1)], false));
@@ -941,10 +936,10 @@ fn restart_restores_the_lowest_closed_timestamp_of_all_shards() {
     let now = Hlc::from_ms(bench.now.wall_ms);
     bench.wait(5000);
     bench.restart(3, false);
-    assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), now);
+    assert_eq!(bench.closed_timestamp(second, NodeId(1)), now);
 
     bench.restart(4, true);
-    assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), Hlc::ZERO);
+    assert_eq!(bench.closed_timestamp(first, NodeId(1)), Hlc::ZERO);
 }
 
 fn acknowledgement(shard: ShardId, origin: Origin, seq: Seq) -> Message {

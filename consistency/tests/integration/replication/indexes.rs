@@ -2,17 +2,17 @@
 
 use std::ops::Bound;
 
-use super::*;
-use crate::configuration::FORMAT_4;
-use crate::key::{KeyRange, Order};
-use crate::limits::indexes::RANGE_SLOTS_MAX;
-use crate::port::{Prefetched, Prefetcher, ScanRange};
-use crate::register::acceptor::Accepted;
-use crate::unstable::index::{
+use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::key::{KeyRange, Order};
+use hansa_consistency::port::{Prefetched, Prefetcher, ScanRange};
+use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::unstable::index::{
     Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
 };
-use crate::unstable::range::{RangeQuery, RangeRequest};
-use crate::unstable::{Answer, BackgroundTask, Scan};
+use hansa_consistency::unstable::range::{RangeQuery, RangeRequest};
+use hansa_consistency::unstable::{Answer, BackgroundTask, Scan};
+
+use super::*;
 
 fn by_key(number: u32) -> Index {
     Index {
@@ -63,10 +63,7 @@ impl Fixture {
     }
 
     fn next_index_task(&self) -> Option<BackgroundTask> {
-        self.replica.timers.iter().find_map(|it| match &it.1 {
-            Timer::Task(kind @ TaskKind::Index { .. }) => Some(BackgroundTask(kind.clone())),
-            _ => None,
-        })
+        inspection::scheduled_tasks(&self.replica).find(|it| it.name() == "index_task")
     }
 
     /// Runs the steps of the passes. Returns for each step whether its task adds data.
@@ -110,12 +107,12 @@ fn a_cancelled_index_query_closes_its_parts() {
     let query = Command::QueryIndex(Box::new(query_all(&by_key(1))));
     let unseen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(query, Level::Session, unseen, 0);
-    assert_eq!(bench.replica.jobs.len(), 2);
+    assert_eq!(bench.status().open_requests, 2);
+    assert!(bench.has_timer("Deadline"));
 
     bench.feed(Event::Cancelled { id });
-    assert!(bench.replica.jobs.is_empty());
-    let mut timers = bench.replica.timers.iter();
-    assert!(!timers.any(|it| matches!(it.1, Timer::Deadline(_))));
+    assert_eq!(bench.status().open_requests, 0);
+    assert!(!bench.has_timer("Deadline"));
 }
 
 /// Records the first keys of the ranges that a prediction requests.
@@ -137,17 +134,17 @@ impl Prefetcher for RangeStarts {
 fn scans_reports_and_backfills_seek_past_internal_rows() {
     let (mut bench, row) = (Fixture::with_one_row(), only_row());
     let shard = row.shard();
-    let record = bench.disk.0[&(Family::Data, row.as_bytes().clone())].clone();
+    let record = bench.disk.stored[&(Family::Data, row.as_bytes().clone())].clone();
     let accepted = Accepted {
         ballot: Ballot::ZERO,
         value: Arc::default(),
     };
     // These rows exceed one page. Their slots exceed one report of a voter that has restarted.
-    bench.replica.strong.distrust_unsettled();
-    for number in 0..=RANGE_SLOTS_MAX {
+    inspection::distrust_unsettled(&mut bench.replica);
+    for number in 0..=inspection::RANGE_SLOTS_MAX {
         let (internal, disk) = (
             Row::internal(shard, &number.to_be_bytes()),
-            &mut bench.disk.0,
+            &mut bench.disk.stored,
         );
         let slot = layout::slot(&internal, layout::ACCEPTED);
         disk.insert((Family::Data, internal.as_bytes().clone()), record.clone());
@@ -156,7 +153,8 @@ fn scans_reports_and_backfills_seek_past_internal_rows() {
     bench.define(1, by_key(1));
     assert_eq!(bench.run_index_passes(), [true, true]);
 
-    let range = KeyRange::prefixed(Bytes::copy_from_slice(&shard.prefix()));
+    let [start, end] = [shard.prefix(), shard.end().unwrap()].map(|it| Bytes::copy_from_slice(&it));
+    let range = KeyRange::new(start, end);
     let scan = Scan::new(shard.keyspace, &range, Order::Ascending, 10);
     let command = Command::Scan(scan.clone());
     let id = bench.ask(command.clone(), Level::Eventual, Context::new(), 0);
@@ -166,9 +164,9 @@ fn scans_reports_and_backfills_seek_past_internal_rows() {
     let mut part = query_all(&by_key(1));
     part.shards = vec![shard];
     for query in [RangeQuery::Scan(scan), RangeQuery::Index(part)] {
-        let turn = Turn::new(bench.now, &bench.disk);
         let request = RangeRequest { round: 1, query };
-        let report = bench.replica.report_range(&turn, &request, None).unwrap();
+        let report =
+            inspection::range_report(&bench.replica, bench.now, &bench.disk, &request).unwrap();
         assert_eq!((report.obstacle, report.next), (None, None));
         assert_eq!(Vec::from_iter(report.rows.iter().map(|it| &it.row)), [&row]);
     }
@@ -179,6 +177,9 @@ fn scans_reports_and_backfills_seek_past_internal_rows() {
         bench
             .replica
             .predict_request(bench.now, &request, &mut starts);
-        assert_eq!(starts.0.iter().min(), Some(&shard.internal_rows_end()));
+        assert_eq!(
+            starts.0.iter().min(),
+            Some(&inspection::internal_rows_end(shard))
+        );
     }
 }

@@ -3,10 +3,11 @@
 use std::cell::Cell;
 use std::ops::Bound;
 
+use hansa_consistency::configuration::FORMAT_3;
+use hansa_consistency::key::{KeyRange, Order};
+use hansa_consistency::unstable::{Answer, Scan};
+
 use super::*;
-use crate::configuration::FORMAT_3;
-use crate::key::{KeyRange, Order};
-use crate::unstable::{Answer, Reason, Scan};
 
 const ROWS: usize = 1_000_000;
 
@@ -96,7 +97,7 @@ fn a_range_in_a_million_rows_reads_only_the_rows_that_it_returns() {
     bench.greet();
     bench.put(&numbered(0), 10);
     let store = LargePartition {
-        record: bench.disk.0[&(Family::Data, numbered(0).as_bytes().clone())].clone(),
+        record: bench.disk.stored[&(Family::Data, numbered(0).as_bytes().clone())].clone(),
         reads: Cell::new(0),
     };
     let (low, high) = (sort_key(500_000), sort_key(500_015));
@@ -146,7 +147,7 @@ fn a_descending_scan_is_forwarded_only_when_every_node_reads_format_3() {
     bench.greet();
     let find = |is_held: bool| {
         let mut rows = (0..1000).map(|number| row(64, number));
-        rows.find(|row| bench.replica.shards.contains_key(&row.shard()) == is_held)
+        rows.find(|row| bench.holds(row.shard()) == is_held)
             .unwrap()
     };
     let (local, foreign) = (descending(&find(true)), descending(&find(false)));
