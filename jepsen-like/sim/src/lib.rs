@@ -19,6 +19,7 @@ pub mod commands;
 mod legacy;
 pub mod matrix;
 pub mod model;
-mod part;
+#[doc(hidden)]
+pub mod part;
 pub mod shrink;
 pub mod sim;

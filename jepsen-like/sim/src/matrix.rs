@@ -22,8 +22,6 @@ use crate::sim::Run;
 use crate::sim::scenario::{Choice, Scenario};
 
 mod directed;
-#[cfg(test)]
-mod tests;
 
 /// A cell's coordinates in the matrix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -179,7 +177,8 @@ pub fn run(
 }
 
 /// Like [`run`], for one part of the cells. Every part includes all directed runs.
-pub(crate) fn run_part(
+#[doc(hidden)]
+pub fn run_part(
     options: &Options,
     part: Part,
     run_one: impl Fn(&Scenario) -> Run + Clone + Send + 'static,

@@ -61,8 +61,8 @@ mod mutants;
 mod proposer;
 mod reading;
 mod schedule;
-#[cfg(any(test, feature = "mutants"))]
-mod script;
+#[doc(hidden)]
+pub mod script;
 pub mod seal;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 /// One of several parts of a list, written as `NUMBER/COUNT`. Each item belongs to exactly one part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub struct Part {
     /// From 1 to `count`.
     number: usize,
     count: usize,

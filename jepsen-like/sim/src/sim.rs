@@ -57,7 +57,8 @@
 //! - [`forgotten`]: versions that restart after tombstone collection.
 
 mod backup_shapes;
-mod caps;
+#[doc(hidden)]
+pub mod caps;
 pub(crate) mod clients;
 pub mod disk;
 mod early_messages;
@@ -65,7 +66,8 @@ pub mod faults;
 mod fences;
 pub mod focus;
 pub mod forgotten;
-pub(crate) mod indexes;
+#[doc(hidden)]
+pub mod indexes;
 pub mod invariants;
 pub mod late_writes;
 pub mod liveness;
@@ -79,7 +81,8 @@ mod predictions;
 pub mod profile;
 pub mod random_faults;
 pub mod readers;
-mod reference;
+#[doc(hidden)]
+pub mod reference;
 pub mod repair;
 pub mod scenario;
 mod session_shapes;
@@ -87,7 +90,8 @@ pub mod several;
 mod shares;
 pub mod sizes;
 mod stores;
-pub(crate) mod transactions;
+#[doc(hidden)]
+pub mod transactions;
 mod unrecoverable;
 mod wire;
 pub mod world;
@@ -113,7 +117,8 @@ use world::World;
 pub use crate::legacy::client;
 
 /// How long after healing all replicas must be equal, virtual microseconds.
-const CONVERGED_WITHIN_US: u64 = 60_000_000;
+#[doc(hidden)]
+pub const CONVERGED_WITHIN_US: u64 = 60_000_000;
 
 /// The time in which a node reaches its peers again after a crash or a partition, in virtual microseconds. After a partition, this takes
 /// up to two heartbeat intervals and a round trip: the node sends a heartbeat, and the peer's next heartbeat echoes it.
@@ -142,9 +147,10 @@ pub struct Run {
 
 /// The results of a run's additional clients. Both are `None` after a panic.
 #[derive(Debug, Default)]
-pub(crate) struct Reports {
-    pub(crate) transactions: Option<transactions::Report>,
-    pub(crate) indexes: Option<indexes::Counts>,
+#[doc(hidden)]
+pub struct Reports {
+    pub transactions: Option<transactions::Report>,
+    pub indexes: Option<indexes::Counts>,
 }
 
 thread_local! {
@@ -189,7 +195,8 @@ pub fn run_focused(
 }
 
 /// Like [`run_focused`], but also returns the results of the run's additional clients.
-pub(crate) fn run_with_report(
+#[doc(hidden)]
+pub fn run_with_report(
     seed: u64,
     rules: Rules,
     shape: Option<Shape>,
@@ -413,7 +420,8 @@ fn simulate_with_report(
 }
 
 /// Runs the world until the replicas have converged, or until the deadline.
-fn converge(world: &mut World, deadline_us: u64) {
+#[doc(hidden)]
+pub fn converge(world: &mut World, deadline_us: u64) {
     while world.now_us < deadline_us && !world.converged() {
         world.run_until(world.now_us + 1_000_000);
     }

@@ -15,7 +15,7 @@ use super::world::{Body, Envelope, Shape, World};
 ///
 /// A adds more than B, so that A's value appears to include B's. Otherwise the read would be proposed for another
 /// reason.
-pub(super) fn commit_above_accepted(rules: Rules) -> Option<String> {
+pub fn commit_above_accepted(rules: Rules) -> Option<String> {
     let shape = Shape {
         is_regional: false,
         regions: 3,

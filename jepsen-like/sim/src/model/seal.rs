@@ -28,8 +28,6 @@ mod ledger;
 mod logs;
 mod mutants;
 mod schedule;
-#[cfg(test)]
-mod tests;
 mod vouching;
 mod world;
 
@@ -54,7 +52,8 @@ pub struct SealReport {
     /// Schedules run.
     pub schedules: u64,
     /// How often each path was taken.
-    paths: BTreeMap<&'static str, u64>,
+    #[doc(hidden)]
+    pub paths: BTreeMap<&'static str, u64>,
     /// A fingerprint of all traces: equal for equal arguments and code.
     pub trace_hash: u64,
     /// The first schedule that broke an invariant; the run ends with it.

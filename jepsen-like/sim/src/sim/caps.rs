@@ -10,15 +10,15 @@ use hansa_jepsen_check::random::Random;
 const LOWERED_PERMILLE: u64 = 500;
 
 /// One adjustable cap.
-pub(super) struct Cap {
-    name: &'static str,
-    value: fn(&mut BatchSizes) -> &mut usize,
+pub struct Cap {
+    pub name: &'static str,
+    pub value: fn(&mut BatchSizes) -> &mut usize,
     /// The values that a run chooses from, lowest first.
-    small: &'static [usize],
+    pub small: &'static [usize],
 }
 
 /// The caps that the clients' load reaches.
-pub(super) const OF_LOAD: &[Cap] = &[
+pub const OF_LOAD: &[Cap] = &[
     Cap {
         name: "open_requests",
         value: |it| &mut it.caps.open_requests,
@@ -132,7 +132,7 @@ pub(super) const OF_LOAD: &[Cap] = &[
 ];
 
 /// The caps that repair reaches. Lower values would make a sweep over nine nodes take minutes.
-pub(super) const OF_REPAIR: &[Cap] = &[
+pub const OF_REPAIR: &[Cap] = &[
     Cap {
         name: "repair_step_shards",
         value: |it| &mut it.caps.repair_step_shards,
@@ -195,6 +195,3 @@ pub(super) fn describe(mut sizes: BatchSizes) -> String {
     });
     format!("lowered caps: [{}]", lowered.collect::<Vec<_>>().join(", "))
 }
-
-#[cfg(test)]
-mod tests;

@@ -58,9 +58,10 @@ pub enum Focus {
 
 /// Everything that determines a run besides its seed and its rules.
 #[derive(Clone, Debug)]
-pub(super) struct Setup {
-    pub(super) profile: Profile,
-    pub(super) sizes: Sizes,
+#[doc(hidden)]
+pub struct Setup {
+    pub profile: Profile,
+    pub sizes: Sizes,
     /// Whether nodes crash in the middle of background work.
     pub(super) interrupts: bool,
     /// Whether the run ends with the check of `repair/differences.rs`, instead of damage to one node.
@@ -168,7 +169,8 @@ impl Focus {
     }
 
     /// Sets up the run of a seed.
-    pub(super) fn setup(self, seed: u64, shape: Option<Shape>) -> Setup {
+    #[doc(hidden)]
+    pub fn setup(self, seed: u64, shape: Option<Shape>) -> Setup {
         let random = &mut Random::new(seed ^ 0xf0c5);
         let profile = |shapes: &[Shape]| {
             let in_turn = shapes[(seed % shapes.len() as u64) as usize];

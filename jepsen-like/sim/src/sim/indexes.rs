@@ -34,8 +34,6 @@ mod query;
 mod removals;
 mod report;
 mod setup;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 
@@ -52,7 +50,7 @@ use self::entries::EntryChecks;
 use self::history::History;
 use self::oracle::Oracle;
 use self::removals::RemovalChecks;
-pub(crate) use self::report::Counts;
+pub use self::report::{Count, Counts};
 pub(super) use self::setup::{SHAPES, Settings, setup};
 use super::node::Node;
 use super::world::{Scheduled, World};

@@ -115,7 +115,8 @@ impl Candidate {
     }
 
     /// Runs one seed with the given rules and disk behavior, in this candidate's shape and setting.
-    fn run_under(
+    #[doc(hidden)]
+    pub fn run_under(
         &self,
         rules: Rules,
         seed: u64,
@@ -470,66 +471,5 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
             Some(Shape::Busy)
         }
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Whether one of the first seeds violates a property only with the mutant. Other properties may fail in earlier seeds.
-    fn violates(mutant: Mutant, property: &str, seeds: u64) -> bool {
-        let candidate = Candidate::of(mutant);
-        (1..=seeds).any(|seed| {
-            let control = || candidate.run_under(Rules::default(), seed, None, |_| {}).0;
-            let run = candidate.run(seed, None);
-            run.violations.iter().any(|it| it.0 == property) && control().violations.is_empty()
-        })
-    }
-
-    #[test]
-    fn acknowledging_without_a_majority_violates_durability() {
-        assert!(violates(Mutant::CommittedAlone, "durability", 60));
-    }
-
-    #[test]
-    fn a_promise_that_a_restart_loses_shows_on_the_wire() {
-        assert!(violates(Mutant::PromiseLostAtRestart, "wire", 10));
-    }
-
-    #[test]
-    fn a_vote_that_the_sequence_file_does_not_cover_is_detected() {
-        let caught = Candidate::of(Mutant::VoteBeforeSequence).catch(2).unwrap();
-        let mut properties = caught.also.iter().chain([&caught.by]);
-        assert!(properties.any(|it| it == "early_messages"), "{caught:?}");
-    }
-
-    #[test]
-    fn every_mutant_of_the_durability_rules_and_predictions_is_detected() {
-        for (mutant, property) in [
-            (Mutant::PendingReadIgnored, "early_messages"),
-            (Mutant::ReplyOvertakesBatch, "early_messages"),
-            (Mutant::ClockClaimIgnored, "early_messages"),
-            (Mutant::StoredClaimIgnored, "early_messages"),
-            (Mutant::IdleVoteSkipsSequenceFile, "early_messages"),
-            (Mutant::OwnVoteSkipsSequenceFile, "early_messages"),
-            (Mutant::HeldVoteSkipsSequenceFile, "early_messages"),
-            (Mutant::BatchOmitsLogPositions, "audit"),
-            (Mutant::RequestNotPredicted, "predictions"),
-        ] {
-            assert!(violates(mutant, property, 60), "{mutant:?}");
-        }
-    }
-
-    #[test]
-    fn selected_core_mutants_are_detected_within_60_runs() {
-        for mutant in [
-            Mutant::TimeoutSaysNotApplied,
-            Mutant::RetryTakenElsewhere,
-            Mutant::SessionServedUncovered,
-            Mutant::GroupSharesDot,
-        ] {
-            assert!(Candidate::of(mutant).catch(60).is_some(), "{mutant:?}");
-        }
     }
 }

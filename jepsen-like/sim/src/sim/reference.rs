@@ -44,10 +44,12 @@ use hansa_consistency::replica::Retention;
 use hansa_consistency::topology::ValueType;
 use hansa_jepsen_check::random::Random;
 
-use self::checker::Counts;
+pub use self::checker::{Comparison, Counts};
 use self::clients::Clients;
 use self::history::History;
+pub use self::names::Kind;
 use self::names::{EXPIRING_TYPES, Names, keyspace_of};
+pub use self::query::Part;
 use self::workload::Workload;
 use super::focus::{Focus, Setup};
 use super::profile::Profile;
@@ -114,7 +116,8 @@ pub(super) fn simulate(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> R
     simulate_and_count(seed, focus, setup, rules).0
 }
 
-fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts) {
+/// Like `simulate`, but also returns the numbers of comparisons.
+pub fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts) {
     let mut random = Random::new(seed ^ 0x11fe);
     let (types, has_ttl) = match focus {
         Focus::Lifetimes => ([ValueType::Counter, ValueType::Set], true),

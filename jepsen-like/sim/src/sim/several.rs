@@ -25,7 +25,8 @@ use super::clients::{self, REGISTERS, SHARDS, split_key};
 pub use crate::legacy::Step;
 
 /// The page size for the rows of one key. It is small, so that a complete scan needs several pages.
-const PAGE: usize = 2;
+#[doc(hidden)]
+pub const PAGE: usize = 2;
 /// Rows in a page of a whole keyspace.
 const WHOLE_PAGE: usize = 20;
 

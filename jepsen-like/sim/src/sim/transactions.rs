@@ -33,8 +33,6 @@ mod replies;
 mod report;
 mod restores;
 mod setup;
-#[cfg(test)]
-mod tests;
 mod unique;
 mod workload;
 
@@ -51,7 +49,7 @@ use self::hosts::Hosts;
 pub(super) use self::ledger::Ledger;
 use self::regional::Regional;
 use self::replies::SessionRead;
-pub(crate) use self::report::{Counts, Report};
+pub use self::report::{Count, Counts, Report};
 pub(super) use self::restores::check_restores;
 pub(super) use self::setup::{
     REGIONAL_SHAPES, SHAPES, Settings, setup, setup_regional, setup_unique,

@@ -13,7 +13,7 @@ const JUDGED_FROM_RUNS: u64 = 20;
 
 /// An event that is counted. [`EVENTS`] describes each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Count {
+pub enum Count {
     Run,
     Finished,
     Written,
@@ -58,7 +58,7 @@ const EVENTS: [(Count, &str, u64); 16] = [
 
 /// The events of one or more runs.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(BTreeMap<Count, u64>);
+pub struct Counts(BTreeMap<Count, u64>);
 
 impl Counts {
     pub(super) fn add(&mut self, event: Count) {
@@ -85,11 +85,11 @@ impl Counts {
         }
     }
 
-    pub(super) fn get(&self, event: Count) -> u64 {
+    pub fn get(&self, event: Count) -> u64 {
         self.0.get(&event).copied().unwrap_or(0)
     }
 
-    pub(crate) fn merge(&mut self, other: &Counts) {
+    pub fn merge(&mut self, other: &Counts) {
         for (event, count) in &other.0 {
             *self.0.entry(*event).or_default() += count;
         }

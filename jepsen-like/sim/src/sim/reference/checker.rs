@@ -12,7 +12,7 @@ use super::query::Part;
 
 /// A class of comparisons. One comparison can be in several classes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Comparison {
+pub enum Comparison {
     /// A row that has been written was compared with the model.
     Row(Kind),
     /// The model permitted only one result.
@@ -32,7 +32,7 @@ pub(super) enum Comparison {
 }
 
 /// The number of comparisons in each class.
-pub(super) type Counts = BTreeMap<Comparison, u64>;
+pub type Counts = BTreeMap<Comparison, u64>;
 
 /// The number of violations after which no more are described.
 const VIOLATIONS_MAX: usize = 10;

@@ -36,7 +36,7 @@ const FIELD_KINDS: [Kind; 6] = [
 
 /// The rules that apply to a row. Fields with the same name are listed in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Kind {
+pub enum Kind {
     Counter,
     Flag,
     Register,

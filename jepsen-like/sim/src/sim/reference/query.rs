@@ -11,7 +11,7 @@ use super::names::{Kind, Name, Names, extended, keyspace_of};
 
 /// The part of a name to which a query's prefix and bounds apply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Part {
+pub enum Part {
     /// The partition keys of one shard. They have no bounds.
     Partition,
     /// The sort keys of one partition key.

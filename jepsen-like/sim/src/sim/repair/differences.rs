@@ -36,7 +36,7 @@ const DAMAGED_ROWS: usize = 3;
 const MERGING_SWEEPS: usize = 3;
 
 /// A time in which every message arrives, in microseconds.
-const DELIVERED_US: u64 = 1_000_000;
+pub const DELIVERED_US: u64 = 1_000_000;
 
 /// The rows that a violation describes.
 const ROWS_SHOWN: usize = 4;
@@ -45,10 +45,10 @@ const ROWS_SHOWN: usize = 4;
 type Rows = BTreeMap<Bytes, Record>;
 
 /// The versions that each row has had on any node.
-pub(in crate::sim) type Versions = BTreeMap<Bytes, Vec<Record>>;
+pub type Versions = BTreeMap<Bytes, Vec<Record>>;
 
 /// Runs the world until the clients stop, and collects versions of the rows. Versions from different nodes can be concurrent.
-pub(in crate::sim) fn run_load(world: &mut World) -> Versions {
+pub fn run_load(world: &mut World) -> Versions {
     let mut versions = Versions::new();
     while world.now_us + LOOK_US <= world.profile.load_us {
         world.run_until(world.now_us + LOOK_US);
@@ -67,7 +67,7 @@ pub(in crate::sim) fn run_load(world: &mut World) -> Versions {
 
 /// Runs the check after the replicas have converged, and returns the violation. It skips runs in which not every node holds every row
 /// and votes.
-pub(in crate::sim) fn check(world: &mut World, versions: &Versions, seed: u64) -> Option<String> {
+pub fn check(world: &mut World, versions: &Versions, seed: u64) -> Option<String> {
     let random = &mut Random::new(seed ^ 0xd1ff);
     let is_voting = world
         .statuses()
@@ -112,7 +112,7 @@ fn is_repair_idle(world: &World) -> bool {
 }
 
 /// Runs the world until a condition holds. Returns `false` if the time limit passes first.
-fn await_that(world: &mut World, holds: impl Fn(&World) -> bool) -> bool {
+pub fn await_that(world: &mut World, holds: impl Fn(&World) -> bool) -> bool {
     let deadline_us = world.now_us + world.sizes().time_limit_us(WITHIN_US);
     while !holds(world) {
         if world.now_us >= deadline_us {
@@ -131,18 +131,18 @@ fn rows_at(world: &World, node: NodeId) -> Rows {
 }
 
 /// The differences that the check has created.
-struct Scene {
+pub struct Scene {
     /// The node that never returns.
     departed: Option<NodeId>,
     /// The readable rows of each remaining replica, before any of them could exchange a row or an entry.
-    before: BTreeMap<NodeId, Rows>,
+    pub before: BTreeMap<NodeId, Rows>,
     /// The rows of the last entries of the departed node.
     last_writes: BTreeSet<Bytes>,
-    merged: BTreeMap<Bytes, State>,
+    pub merged: BTreeMap<Bytes, State>,
 }
 
 impl Scene {
-    fn create(world: &mut World, versions: &Versions, random: &mut Random) -> Scene {
+    pub fn create(world: &mut World, versions: &Versions, random: &mut Random) -> Scene {
         let mut replicas: Vec<NodeId> = world.nodes.keys().copied().collect();
         let current = rows_at(world, replicas[0]);
         let departs = replicas.len() > 2 && random.chance(750);
@@ -178,7 +178,7 @@ impl Scene {
     }
 
     /// Lets anti-entropy and repair work, and describes what they have not achieved.
-    fn await_merge(&self, world: &mut World, random: &mut Random) -> Result<(), String> {
+    pub fn await_merge(&self, world: &mut World, random: &mut Random) -> Result<(), String> {
         let replicas: Vec<NodeId> = self.before.keys().copied().collect();
         if random.chance(500) && !await_that(world, |it| self.missing_entry(it).is_none()) {
             let (missing, writer) = (self.missing_entry(world), self.departed);
@@ -222,7 +222,7 @@ impl Scene {
     }
 
     /// A replica that lacks one of the departed node's last writes, and the row of that write.
-    fn missing_entry(&self, world: &World) -> Option<(NodeId, Row)> {
+    pub fn missing_entry(&self, world: &World) -> Option<(NodeId, Row)> {
         self.before.keys().find_map(|node| {
             let rows = rows_at(world, *node);
             let key = self.last_writes.iter().find(|it| !rows.contains_key(*it))?;
@@ -231,7 +231,7 @@ impl Scene {
     }
 
     /// The rows in which any replica differs from the merge. Digests omit what replicas do not compare, such as removed adds.
-    fn wrong_rows(&self, world: &World) -> BTreeSet<Bytes> {
+    pub fn wrong_rows(&self, world: &World) -> BTreeSet<Bytes> {
         let mut wrong = BTreeSet::new();
         for node in self.before.keys() {
             let rows = rows_at(world, *node);
@@ -374,40 +374,5 @@ fn damage_rows(world: &mut World, replicas: &[NodeId], current: &Rows, random: &
                 node.disk.damage_row(key);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use hansa_consistency::mutants::Rules;
-
-    use super::*;
-    use crate::sim::focus::Focus;
-    use crate::sim::profile::{Faults, Shape};
-
-    #[test]
-    fn differences_remain_until_repair_merges_them() {
-        let (mut has_last_writes, mut has_earlier_version) = (false, false);
-        for seed in 1..=6 {
-            let mut setup = Focus::Differences.setup(seed, Some(Shape::Torn));
-            (setup.profile.load_us, setup.profile.faults) = (3_000_000, Faults::default());
-            let mut world = World::with_sizes(seed, setup.profile, Rules::default(), setup.sizes);
-            let versions = run_load(&mut world);
-            world.run_until(world.now_us + 4_000_000);
-            world.heal();
-            world.run_until(world.now_us + DELIVERED_US);
-            assert!(await_that(&mut world, World::converged), "seed {seed}");
-
-            let random = &mut Random::new(seed);
-            let scene = Scene::create(&mut world, &versions, random);
-            has_last_writes |= scene.missing_entry(&world).is_some();
-            let mut rows = scene.before.values().flatten();
-            has_earlier_version |= rows.any(|(key, it)| it.state != scene.merged[key]);
-            world.run_until(world.now_us + 10_000_000);
-            assert!(!scene.wrong_rows(&world).is_empty(), "seed {seed}");
-            assert_eq!(scene.await_merge(&mut world, random), Ok(()), "seed {seed}");
-            assert!(scene.wrong_rows(&world).is_empty(), "seed {seed}");
-        }
-        assert!(has_last_writes && has_earlier_version);
     }
 }

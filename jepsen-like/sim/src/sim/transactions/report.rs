@@ -10,14 +10,14 @@ const JUDGED_FROM_RUNS: u64 = 20;
 
 /// The transactions of one run.
 #[derive(Debug)]
-pub(crate) struct Report {
-    pub(crate) history: History,
-    pub(crate) counts: Counts,
+pub struct Report {
+    pub history: History,
+    pub counts: Counts,
 }
 
 /// An event that is counted. [`EVENTS`] and [`UNIQUE_EVENTS`] describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Count {
+pub enum Count {
     Run,
     Finished,
     Committed,
@@ -76,18 +76,18 @@ const UNIQUE_EVENTS: [(Count, &str, u64); 12] = [
 
 /// The events of one or more runs. Either all of the runs have unique indexes, or none has.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(BTreeMap<Count, u64>);
+pub struct Counts(BTreeMap<Count, u64>);
 
 impl Counts {
     pub(super) fn add(&mut self, event: Count) {
         *self.0.entry(event).or_default() += 1;
     }
 
-    pub(super) fn get(&self, event: Count) -> u64 {
+    pub fn get(&self, event: Count) -> u64 {
         self.0.get(&event).copied().unwrap_or(0)
     }
 
-    pub(crate) fn merge(&mut self, other: &Counts) {
+    pub fn merge(&mut self, other: &Counts) {
         for (event, count) in &other.0 {
             *self.0.entry(*event).or_default() += count;
         }
@@ -130,5 +130,23 @@ impl fmt::Display for Counts {
         let events = self.events().1.iter();
         let counts = events.map(|(event, name, _)| format!("{} {name}", self.get(*event)));
         f.write_str(&counts.collect::<Vec<_>>().join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_report_runs_that_never_commit() {
+        let mut counts = Counts::default();
+        (0..19).for_each(|_| counts.add(Count::Run));
+        assert!(counts.shortfalls().is_empty());
+        counts.add(Count::Run);
+        assert!(
+            counts
+                .shortfalls()
+                .contains(&"20 runs with transactions had only 0 commits under faults".to_owned())
+        );
     }
 }

@@ -1,7 +1,12 @@
-use hansa_consistency::mutants::Rules;
+//! The matrix runs each selected cell once, and reports its result.
 
-use super::*;
-use crate::sim;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use hansa_consistency::mutants::Rules;
+use hansa_jepsen_check::nemesis::Nemesis;
+use hansa_jepsen_sim::matrix::{Matrix, Options, Place, State, run, run_part};
+use hansa_jepsen_sim::sim::{self, scenario::Scenario};
 
 fn small(part: &str, seed: u64) -> Matrix {
     let options = Options {

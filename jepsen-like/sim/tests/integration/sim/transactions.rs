@@ -1,10 +1,10 @@
-use hansa_consistency::mutants::Rules;
+//! Runs with transactions pass, repeat for a seed, and reach the counted events.
 
-use super::report::Count;
-use super::{Counts, Report};
-use crate::sim::focus::Focus;
-use crate::sim::profile::Shape;
-use crate::sim::{Run, run_with_report};
+use hansa_consistency::mutants::Rules;
+use hansa_jepsen_sim::sim::focus::Focus;
+use hansa_jepsen_sim::sim::profile::Shape;
+use hansa_jepsen_sim::sim::transactions::{Count, Counts, Report};
+use hansa_jepsen_sim::sim::{Run, run_with_report};
 
 fn run(seed: u64, focus: Focus) -> (Run, Report) {
     let (run, reports) = run_with_report(
@@ -57,17 +57,4 @@ fn transactions_have_the_same_history_for_the_same_seed() {
     assert_eq!(first.0.trace, second.0.trace);
     assert_eq!(first.1.history, second.1.history);
     assert!(!first.1.history.transactions.is_empty());
-}
-
-#[test]
-fn counts_report_runs_that_never_commit() {
-    let mut counts = Counts::default();
-    (0..19).for_each(|_| counts.add(Count::Run));
-    assert!(counts.shortfalls().is_empty());
-    counts.add(Count::Run);
-    assert!(
-        counts
-            .shortfalls()
-            .contains(&"20 runs with transactions had only 0 commits under faults".to_owned())
-    );
 }

@@ -1,10 +1,10 @@
-use hansa_consistency::mutants::Rules;
+//! Runs with indexes pass, and reach the counted events.
 
-use super::Counts;
-use super::report::Count;
-use crate::sim::focus::Focus;
-use crate::sim::profile::Shape;
-use crate::sim::run_with_report;
+use hansa_consistency::mutants::Rules;
+use hansa_jepsen_sim::sim::focus::Focus;
+use hansa_jepsen_sim::sim::indexes::{Count, Counts};
+use hansa_jepsen_sim::sim::profile::Shape;
+use hansa_jepsen_sim::sim::run_with_report;
 
 #[test]
 fn indexes_answer_queries_at_every_level_and_end_equal_to_scans() {

@@ -1,4 +1,6 @@
-use super::*;
+//! Schedules of the model of log sealing pass, repeat for a seed, and detect every mutant.
+
+use hansa_jepsen_sim::model::seal::{MUTANTS, run};
 
 #[test]
 fn random_schedules_are_clean_and_take_every_path() {

@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
-
-use super::*;
-use crate::sim::focus::{Focus, Setup};
-use crate::sim::profile::Shape;
-use crate::sim::repair::differences;
-use crate::sim::world::World;
-use crate::sim::{CONVERGED_WITHIN_US, converge};
+use hansa_consistency::replica::BatchSizes;
+use hansa_jepsen_sim::sim::caps::{Cap, OF_LOAD, OF_REPAIR};
+use hansa_jepsen_sim::sim::focus::{Focus, Setup};
+use hansa_jepsen_sim::sim::profile::Shape;
+use hansa_jepsen_sim::sim::repair::differences;
+use hansa_jepsen_sim::sim::world::World;
+use hansa_jepsen_sim::sim::{CONVERGED_WITHIN_US, converge};
 
 /// The seeds that are tried for each cap. The search ends at the first seed that reaches the cap.
 const SEEDS: u64 = 30;

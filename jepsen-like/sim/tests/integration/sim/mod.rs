@@ -1,0 +1,10 @@
+//! Tests that play runs of the simulator.
+
+mod caps;
+mod differences;
+mod indexes;
+#[cfg(feature = "mutants")]
+mod mutants;
+mod reference;
+mod several;
+mod transactions;
