@@ -51,15 +51,18 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, L
         lines: BTreeMap::new(),
     };
     let mut spans = BTreeMap::new();
+    // Find the line ends once. Counting them for each value would take quadratic time.
+    let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let line_of = |byte: usize| line_ends.partition_point(|end| *end < byte) + 1;
     let complaint = |lines: &Lines, field: &str, error: &toml::de::Error| {
-        let line = error.span().map_or(1, |span| line_of(text, span.start));
+        let line = error.span().map_or(1, |span| line_of(span.start));
         let what = error.message().trim().replace('\n', ", ");
         let advice = "correct this line (`hansa config init --print` shows a complete example)";
         Problem::new(field, what, advice).at(lines.at(line))
     };
     let table = DeTable::parse(text).map_err(|error| complaint(&lines, "", &error))?;
     walk("", table.get_ref(), &mut |path, span| {
-        let line = line_of(text, span.start);
+        let line = line_of(span.start);
         lines.lines.entry(path.to_owned()).or_insert(line);
         // A header such as `[a.b]` defines both an outer and an inner table, so the two can have the same byte range. The inner table is
         // visited later, so its path is the one that is kept for that range.
@@ -122,10 +125,4 @@ pub(crate) fn text_of(
             line,
         })
     })
-}
-
-/// The number of the line that contains this byte offset, starting at 1.
-fn line_of(text: &str, byte: usize) -> usize {
-    let before = text.as_bytes().get(..byte).unwrap_or(text.as_bytes());
-    before.iter().filter(|b| **b == b'\n').count() + 1
 }
