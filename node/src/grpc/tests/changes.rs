@@ -1,5 +1,6 @@
 //! Tests the limit on concurrent `Kv.Changes` calls, which wait for the next changes of a keyspace.
 
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use super::*;
@@ -36,8 +37,15 @@ async fn waiting_calls_are_all_answered_up_to_the_limit_and_the_next_is_rejected
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn existing_rows_include_a_write_that_was_just_acknowledged() {
+    // Each round waits for the node's resolved timestamp, so run rounds concurrently. They need separate nodes, because one round's wait
+    // could hide that another round does not wait.
+    join_all((0..10).map(|_| list_each_row_right_after_its_write())).await;
+}
+
+/// The first round starts the node's feed, and the other rounds find it running.
+async fn list_each_row_right_after_its_write() {
     let node = run(ALONE).await;
-    for number in 0..40 {
+    for number in 0..5 {
         let key = bytes::Bytes::from(format!("key-{number}"));
         let put = v1::PutRequest {
             keyspace: "profiles".into(),
