@@ -451,22 +451,37 @@ async fn new_certificates_are_loaded_without_a_restart_and_broken_ones_are_ignor
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_handshakes_do_not_delay_other_clients() {
     const BROKEN: u64 = 10_000;
+    // Twice this number fits in the listener's accept queue of 128. If the queue overflows, TCP retries the connection only after a second.
+    const AT_ONCE: u64 = 60;
     let authority = certificates();
     let mut cluster = secured(1, authority.path().to_owned());
     let address = cluster.settings(0).listen;
+    let failed = async || {
+        let label = "outcome=\"failed\"";
+        cluster.counter(0, "hansa_handshakes_total", label).await
+    };
+    // This request also waits until the node has started to accept connections.
+    assert_eq!(failed().await, 0);
     let mut silent = Vec::new();
     for _ in 0..100 {
         silent.push(TcpStream::connect(address).await.unwrap());
     }
     let mut breaking = JoinSet::new();
-    for _ in 0..BROKEN {
-        if breaking.len() >= 100 {
+    for number in 0..BROKEN {
+        if breaking.len() as u64 >= AT_ONCE {
             breaking.join_next().await.unwrap().unwrap();
         }
         breaking.spawn(async move {
             let mut stream = TcpStream::connect(address).await.unwrap();
             // Send an invalid TLS record. Ignore errors, because the node may have closed the connection already.
             let _ = stream.write_all(&[0x16, 3, 1, 0, 4, 9, 9, 9, 9]).await;
+            // Wait until the node has closed the connection, except in the last batch, with which the real client competes.
+            if number < BROKEN - AT_ONCE {
+                let _ = stream.shutdown().await;
+                let mut alert = Vec::new();
+                let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut alert)).await;
+                assert!(closed.is_ok(), "the node keeps a broken connection open");
+            }
         });
     }
     while breaking.join_next().await.is_some() {}
@@ -478,10 +493,6 @@ async fn broken_handshakes_do_not_delay_other_clients() {
         "as long as a silent one may take: {taken:?}"
     );
     drop(channel);
-    let failed = async || {
-        let label = "outcome=\"failed\"";
-        cluster.counter(0, "hansa_handshakes_total", label).await
-    };
     while failed().await < BROKEN {
         assert!(begun.elapsed() < PATIENCE, "{} failed", failed().await);
         tokio::time::sleep(Duration::from_millis(50)).await;
