@@ -1,7 +1,9 @@
 //! Checks that replication traffic depends on the differences between replicas, not on the amount of data.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use hansa_node::store::Engine;
 use hansa_proto::v1::{self, Level};
 
@@ -12,6 +14,9 @@ const KEYS: usize = 2_000;
 
 /// The number of keys that change while a region is down.
 const CHANGED: usize = 10;
+
+/// The number of clients that write the keys. Concurrent writes share their syncs and peer messages.
+const WRITERS: usize = 16;
 
 /// Bytes of a value.
 const VALUE: usize = 1024;
@@ -26,6 +31,33 @@ async fn received(cluster: &Cluster) -> u64 {
     cluster.counter(2, "hansa_peer_bytes_total", labels).await
 }
 
+/// Writes a value under each key, through the first region.
+async fn put_each(cluster: &Cluster, keys: impl Iterator<Item = &String>, value: &str) {
+    let mut client = cluster.client(0).await;
+    for key in keys {
+        client.put(key, value, Level::Eventual).await.unwrap();
+    }
+}
+
+/// Scans the keyspace at level eventual, and returns the keys that have this value.
+async fn keys_with_value(client: &mut Client, value: &str) -> BTreeSet<String> {
+    let wanted = Some(v1::scan_row::Content::Value(value.to_owned().into()));
+    let mut request = v1::ScanRequest {
+        keyspace: KEYSPACE.to_owned(),
+        ..v1::ScanRequest::default()
+    };
+    let mut keys = BTreeSet::new();
+    loop {
+        let page = client.kv.scan(request.clone()).await.unwrap().into_inner();
+        let rows = page.rows.iter().filter(|it| it.content == wanted);
+        keys.extend(rows.map(|it| String::from_utf8(it.key.to_vec()).unwrap()));
+        if page.next_page_token.is_empty() {
+            return keys;
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_returning_region_receives_only_the_changes_that_it_missed() {
     let mut cluster = Cluster::start_with(3, Engine::Fjall, |settings| {
@@ -33,13 +65,14 @@ async fn a_returning_region_receives_only_the_changes_that_it_missed() {
     });
     let mut client = cluster.client(0).await;
     let value = "x".repeat(VALUE);
-    for key in 0..KEYS {
-        let key = format!("key {key}");
-        client.put(&key, &value, Level::Eventual).await.unwrap();
-    }
-    let mut away = cluster.client(2).await;
-    for key in 0..KEYS {
-        away.wait_for_value(&format!("key {key}"), &value).await;
+    let keys: BTreeSet<String> = (0..KEYS).map(|key| format!("key {key}")).collect();
+    let share = |first: usize| keys.iter().skip(first).step_by(WRITERS);
+    join_all((0..WRITERS).map(|first| put_each(&cluster, share(first), &value))).await;
+    let (mut away, begun) = (cluster.client(2).await, Instant::now());
+    away.wait_for_value(keys.last().unwrap(), &value).await;
+    while keys_with_value(&mut away, &value).await != keys {
+        assert!(begun.elapsed() < PATIENCE, "some keys did not arrive");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let loaded = received(&cluster).await;
     assert!(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use hansa_node::salvage::Source;
 use hansa_node::server::Listeners;
 use hansa_node::store::Engine;
@@ -43,16 +44,20 @@ async fn filled(nodes: usize) -> Cluster {
             .put_when_there_is_a_quorum(&format!("row-{row}"), &value(row))
             .await;
     }
-    for node in 0..nodes {
-        let mut client = cluster.client(node).await;
-        for row in 0..ROWS {
-            client
-                .wait_for_value(&format!("row-{row}"), &value(row))
-                .await;
-        }
-        client.compact().await;
-    }
+    // A node checks for a requested compaction once a second, so wait for all nodes at the same time.
+    join_all((0..nodes).map(|node| compact_all_rows(&cluster, node))).await;
     cluster
+}
+
+/// Waits until a node has all rows, and then moves them into its tables.
+async fn compact_all_rows(cluster: &Cluster, node: usize) {
+    let mut client = cluster.client(node).await;
+    for row in 0..ROWS {
+        client
+            .wait_for_value(&format!("row-{row}"), &value(row))
+            .await;
+    }
+    client.compact().await;
 }
 
 /// Stops a node, and damages the blocks of one row in the tables of these `trees`. Tree 2 holds the rows, and tree 4 holds the logs.
