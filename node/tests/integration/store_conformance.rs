@@ -5,7 +5,7 @@
 
 use hansa_node::store::Engine;
 
-use crate::store_support::{cases, crash, disk, full, rot};
+use crate::store_support::{cases, crash, full, mounts, rot};
 
 /// The cases every engine must pass.
 macro_rules! conformance {
@@ -85,19 +85,19 @@ macro_rules! durability {
             #[test]
             fn twenty_power_cuts_lose_and_tear_nothing() {
                 let case = concat!(module_path!(), "::twenty_power_cuts_lose_and_tear_nothing");
-                disk::with_private_mounts(case, || crash::power_cuts($engine));
+                mounts::with_private_mounts(case, || crash::power_cuts($engine));
             }
 
             #[test]
             fn a_failed_sync_stops_writes_permanently() {
                 let case = concat!(module_path!(), "::a_failed_sync_stops_writes_permanently");
-                disk::with_private_mounts(case, || crash::failed_sync($engine));
+                mounts::with_private_mounts(case, || crash::failed_sync($engine));
             }
 
             #[test]
             fn a_full_disk_refuses_writes_and_serves_reads() {
                 let case = concat!(module_path!(), "::a_full_disk_refuses_writes_and_serves_reads");
-                disk::with_private_mounts(case, || full::with_reserve($engine));
+                mounts::with_private_mounts(case, || full::with_reserve($engine));
             }
 
             #[test]
@@ -105,7 +105,7 @@ macro_rules! durability {
                 let case = concat!(module_path!(),
                     "::running_out_of_space_inside_the_engine_loses_nothing_synced"
                 );
-                disk::with_private_mounts(case, || full::without_reserve($engine));
+                mounts::with_private_mounts(case, || full::without_reserve($engine));
             }
 
             #[test]

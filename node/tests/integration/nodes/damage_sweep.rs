@@ -17,7 +17,7 @@ use hansa_proto::v1::{DeleteRequest, Level, Standing, StatusRequest};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{copy, files, flip_bit, text};
+use super::files::{files, flip_bit, text};
 use super::support::{Client, KEYSPACE, PATIENCE, Running, settings};
 
 const SAMPLE: usize = 24;
@@ -44,6 +44,37 @@ fn start(dir: &Path) -> (Running, String) {
     let listeners = Listeners::open(&settings).unwrap();
     let address = listeners.client_address().unwrap().to_string();
     (Running::start(settings, listeners), address)
+}
+
+impl Running {
+    /// Whether the node has ended without being stopped.
+    fn has_ended(&self) -> bool {
+        self.served.is_finished()
+    }
+}
+
+impl Client {
+    /// Writes the key `ballast` until the engine has begun a new segment of its journal, which it does after 12 MiB with a small cache.
+    /// The change history keeps the old segment.
+    async fn fill_a_journal(&mut self) {
+        for _ in 0..15 {
+            self.put("ballast", &"x".repeat(1_000_000), Level::Eventual)
+                .await
+                .unwrap();
+        }
+    }
+}
+
+/// Copies a directory, including its empty subdirectories. No file may change during the copy.
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().flatten() {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        match from.is_dir() {
+            true => copy(&from, &to),
+            false => drop(fs::copy(from, to).unwrap()),
+        }
+    }
 }
 
 /// Copies the directory of a running node, as a kill would leave it.

@@ -1,4 +1,4 @@
-//! Finds, copies and damages the files of a data directory, without knowing the storage engine's file names.
+//! Finds and damages the files of a data directory, without knowing the storage engine's file names.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -19,18 +19,6 @@ pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
     }
     found.sort();
     found
-}
-
-/// Copies a directory, including its empty subdirectories. No file may change during the copy.
-pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().flatten() {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        match from.is_dir() {
-            true => copy(&from, &to),
-            false => drop(fs::copy(from, to).unwrap()),
-        }
-    }
 }
 
 pub(crate) fn flip_bit(path: &Path, at: u64) {

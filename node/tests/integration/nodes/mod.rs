@@ -4,6 +4,7 @@ mod certs;
 mod changes;
 mod damage_sweep;
 mod exchange;
+mod extras;
 mod files;
 mod healing;
 mod http_writes;

@@ -8,8 +8,9 @@ use super::support::serve;
 use hansa_node::store::{self, Engine, Options};
 use hansa_proto::v1::{Level, StatusRequest};
 
+use crate::nodes::extras::{LEVELS, serve_briefly};
 use crate::nodes::membership::until;
-use crate::nodes::support::{Cluster, LEVELS, PATIENCE, serve_briefly, settings};
+use crate::nodes::support::{Cluster, PATIENCE, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_restart_and_the_node_votes_again() {

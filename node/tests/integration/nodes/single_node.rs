@@ -7,9 +7,8 @@ use hansa_node::server::{Listeners, ServeError};
 use hansa_node::store::Engine;
 use hansa_proto::v1;
 
-use crate::nodes::support::{
-    Client, Cluster, LEVELS, PATIENCE, Running, serve, serve_briefly, settings,
-};
+use crate::nodes::extras::{LEVELS, serve_briefly};
+use crate::nodes::support::{Client, Cluster, PATIENCE, Running, serve, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_and_reads_succeed_at_every_level() {

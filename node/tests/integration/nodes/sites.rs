@@ -1,5 +1,6 @@
 //! Tests of an edge site and its hub. The harness's `sites` run covers several regions, faults and security.
 
+mod calls;
 mod fixture;
 mod limits;
 
@@ -9,20 +10,10 @@ use hansa_proto::v1;
 use hansa_proto::v1::Level;
 use hansa_proto::v1::sites_client::SitesClient;
 use hansa_proto::v1::update_request::Change;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use self::fixture::{Shop, becomes, reason};
+use self::fixture::{Shop, becomes, grants, reason};
 use super::indexes;
-
-fn grants() -> Value {
-    json!([
-        {"may": ["download"], "keyspace": "things", "prefix": "down/"},
-        {"may": ["upload"], "keyspace": "things", "prefix": "{user}/"},
-        {"may": ["download", "upload"], "keyspace": "counter"},
-        {"may": ["download"], "keyspace": "set"},
-        {"may": ["download"], "keyspace": "map"},
-    ])
-}
 
 const DOWNLOADS: [(&str, &str); 4] = [
     ("things", "down/"),

@@ -1,4 +1,6 @@
 //! Test helpers: nodes that run in this process on loopback addresses, and a client that calls their gRPC API directly.
+//!
+//! The `end_to_end` target also includes this file, so both targets must use every item. Other helpers belong in `extras.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +13,7 @@ use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
-use hansa_proto::v1::{self, Level, StatusRequest};
+use hansa_proto::v1::{self, Level};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -22,9 +24,6 @@ use tonic::transport::{Channel, Endpoint};
 
 /// How long anything may take on a machine that is busy with other tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Every level a client can ask for.
-pub(crate) const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 
 /// A register keyspace that is stored in all regions.
 pub(crate) const KEYSPACE: &str = "things";
@@ -89,7 +88,7 @@ pub(crate) fn settings(nodes: usize, number: usize, dir: &Path, engine: Engine) 
 /// A node that runs in this process.
 pub(crate) struct Running {
     stop: oneshot::Sender<()>,
-    served: JoinHandle<Result<(), ServeError>>,
+    pub(super) served: JoinHandle<Result<(), ServeError>>,
 }
 
 impl Running {
@@ -113,28 +112,6 @@ impl Running {
             .expect("a node stops in bounded time")
             .expect("a node does not panic")
     }
-
-    /// Whether the node has ended without being stopped.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.served.is_finished()
-    }
-
-    /// Aborts the node's tasks, so writes that have not reached the store are lost. The process survives, so
-    /// the engine's buffers are not lost. The store's own tests cover killing a process.
-    pub(crate) async fn abort(self) {
-        self.served.abort();
-        assert!(self.served.await.is_err(), "it had ended by itself");
-    }
-}
-
-/// Starts a node, waits until it answers, and stops it.
-pub(crate) async fn serve_briefly(settings: Settings) {
-    let listeners = Listeners::open(&settings).unwrap();
-    let address = listeners.client_address().unwrap().to_string();
-    let node = Running::start(settings, listeners);
-    let mut client = Client::connect(&address).await;
-    client.admin.status(StatusRequest {}).await.unwrap();
-    node.stop().await.unwrap();
 }
 
 /// Several nodes, one region each.
@@ -192,13 +169,6 @@ impl Cluster {
     pub(crate) async fn stop(&mut self, number: usize) {
         if let Some(node) = self.nodes[number].take() {
             node.stop().await.unwrap();
-        }
-    }
-
-    /// Drops one node's tasks.
-    pub(crate) async fn abort(&mut self, number: usize) {
-        if let Some(node) = self.nodes[number].take() {
-            node.abort().await;
         }
     }
 
@@ -271,7 +241,7 @@ pub(crate) struct Client {
     pub(crate) admin: AdminClient<Channel>,
 }
 
-fn options(level: Level, token: &[u8]) -> Option<v1::RequestOptions> {
+pub(super) fn options(level: Level, token: &[u8]) -> Option<v1::RequestOptions> {
     Some(v1::RequestOptions {
         level: level.into(),
         session_token: token.to_vec().into(),
@@ -329,40 +299,6 @@ impl Client {
         })
     }
 
-    /// Writes the registers of several sort keys under one key, all or none.
-    pub(crate) async fn put_all(&mut self, key: &str, all: &[(&str, i64)]) -> Result<(), Status> {
-        let change = |(sort, value): &(&str, i64)| v1::AtomicChange {
-            sort: (*sort).to_owned().into(),
-            change: Some(v1::atomic_change::Change::Put(value.to_string().into())),
-        };
-        let request = v1::AtomicRequest {
-            keyspace: KEYSPACE.to_owned(),
-            key: key.to_owned().into(),
-            changes: all.iter().map(change).collect(),
-            options: options(Level::Eventual, &[]),
-            ..v1::AtomicRequest::default()
-        };
-        self.kv.atomic(request).await.map(|_| ())
-    }
-
-    /// Scans one page of the registers under a partition key, and parses their values as numbers.
-    pub(crate) async fn all_under(&mut self, key: &str) -> Result<Vec<i64>, Status> {
-        let request = v1::ScanRequest {
-            keyspace: KEYSPACE.to_owned(),
-            key: key.to_owned().into(),
-            options: options(Level::Eventual, &[]),
-            ..v1::ScanRequest::default()
-        };
-        let number = |row: v1::ScanRow| match row.content {
-            Some(v1::scan_row::Content::Value(value)) => {
-                str::from_utf8(&value).unwrap().parse().unwrap()
-            }
-            other => panic!("no register: {other:?}"),
-        };
-        let page = self.kv.scan(request).await?.into_inner();
-        Ok(page.rows.into_iter().map(number).collect())
-    }
-
     /// Compacts the node's store, which moves all records into tables.
     pub(crate) async fn compact(&mut self) {
         let mut request = v1::CompactRequest { start: true };
@@ -378,16 +314,6 @@ impl Client {
             assert!(begun.elapsed() < PATIENCE, "the compaction does not end");
             request.start = false;
             tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    /// Writes the key `ballast` until the engine has begun a new segment of its journal, which it does after 12 MiB with a small cache.
-    /// The change history keeps the old segment.
-    pub(crate) async fn fill_a_journal(&mut self) {
-        for _ in 0..15 {
-            self.put("ballast", &"x".repeat(1_000_000), Level::Eventual)
-                .await
-                .unwrap();
         }
     }
 

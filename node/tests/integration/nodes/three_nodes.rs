@@ -3,7 +3,8 @@
 use hansa_node::store::Engine;
 use hansa_proto::v1::{DigestRequest, Level, StatusRequest};
 
-use crate::nodes::support::{Cluster, LEVELS, PATIENCE};
+use crate::nodes::extras::LEVELS;
+use crate::nodes::support::{Cluster, PATIENCE};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_writes_and_reads_at_every_level() {

@@ -7,8 +7,8 @@ use std::path::Path;
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::{Engine, Options, Store, StoreError};
 
-use super::disk::Small;
 use super::groups::noise;
+use super::mounts::Small;
 use super::{OPTIONS, open, put, say};
 
 /// More batches than fit on any of the file systems here.

@@ -5,9 +5,10 @@ pub(crate) mod crash;
 pub(crate) mod disk;
 pub(crate) mod full;
 pub(crate) mod groups;
+pub(crate) mod mounts;
 pub(crate) mod rot;
+mod say;
 
-use std::io::Write as _;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,6 +18,8 @@ use bytes::Bytes;
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::verify::{Counts, Unverified, verify};
 use hansa_node::store::{Engine, Options, Store, StoreError, View};
+
+use self::say::say;
 
 /// A small cache, and a reserve of free disk space that is small enough for the tests' file systems.
 pub(crate) const OPTIONS: Options = Options {
@@ -71,9 +74,4 @@ pub(crate) fn pairs(
 /// Verifies all records of a store, without interpreting their values.
 pub(crate) fn verify_all(view: &dyn View) -> Result<Counts, Unverified> {
     verify(view, &AtomicBool::new(false), &|_, _| Ok(()))
-}
-
-/// Prints a line that the test runner does not capture, such as a measurement or a skipped case.
-pub(crate) fn say(line: &str) {
-    let _ = writeln!(std::io::stderr(), "{line}");
 }

@@ -7,10 +7,9 @@ use hansa_proto::v1::cluster_client::ClusterClient;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::fixture::{Shop, becomes, reason};
-use super::grants;
+use super::fixture::{Shop, becomes, grants, reason};
 use crate::nodes::support::Client;
-use crate::store_support::disk::{Small, with_private_mounts};
+use crate::store_support::mounts::{Small, with_private_mounts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writes_exceed_the_backlog_limit_by_at_most_one_write() {
