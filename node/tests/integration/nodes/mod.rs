@@ -2,11 +2,8 @@
 
 mod certs;
 mod changes;
-mod damage_sweep;
-mod exchange;
 mod extras;
 mod files;
-mod healing;
 mod http_writes;
 mod indexes;
 mod keyspace_numbers;

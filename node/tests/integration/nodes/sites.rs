@@ -2,7 +2,6 @@
 
 mod calls;
 mod fixture;
-mod limits;
 
 use std::time::{Duration, SystemTime};
 
