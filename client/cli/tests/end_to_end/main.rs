@@ -1,4 +1,4 @@
-//! Slow tests that run whole clusters of `hansa` processes. `cargo test` skips them; run them with
+//! Slow tests that run whole clusters, as `hansa` processes or in this process. `cargo test` skips them; run them with
 //! `cargo xtest --workspace --test end_to_end`.
 
 #![allow(
@@ -8,5 +8,9 @@
 )]
 
 mod demo;
+#[path = "../integration/nodes/mod.rs"]
+mod nodes;
 mod rehearsal;
 mod security;
+mod slow_link;
+mod streams;

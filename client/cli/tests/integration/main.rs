@@ -15,6 +15,5 @@ mod indexes;
 mod kv;
 mod nodes;
 mod ranges;
-mod slow_link;
 mod streams;
 mod types;

@@ -1,4 +1,6 @@
 //! Test clusters whose nodes run in the test process. Tests send requests to them by running the `hansa` binary.
+//!
+//! The `end_to_end` target also includes this file, so both targets must use every item.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -163,6 +165,17 @@ impl Cluster {
             // A node that failed has already logged the error.
             let _ = self.runtime.block_on(served);
         }
+    }
+
+    /// An SDK client that knows all nodes, and prefers the region with the number `home`.
+    pub(crate) fn client(&self, home: usize) -> hansa_client::Client {
+        let mut builder = hansa_client::Client::builder()
+            .region(format!("region-{home}"))
+            .deadline(Duration::from_secs(30));
+        for (number, endpoint) in self.endpoints.iter().enumerate() {
+            builder = builder.endpoint(format!("region-{number}"), format!("http://{endpoint}"));
+        }
+        self.runtime.block_on(builder.build()).unwrap()
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
