@@ -53,11 +53,16 @@ async function eventually<T>(check: () => Promise<T>): Promise<T> {
   }
 }
 
-/** Free ports below the range from which the system takes the ports of outgoing connections, so that they stay free during a restart. */
+/**
+ * Free ports from 20000 to 20999, which no other test uses. They are below the range from which the system takes the ports of outgoing
+ * connections, so they stay free during a restart.
+ */
 async function freePorts(count: number): Promise<number[]> {
   const ports: number[] = [];
-  for (let port = 20_000 + Math.floor(Math.random() * 10_000); ports.length < count; port += 1) {
-    const server = createServer().listen(port, "127.0.0.1");
+  const first = Math.floor(Math.random() * 1000);
+  for (let step = 0; ports.length < count; step += 1) {
+    if (step === 1000) throw new Error(`fewer than ${count} ports from 20000 to 20999 are free`);
+    const server = createServer().listen(20_000 + ((first + step) % 1000), "127.0.0.1");
     try {
       await once(server, "listening");
     } catch {

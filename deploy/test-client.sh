@@ -98,13 +98,23 @@ virtual_environment() {
     has_grpc || not_run "pip installed something that cannot be imported"
 }
 
-# All at once, so that they differ. Somebody else may take one before a node does:
-# then the node says so and the run fails, and can be repeated.
+# free_ports COUNT: prints free ports from 21000 to 21899, which no other test uses.
+# They are below the ephemeral range, so no outgoing connection can take one.
 free_ports() {
     "${python:-python3}" - "$1" <<'PYTHON'
-import socket, sys
-sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(int(sys.argv[1]))]
-print(*(one.getsockname()[1] for one in sockets))
+import random, socket, sys
+ports = []
+for port in random.sample(range(21000, 21900), 900):
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        continue
+    ports.append(port)
+    if len(ports) == int(sys.argv[1]):
+        break
+else:
+    sys.exit(f"fewer than {sys.argv[1]} ports from 21000 to 21899 are free")
+print(*ports)
 PYTHON
 }
 

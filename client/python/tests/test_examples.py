@@ -62,8 +62,9 @@ def demo(tmp_path_factory):
     """Starts the demo, and returns its lowest port."""
     directory = tmp_path_factory.mktemp("demo")
     environment = {"PATH": os.environ["PATH"], "HOME": str(directory), "TMPDIR": str(directory)}
-    # The demo needs fixed offsets from one port. These ports are below the range that the system assigns.
-    for base in random.sample(range(21000, 21600, 10), 10):
+    # The demo needs fixed offsets of up to about 900 from one port. This test owns the ports 22200 to 23999,
+    # which are below the range that the system assigns.
+    for base in random.sample(range(22200, 22800, 10), 10):
         with open(directory / "log", "w") as log:
             command = [os.environ["HANSA_BINARY"], "demo", "--engine", "memory", "--port-base", str(base)]
             process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)

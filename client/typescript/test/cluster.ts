@@ -40,32 +40,37 @@ for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exi
 
 const usedPorts = new Set<number>();
 
-async function claim(port: number): Promise<boolean> {
-  if (usedPorts.has(port)) return false;
-  usedPorts.add(port);
+async function isFree(port: number): Promise<boolean> {
   const server = createServer().listen(port, "127.0.0.1");
   if (!(await once(server, "listening").catch(() => undefined))) return false;
   await once(server.close(), "close");
   return true;
 }
 
-/** Returns the first of several free ports. They are below the ephemeral range, so no outgoing connection can take one. */
-async function freePorts(count: number): Promise<number> {
+// These tests own the ports 16000 to 19999, which are below the ephemeral range, so no outgoing connection can take one.
+// Nodes use the lower half, and demos use the upper half.
+async function freeAddress(): Promise<string> {
   for (;;) {
-    const first = randomInt(10_000, 30_000);
-    let free = 0;
-    while (free < count && (await claim(first + free))) free += 1;
-    if (free === count) return first;
+    const port = randomInt(16_000, 18_000);
+    if (usedPorts.has(port)) continue;
+    usedPorts.add(port);
+    if (await isFree(port)) return `127.0.0.1:${port}`;
   }
 }
 
-async function freeAddress(): Promise<string> {
-  return `127.0.0.1:${await freePorts(1)}`;
+/** Returns the first of 300 free ports. The demo also uses ports from 901 above that port, if they are free. */
+async function freeDemoBase(): Promise<number> {
+  for (;;) {
+    const first = randomInt(18_000, 19_000);
+    let free = 0;
+    while (free < 300 && (await isFree(first + free))) free += 1;
+    if (free === 300) return first;
+  }
 }
 
 /** Runs `hansa demo` until the test ends, and returns the value of `HANSA_ENDPOINTS` that it prints. */
 export async function startDemo(t: TestContext): Promise<string> {
-  const args = ["demo", "--port-base", `${await freePorts(300)}`];
+  const args = ["demo", "--port-base", `${await freeDemoBase()}`];
   const demo = spawn(BINARY, args, { env: ENVIRONMENT, stdio: ["ignore", "pipe", "inherit"] });
   const exited = once(demo, "exit");
   // The demo stops its nodes when it is interrupted.

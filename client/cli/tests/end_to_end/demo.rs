@@ -23,10 +23,11 @@ fn alone() -> MutexGuard<'static, ()> {
     ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A base port whose whole range is currently free, below the ephemeral range.
+/// A base port whose whole range is currently free. These tests own the ports 10000 to 14999, which are below the ephemeral range. That
+/// includes the ports of the DynamoDB API, which start 901 above the base.
 fn free_base() -> u16 {
-    let start = 10_000 + (std::process::id() % 80) as u16 * 250;
-    let bases = (0..80).map(|step| 10_000 + (start - 10_000 + step * 250) % 20_000);
+    let first = (std::process::id() % 16) as u16;
+    let bases = (0..16).map(|step| 10_000 + (first + step) % 16 * 250);
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let mut bases = bases.filter(|base| (*base..*base + PORTS).all(is_free));
     bases.next().expect("no free range of ports")

@@ -136,8 +136,9 @@ mod tests {
         let far = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = far.local_addr().unwrap().to_string();
         // Use a port below the ephemeral range, so that the kernel does not assign it to another socket before the link binds it.
+        // No other test uses this range.
         let free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-        let port = (31_000..32_000).find(free).unwrap();
+        let port = (15_000..16_000).find(free).unwrap();
         let listen = SocketAddr::from(([127, 0, 0, 1], port));
         let round_trip = Duration::from_millis(60);
         let distance = LinkSpec {
