@@ -1,4 +1,4 @@
-//! Slow tests that run benchmarks and check very long histories. `cargo test` skips them; run them with
+//! Slow tests that start real nodes, run benchmarks or check very long histories. `cargo test` skips them; run them with
 //! `cargo xtest --workspace --test end_to_end`.
 
 #![allow(
@@ -8,6 +8,12 @@
 )]
 
 mod bench;
+mod cluster;
+#[path = "../integration/disk_support/mod.rs"]
+mod disk_support;
+mod etcd;
+mod node_on_disk;
+mod request_ids;
 #[path = "../integration/say.rs"]
 mod say;
 mod scale;

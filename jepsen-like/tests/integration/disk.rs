@@ -1,4 +1,5 @@
-//! Tests of the disk that keeps only synced data: its durability rules, its faults, and a real node on it.
+//! Tests of the disk that keeps only synced data: its durability rules and its faults. `end_to_end/node_on_disk/` tests a real
+//! node on it.
 //!
 //! If this machine does not permit FUSE file systems, the tests print `not run:` and the reason.
 
@@ -10,11 +11,15 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crate::disk_support::node::{Accident, Outcome};
-use crate::disk_support::{Bench, bench, node};
+use crate::disk_support::{Bench, bench_with};
 use crate::say::say;
 use hansa_jepsen::disk::{Entries, Settings};
 use hansa_jepsen::nemesis::{Data, Disk as Fault, Refused};
+
+/// Mounts a disk with the default settings, or prints the reason and returns `None`.
+fn bench(case: &str) -> Option<Bench> {
+    bench_with(case, Settings::default())
+}
 
 fn sync_dir(path: &Path) {
     File::open(path).unwrap().sync_all().unwrap();
@@ -186,7 +191,7 @@ fn the_strict_disk_keeps_a_name_only_after_a_directory_sync() {
         lying: false,
     };
     let case = "the_strict_disk_keeps_a_name_only_after_a_directory_sync";
-    let Some(bench) = crate::disk_support::bench_with(case, settings) else {
+    let Some(bench) = bench_with(case, settings) else {
         return;
     };
     write_synced(&bench.at("file"), b"bytes");
@@ -544,137 +549,4 @@ fn sync_cost_is_measured() {
         "disk: 200 bytes written and synced in {here:?}, on the file system below in {below:?}: ratio {ratio:.2}"
     ));
     assert_eq!(bench.disk.counters().syncs, u64::from(SYNCS));
-}
-
-mod a_node_on_it {
-    use super::*;
-
-    const CUT: Accident = Accident {
-        fault: None,
-        written_off: None,
-        data: Data::DropUnsynced,
-    };
-
-    fn keeps(case: &str, engine: &str, fault: Option<Fault>) {
-        let accident = Accident { fault, ..CUT };
-        let found = node::power_cuts(case, engine, Settings::default(), accident);
-        assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
-    }
-
-    #[test]
-    fn node_keeps_acknowledged_writes_with_fjall() {
-        keeps("node_keeps_acknowledged_writes_with_fjall", "fjall", None);
-    }
-
-    #[test]
-    fn node_keeps_acknowledged_writes_with_sled() {
-        keeps("node_keeps_acknowledged_writes_with_sled", "sled", None);
-    }
-
-    /// The node also syncs directory entries where POSIX requires it.
-    #[test]
-    fn node_keeps_acknowledged_writes_on_a_strict_disk() {
-        let strict = Settings {
-            entries: Entries::WithDirectory,
-            ..Settings::default()
-        };
-        let case = "node_keeps_acknowledged_writes_on_a_strict_disk";
-        for engine in ["fjall", "sled"] {
-            let found = node::power_cuts(case, engine, strict, CUT);
-            assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
-        }
-    }
-
-    #[test]
-    fn node_acknowledges_nothing_after_a_failed_sync() {
-        let case = "node_acknowledges_nothing_after_a_failed_sync";
-        for engine in ["fjall", "sled"] {
-            keeps(case, engine, Some(Fault::FailSyncs));
-            keeps(case, engine, Some(Fault::FailSync));
-        }
-    }
-
-    /// The kernel reports a write-back error once to each open file. The storage engine may have consumed that error in the
-    /// background.
-    #[test]
-    fn node_acknowledges_nothing_after_a_failed_background_sync() {
-        let case = "node_acknowledges_nothing_after_a_failed_background_sync";
-        for (engine, files) in [("fjall", ".jnl"), ("sled", "db/db")] {
-            let accident = Accident {
-                written_off: Some(files),
-                ..CUT
-            };
-            let found = node::power_cuts(case, engine, Settings::default(), accident);
-            assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
-        }
-    }
-
-    /// Data that never reached the disk stays readable from the page cache until the power is cut.
-    #[test]
-    fn node_serves_only_durable_data_after_a_failed_sync() {
-        let case = "node_serves_only_durable_data_after_a_failed_sync";
-        for engine in ["fjall", "sled"] {
-            let found = node::shown_after_a_failed_sync(case, engine);
-            if let Some((shown, missing)) = found {
-                assert!(shown > 0, "{engine}: nothing was tried");
-                assert_eq!(missing, 0, "{engine}: of {shown}");
-            }
-        }
-    }
-
-    #[test]
-    fn node_acknowledges_no_write_that_a_full_disk_rejected() {
-        let case = "node_acknowledges_no_write_that_a_full_disk_rejected";
-        for engine in ["fjall", "sled"] {
-            keeps(case, engine, Some(Fault::Full));
-        }
-    }
-
-    /// A hole in unacknowledged data looks like corruption to `sled`. The node may then fail to start with an error, but
-    /// it must not run without its acknowledged writes.
-    fn never_forgets(case: &str, engine: &str) {
-        let data = Data::Tear;
-        let found = node::power_cuts(case, engine, Settings::default(), Accident { data, ..CUT });
-        match found {
-            None | Some(Outcome::Kept) => {}
-            Some(Outcome::Refused(log))
-                if engine == "sled" && log.contains("is damaged or incomplete") =>
-            {
-                say(&format!("disk: {engine} refuses a torn write: {log}"));
-            }
-            found => panic!("{found:?}"),
-        }
-    }
-
-    #[test]
-    fn node_never_loses_data_silently_after_torn_writes_with_fjall() {
-        never_forgets(
-            "node_never_loses_data_silently_after_torn_writes_with_fjall",
-            "fjall",
-        );
-    }
-
-    #[test]
-    fn node_never_loses_data_silently_after_torn_writes_with_sled() {
-        never_forgets(
-            "node_never_loses_data_silently_after_torn_writes_with_sled",
-            "sled",
-        );
-    }
-
-    /// A negative control: the check is able to fail.
-    #[test]
-    fn node_loses_acknowledged_writes_when_syncs_do_nothing() {
-        let lying = Settings {
-            lying: true,
-            ..Settings::default()
-        };
-        let case = "node_loses_acknowledged_writes_when_syncs_do_nothing";
-        let found = node::power_cuts(case, "fjall", lying, CUT);
-        match found {
-            None => {}
-            Some(Outcome::Lost(keys)) => assert!(!keys.is_empty()),
-            found => panic!("{found:?}"),
-        }
-    }
 }

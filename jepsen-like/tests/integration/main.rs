@@ -1,5 +1,5 @@
 //! Integration tests of the harness. They share one executable, because each executable
-//! is linked separately. Add a new file to the list below.
+//! is linked separately. Add a new file to the list below. Tests that start nodes belong in `end_to_end/`.
 
 #![allow(
     clippy::unwrap_used,
@@ -8,13 +8,10 @@
 )]
 
 mod check;
-mod cluster;
 mod disk;
 mod disk_support;
 mod documents;
-mod etcd;
 mod planned;
-mod request_ids;
 mod say;
 mod sim;
 mod stateright;

@@ -1,7 +1,5 @@
 //! Fixtures for the disk tests.
 
-pub(crate) mod node;
-
 use std::path::{Path, PathBuf};
 
 use hansa_jepsen::disk::{self, Disk, Settings};
@@ -28,10 +26,6 @@ impl Bench {
 }
 
 /// Mounts a disk, or prints the reason and returns `None`.
-pub(crate) fn bench(case: &str) -> Option<Bench> {
-    bench_with(case, Settings::default())
-}
-
 pub(crate) fn bench_with(case: &str, settings: Settings) -> Option<Bench> {
     if let Err(reason) = disk::possible() {
         say(&format!("not run: disk {case}: {reason}"));

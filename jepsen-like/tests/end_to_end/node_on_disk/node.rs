@@ -13,7 +13,7 @@ use hansa_jepsen::disk::Settings;
 use hansa_jepsen::nemesis::{Data, Disk as Fault};
 use hansa_jepsen::random::Random;
 
-use super::{Bench, bench_with};
+use crate::disk_support::{Bench, bench_with};
 use crate::say::say;
 use crate::support::program;
 
