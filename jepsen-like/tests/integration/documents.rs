@@ -1,9 +1,12 @@
 //! Tests that the documented commands exist, with their options and values. Their behavior is tested with the command line
 //! (`client/cli/tests/end_to_end/demo.rs`).
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use hansa_jepsen::parallel::in_order;
 
 /// The ways in which documents invoke `hansa`.
 const HANSA: [&str; 3] = ["hansa ", "cargo run -- ", "cargo run --release -- "];
@@ -56,16 +59,21 @@ fn behind<'a>(code: &'a str, calls: &[&str]) -> Option<&'a str> {
     calls.iter().find_map(|call| code.strip_prefix(call))
 }
 
-/// Runs a command with its arguments and `--help`. Unknown arguments are reported before the help is printed.
-fn refused(program: &Path, words: &str) -> Option<String> {
-    // A shell splits the words. Arguments after `--` are not options.
+/// The arguments of a documented command, without redirections, comments and further commands.
+fn arguments(words: &str) -> String {
+    // Arguments after `--` are not options.
     let (words, _) = words.split_once(" -- ").unwrap_or((words, ""));
     let (words, _) = words
         .split_once([';', '&', '|', '>'])
         .unwrap_or((words, ""));
     let (words, _) = words.split_once(" #").unwrap_or((words, ""));
     // Optional arguments are written in brackets.
-    let words = words.replace(['[', ']'], "");
+    words.replace(['[', ']'], "").trim().to_owned()
+}
+
+/// Runs a command with its arguments and `--help`. Unknown arguments are reported before the help is printed.
+fn refused(program: &Path, words: &str) -> Option<String> {
+    // A shell splits the words.
     let output = Command::new("bash")
         .args(["-c", &format!("\"$0\" {words} --help")])
         .arg(program)
@@ -78,22 +86,37 @@ fn refused(program: &Path, words: &str) -> Option<String> {
 #[test]
 fn documented_commands_exist_with_their_options() {
     let hansa = crate::support::program();
-    let harness = Path::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
-    let (mut tried, mut wrong) = (0, Vec::new());
+    let harness = PathBuf::from(env!("CARGO_BIN_EXE_hansa-jepsen"));
+    // Documents repeat many commands, so each distinct command runs once.
+    let mut mentions: BTreeMap<(PathBuf, String), Vec<PathBuf>> = BTreeMap::new();
     for path in documents() {
         let document = fs::read_to_string(&path).unwrap();
         for code in code(&document) {
-            let told = match (behind(code, &HANSA), behind(code, &HARNESS)) {
-                (Some(words), _) => refused(&hansa, words),
+            let (program, words) = match (behind(code, &HANSA), behind(code, &HARNESS)) {
+                (Some(words), _) => (&hansa, words),
                 // This command exists only in builds with mutants.
                 (None, Some(words)) if words.starts_with("mutants") => continue,
-                (None, Some(words)) => refused(harness, words),
+                (None, Some(words)) => (&harness, words),
                 (None, None) => continue,
             };
-            tried += 1;
-            wrong.extend(told.map(|told| format!("{}: {told}", path.display())));
+            let command = (program.clone(), arguments(words));
+            mentions.entry(command).or_default().push(path.clone());
         }
     }
-    assert!(tried > 120, "{tried} commands");
+    assert!(mentions.len() > 120, "{} commands", mentions.len());
+
+    let commands: Vec<(PathBuf, String)> = mentions.keys().cloned().collect();
+    let errors = in_order(commands.len() as u64, move |index| {
+        let (program, words) = &commands[index as usize];
+        refused(program, words)
+    });
+    let errors: Vec<Option<String>> = errors.collect();
+    assert_eq!(errors.len(), mentions.len(), "a thread has panicked");
+    let mut wrong = Vec::new();
+    for (paths, error) in mentions.values().zip(errors) {
+        if let Some(error) = error {
+            wrong.extend(paths.iter().map(|it| format!("{}: {error}", it.display())));
+        }
+    }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
