@@ -119,13 +119,14 @@ fn value(number: u64) -> Vec<u8> {
     };
     // Cheap pseudorandom bytes that differ by key, so that the writers are not slowed down.
     let mut state = number.wrapping_mul(2) + 1;
-    let noise = std::iter::repeat_with(|| {
+    // Without optimization, flattening an iterator of arrays is much slower than this loop.
+    let mut bytes = Vec::with_capacity(len.next_multiple_of(8));
+    while bytes.len() < len {
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
-        (state ^ (state >> 32)).to_le_bytes()
-    });
-    let mut bytes: Vec<u8> = noise.take(len.div_ceil(8)).flatten().collect();
+        bytes.extend_from_slice(&(state ^ (state >> 32)).to_le_bytes());
+    }
     bytes.truncate(len);
     bytes
 }

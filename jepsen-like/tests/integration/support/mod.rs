@@ -3,10 +3,17 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// The binary that `HANSA_BIN` names, or else the binary of this build. This package does not depend on it, so cargo builds it only if
 /// `hansa` is selected too.
 pub(crate) fn program() -> PathBuf {
+    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+    PROGRAM.get_or_init(find_program).clone()
+}
+
+/// Finds the binary, and panics if it is older than one of its sources.
+fn find_program() -> PathBuf {
     if let Some(named) = std::env::var_os("HANSA_BIN") {
         return named.into();
     }
