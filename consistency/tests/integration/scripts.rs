@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
 use hansa_consistency::rules::Rules;
 
@@ -93,6 +95,29 @@ fn played_under(rules: Rules, script: &str) -> String {
     now
 }
 
+/// Calls `job` for each item, on one thread per core. Returns the results in the order of the items.
+fn in_parallel<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let mut results = Vec::new();
+        loop {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(index) else {
+                return results;
+            };
+            results.push((index, job(item)));
+        }
+    };
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let mut results: Vec<(usize, R)> = thread::scope(|scope| {
+        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let workers = workers.into_iter();
+        workers.flat_map(|it| it.join().unwrap()).collect()
+    });
+    results.sort_by_key(|it| it.0);
+    results.into_iter().map(|it| it.1).collect()
+}
+
 /// The first line in which two texts differ, with its number.
 fn first_difference(written: &str, now: &str) -> String {
     let mut lines = written.lines();
@@ -136,12 +161,16 @@ fn every_script_shows_what_it_claims() {
     files.retain(|file| name_of(file).contains(&filter));
     assert!(!files.is_empty(), "HANSA_SCRIPT={filter} matches no script");
 
-    let mut wrong = String::new();
-    for file in files {
-        let name = name_of(&file);
-        let written = std::fs::read_to_string(&file).unwrap();
+    let outputs = in_parallel(&files, |file| {
+        let written = std::fs::read_to_string(file).unwrap();
         // Catch a panic, so that the failure names its script and the other scripts still run.
-        let Ok(now) = catch_unwind(AssertUnwindSafe(|| played_under(rules, &written))) else {
+        let now = catch_unwind(AssertUnwindSafe(|| played_under(rules, &written))).ok();
+        (written, now)
+    });
+    let mut wrong = String::new();
+    for (file, (written, now)) in files.into_iter().zip(outputs) {
+        let name = name_of(&file);
+        let Some(now) = now else {
             writeln!(wrong, "{name} panicked").unwrap();
             continue;
         };
