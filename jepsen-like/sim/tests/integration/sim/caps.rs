@@ -1,6 +1,7 @@
 //! Shows that the runs of a focus reach each cap: some run changes when only that cap is lowered.
 
 use std::ops::ControlFlow;
+use std::thread;
 
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
@@ -68,26 +69,72 @@ fn observe(world: &World) -> (u64, usize) {
     (world.trace(), records)
 }
 
+/// A run that is observed after each second. It advances only as far as the observations require.
+struct ObservedRun {
+    world: World,
+    observations: Vec<(u64, usize)>,
+}
+
+impl ObservedRun {
+    fn new(seed: u64, setup: Setup) -> ObservedRun {
+        ObservedRun {
+            world: start(seed, setup),
+            observations: Vec::new(),
+        }
+    }
+
+    /// The observation at the end of a second. The first second has the number 1.
+    fn after(&mut self, second: u64) -> (u64, usize) {
+        for next in self.observations.len() as u64 + 1..=second {
+            self.world.run_until(next * 1_000_000);
+            self.observations.push(observe(&self.world));
+        }
+        self.observations[second as usize - 1]
+    }
+}
+
+/// The names of the caps that no seed reaches. All these caps must have the same shape, because they share the runs with
+/// production values.
+fn missed_caps(mut caps: Vec<&Cap>) -> Vec<&'static str> {
+    let (shape, distance) = shape_for(caps[0]);
+    for seed in (1..=SEEDS).map(|it| it * distance) {
+        let setup = Focus::Caps.setup(seed, Some(shape));
+        let seconds = setup.profile.load_us / 1_000_000 + 4;
+        let mut usual_runs: Vec<(BatchSizes, ObservedRun)> = Vec::new();
+        caps.retain(|cap| {
+            let [usual, lowered] = setups(setup.clone(), OF_LOAD, cap);
+            let batches = usual.sizes.batches;
+            let known = usual_runs.iter().position(|it| it.0 == batches);
+            let index = known.unwrap_or_else(|| {
+                usual_runs.push((batches, ObservedRun::new(seed, usual)));
+                usual_runs.len() - 1
+            });
+            let usual = &mut usual_runs[index].1;
+            let mut lowered = ObservedRun::new(seed, lowered);
+            (1..=seconds).all(|second| usual.after(second) == lowered.after(second))
+        });
+    }
+    caps.iter().map(|it| it.name).collect()
+}
+
 #[test]
 fn caps_focus_reaches_every_cap_of_the_load() {
-    let is_reached = |cap: &Cap| {
-        let (shape, distance) = shape_for(cap);
-        (1..=SEEDS).map(|it| it * distance).any(|seed| {
-            let setup = Focus::Caps.setup(seed, Some(shape));
-            let seconds = setup.profile.load_us / 1_000_000 + 4;
-            let mut worlds = setups(setup, OF_LOAD, cap).map(|it| start(seed, it));
-            (1..=seconds).any(|second| {
-                for world in &mut worlds {
-                    world.run_until(second * 1_000_000);
-                }
-                observe(&worlds[0]) != observe(&worlds[1])
-            })
-        })
-    };
-    let missed = OF_LOAD
-        .iter()
-        .filter(|it| it.name != WITHOUT_EFFECT && !is_reached(it));
-    let missed: Vec<&str> = missed.map(|it| it.name).collect();
+    let mut groups: Vec<Vec<&Cap>> = Vec::new();
+    for cap in OF_LOAD.iter().filter(|it| it.name != WITHOUT_EFFECT) {
+        let shape = shape_for(cap);
+        match groups.iter().position(|it| shape_for(it[0]) == shape) {
+            Some(index) => groups[index].push(cap),
+            None => groups.push(vec![cap]),
+        }
+    }
+    let missed: Vec<&str> = thread::scope(|scope| {
+        let searches: Vec<_> = groups
+            .into_iter()
+            .map(|caps| scope.spawn(move || missed_caps(caps)))
+            .collect();
+        let searches = searches.into_iter();
+        searches.flat_map(|it| it.join().unwrap()).collect()
+    });
     assert!(missed.is_empty(), "no run reaches {missed:?}");
 }
 
