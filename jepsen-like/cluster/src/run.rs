@@ -24,12 +24,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use hansa_jepsen_check::nemesis::{Layout, Nemesis};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::{Levels, Workload};
+use tokio::time::Instant;
 
 use crate::target::Target;
 

@@ -122,13 +122,13 @@ pub trait TargetClient: Send {
 
 /// The clock for all timestamps in a run's history.
 #[derive(Clone, Copy, Debug)]
-pub struct RunClock(std::time::Instant);
+pub struct RunClock(tokio::time::Instant);
 
 impl RunClock {
     /// A clock that starts now.
     #[must_use]
     pub fn start() -> RunClock {
-        RunClock(std::time::Instant::now())
+        RunClock(tokio::time::Instant::now())
     }
 
     /// Time since its start.

@@ -1,4 +1,4 @@
-//! Tests the runner against an in-memory target with configurable bugs.
+//! Tests the runner against an in-memory target with configurable bugs. The runs use virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,6 +17,11 @@ const LAYOUT: Layout = Layout {
     regions: 3,
     nodes_per_region: 1,
 };
+
+/// The duration of an operation. Virtual time passes only during a sleep, and the checkers order operations by their times.
+const OPERATION_TIME: Duration = Duration::from_millis(1);
+/// The time that the target needs to settle. It separates the final reads from the last operation.
+const SETTLE_TIME: Duration = Duration::from_millis(3);
 
 /// The bugs of the target.
 #[derive(Clone, Copy, Debug, Default)]
@@ -191,7 +196,7 @@ impl TargetClient for FakeClient {
         if self.fake.flaws.hangs {
             tokio::time::sleep(deadline * 1000).await;
         }
-        tokio::task::yield_now().await;
+        tokio::time::sleep(OPERATION_TIME).await;
         let flaws = self.fake.flaws;
         self.fake
             .data
@@ -259,8 +264,9 @@ impl Target for Fake {
     }
 
     async fn settle(&mut self, _: Duration) -> Result<Duration, String> {
+        tokio::time::sleep(SETTLE_TIME).await;
         self.data.lock().unwrap().asked = false;
-        Ok(Duration::from_millis(3))
+        Ok(SETTLE_TIME)
     }
 
     async fn finals(&mut self, keys: &[String], clock: RunClock) -> Vec<Record> {
@@ -341,14 +347,20 @@ pub(super) fn options(folder: &Path) -> Options {
     }
 }
 
+/// A runtime whose clock jumps to the next timer whenever all tasks wait.
+fn virtual_time_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build()
+        .unwrap()
+}
+
 fn play(flaws: Flaws, change: impl FnOnce(&mut Options)) -> (Outcome, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let mut options = options(folder.path());
     change(&mut options);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = virtual_time_runtime();
     let start = async |_: &[Nemesis]| Ok(Fake::with(flaws));
     let outcome = runtime.block_on(run(&options, start, |_| {})).unwrap();
     (outcome, folder)
@@ -568,10 +580,7 @@ fn only(clusters: usize, folder: &Path) -> anyhow::Result<Outcome> {
         anyhow::ensure!(started <= clusters, "no port is left");
         Ok(Fake::default())
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = virtual_time_runtime();
     runtime.block_on(run(&options, start, |_| {}))
 }
 
@@ -610,10 +619,7 @@ fn run_cannot_resume_with_different_options() {
     let mut options = options(folder.path());
     short(&mut options, "strong");
     options.done = done.clone();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = virtual_time_runtime();
     let start = async |_: &[Nemesis]| Ok(Fake::default());
     let why = runtime.block_on(run(&options, start, |_| {})).unwrap_err();
     let why = why.to_string();
