@@ -104,7 +104,7 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
         }
         "until" => {
             let end = cluster.now + Duration::from_secs(30);
-            while stage(cluster, node()).trim_end_matches('*') != words.at(2) {
+            while !has_stage(cluster, node(), words.at(2)) {
                 if cluster.now >= end {
                     return vec!["not within 30 s".to_owned()];
                 }
@@ -163,6 +163,16 @@ fn stage(cluster: &Cluster, node: NodeId) -> String {
         Some(it) => format!("{}{waits}", it.stage.name()),
         None => "none".to_owned(),
     }
+}
+
+/// Whether `stage` returns `wanted`, with or without `*`. That function computes the node's status, which visits every shard, so this
+/// function checks the node's configuration first.
+fn has_stage(cluster: &Cluster, node: NodeId, wanted: &str) -> bool {
+    let known = known(cluster, node);
+    let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
+    let configured = under_way.map_or("none", |it| it.stage.name());
+    let is_possible = configured == wanted || matches!(wanted, "removed" | "-");
+    is_possible && stage(cluster, node).trim_end_matches('*') == wanted
 }
 
 /// Returns a topology that consists of `nodes`. Each keyspace is stored in all regions of those nodes, unless an option in `words` changes
