@@ -3,7 +3,7 @@
 //! story writes at most once and may then delete, so its expected state is known. A row that was deleted by a client that had seen it never
 //! comes back, and no other row is lost.
 //!
-//! `HANSA_CANARIES=100000 cargo test -p hansa-consistency --test integration canaries` runs that many generated stories.
+//! `HANSA_CANARIES=100000 cargo xtest -p hansa-consistency --test integration canaries` runs that many generated stories.
 
 use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;

@@ -359,7 +359,7 @@ fn slow_tests(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 fn damage_sweep(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = cargo_test(root, scope);
     command.env("HANSA_SWEEP", "all");
-    succeeds(command.args(["--tests", "damage_sweep::"]))
+    succeeds(command.args(END_TO_END).arg("damage_sweep::"))
 }
 
 fn doc(root: &Path, scope: Scope) -> anyhow::Result<bool> {

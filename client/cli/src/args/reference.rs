@@ -15,7 +15,7 @@ const INTRODUCTION: &str = "\
 This page describes every command of the `hansa` program. Add `--help` to a command to read the same text in a terminal.
 
 The page is generated from the command definitions. After changing a definition, update the page with
-`HANSA_REWRITE=1 cargo test -p hansa --bin hansa args::reference`.
+`HANSA_REWRITE=1 cargo xtest -p hansa --bin hansa args::reference`.
 
 ";
 

@@ -1,6 +1,6 @@
 //! Generates `docs/reference/metrics.md` from [`METRICS`], and checks that the page is up to date.
 //!
-//! To update the page, run `HANSA_REWRITE=1 cargo test -p hansa-node --lib reference`.
+//! To update the page, run `HANSA_REWRITE=1 cargo xtest -p hansa-node --lib reference`.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ const PAGE: &str = "docs/reference/metrics.md";
 const INTRODUCTION: &str = "\
 # Metrics
 
-<!-- Generated from node/src/metrics.rs. To update: HANSA_REWRITE=1 cargo test -p hansa-node --lib reference -->
+<!-- Generated from node/src/metrics.rs. To update: HANSA_REWRITE=1 cargo xtest -p hansa-node --lib reference -->
 
 Every node serves its metrics in the OpenMetrics text format at `/metrics` on its `metrics_listen` address, which is
 `127.0.0.1:9464` by default. This page lists all of them. For alerts and dashboards, see

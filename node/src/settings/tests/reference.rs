@@ -4,7 +4,7 @@
 //! which a line that starts with `Default: ` gives the default. Both lists are compared with the keys that the parser
 //! accepts, so a new setting cannot be left out.
 //!
-//! To update the page, run `HANSA_REWRITE=1 cargo test -p hansa-node --lib reference`.
+//! To update the page, run `HANSA_REWRITE=1 cargo xtest -p hansa-node --lib reference`.
 
 use std::path::Path;
 
@@ -49,7 +49,7 @@ const TABLES: [(&str, &str, &str); 5] = [
 const INTRODUCTION: &str = "\
 # Settings
 
-<!-- Generated from node/src/settings. To update: HANSA_REWRITE=1 cargo test -p hansa-node --lib reference -->
+<!-- Generated from node/src/settings. To update: HANSA_REWRITE=1 cargo xtest -p hansa-node --lib reference -->
 
 A node reads two files. `node.toml` holds the settings of that node. `topology.toml` describes the regions, nodes and
 keyspaces of the cluster, and is the same on all nodes. This page lists every setting of both files. Unknown settings

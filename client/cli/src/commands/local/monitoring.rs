@@ -18,7 +18,7 @@ mod tests {
 
     use super::*;
 
-    /// Run `HANSA_REWRITE=1 cargo test -p hansa monitoring` to regenerate the files.
+    /// Run `HANSA_REWRITE=1 cargo xtest -p hansa monitoring` to regenerate the files.
     #[test]
     fn deploy_files_match_the_generated_output() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
