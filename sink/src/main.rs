@@ -71,7 +71,8 @@ mod member;
 mod nodes;
 mod pseudonym;
 // The reference lists the `import` command.
-#[cfg(all(test, feature = "delta"))]
+#[cfg(test)]
+#[cfg(feature = "delta")]
 mod reference;
 mod restore;
 mod store;
