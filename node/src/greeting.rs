@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
-use hansa_consistency::configuration::{FORMAT_3, FORMAT_4};
+use hansa_consistency::configuration::{FORMAT_3, FORMAT_4, FORMAT_CONFIGURED};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
@@ -114,6 +114,11 @@ impl Greeting {
         }
         self.formats.adopt(theirs.format_version.into());
         self.formats.reads(peer, newest.unwrap_or(u8::MAX));
+    }
+
+    /// Whether this node writes format 2 or a newer one, and has notified the core of that.
+    pub(crate) fn writes_format_2(&self) -> bool {
+        self.formats.written() >= FORMAT_CONFIGURED
     }
 
     /// Whether all nodes have agreed on format 3 or a newer one. Once true, it stays true.

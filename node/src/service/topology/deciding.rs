@@ -115,7 +115,8 @@ impl Edge {
             );
             return Err(Failure::rejected(Reason::QuorumUnreachable, message));
         }
-        match status.may_configure {
+        // The status lags behind the core. The core gets the format before any proposal, so it accepts one once the format is written.
+        match status.may_configure || self.greeting().is_some_and(|it| it.writes_format_2()) {
             true => Ok(()),
             false => Err(Failure::change_refused(self.not_upgraded(&names))),
         }

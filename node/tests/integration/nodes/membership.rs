@@ -208,3 +208,17 @@ async fn a_node_that_uses_its_topology_file_learns_of_its_removal_even_if_its_na
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_never_rejects_its_first_change_as_if_it_were_upgrading() {
+    let mut cluster = Cluster::start(1, Engine::Memory);
+    let added = setting(&["keyspaces.added.type=set"]);
+    until(async || {
+        let applied = apply(&cluster, 0, &added).await;
+        let blames_upgrade = applied.as_ref().is_err_and(|it| it.contains("upgrade"));
+        assert!(!blames_upgrade, "{applied:?}");
+        applied
+    })
+    .await;
+    cluster.stop_all().await;
+}
