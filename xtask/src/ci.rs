@@ -184,7 +184,7 @@ mod tests {
         );
         assert_eq!(
             selected("ci --live").unwrap(),
-            "end-to-end run features sdk sites transactions indexes dynamodb matrix boto3 python deploy typescript client sink packages"
+            "end-to-end run features sdk sites transactions indexes dynamodb matrix boto3 python typescript client deploy sink packages"
         );
     }
 
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(selected("ci --only tidy fmt").unwrap(), "fmt tidy");
         assert_eq!(
             selected(
-                "ci --live --skip end-to-end boto3 python deploy typescript client sink packages"
+                "ci --live --skip end-to-end boto3 python typescript client deploy sink packages"
             )
             .unwrap(),
             "run features sdk sites transactions indexes dynamodb matrix"

@@ -2,6 +2,7 @@
 //!
 //! To add a gate, add a [`Gate`] to [`GATES`]. A gate may write only to the target directory and to temporary directories.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
@@ -11,7 +12,7 @@ use super::rotation::Rotation;
 use crate::test_build::{self, CORE_MUTANTS, binary, target};
 use crate::{documented, tidy};
 use GateAction::{Call, Cargo, Harness, Script};
-use Lane::{Build, Clients, Clusters, Idle, Release, Tests};
+use Lane::{Build, Idle, Programs, Release, Tests};
 
 /// Where `cargo xtask ci` runs a gate. The gates of one lane run in sequence, and the lanes run concurrently.
 ///
@@ -20,12 +21,10 @@ use Lane::{Build, Clients, Clusters, Idle, Release, Tests};
 pub(super) enum Lane {
     /// Builds the programs that the other gates run. All other lanes wait for it.
     Build,
-    /// `cargo test`, and then the harness on real processes.
+    /// The Rust tests, which run on all cores.
     Tests,
-    /// Clusters whose ports are probed in overlapping ranges before they are used, so these gates must not run concurrently.
-    Clusters,
-    /// The clients that are not written in Rust.
-    Clients,
+    /// The harness on real processes, and the scripts. Each needs about one core. More lanes would starve timing-sensitive tests.
+    Programs,
     /// Does not depend on timing, so it uses the remaining CPU time, at the lowest priority.
     Idle,
     /// Is part of the release check, but not of `cargo xtask ci`.
@@ -73,18 +72,17 @@ const fn gate(name: &'static str, lane: Lane, action: GateAction) -> Gate {
 
 /// All gates, in order.
 ///
-/// Cargo runs one build at a time, also at the lowest priority. So in the idle lane, a gate that needs no build comes first and follows
-/// `sink-build`: the other lanes then find their executables without waiting. The release check ends with the gates that replace the
-/// binaries.
+/// Cargo runs one build at a time, also at the lowest priority. So in the idle lane, gates that need no build come first and follow
+/// `sink-build`, which lets the other lanes find their executables. The release check ends with the gates that replace the binaries.
 pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
     gate("test", Tests, Call(test)),
-    gate("end-to-end", Clusters, Call(slow_tests)),
+    gate("end-to-end", Tests, Call(slow_tests)),
     gate("fmt", Idle, Cargo(FMT)),
     gate("tidy", Idle, Call(check_rules)),
     gate("sink-build", Idle, Script("sink/ci", &["--build"])),
     gate("sim", Idle, Call(simulate)),
-    gate("model", Idle, Harness(MODEL)),
+    gate("model", Idle, Call(model)),
     gate("clippy", Idle, Call(clippy)),
     gate("check", Idle, Cargo(CHECK)),
     gate("compat", Idle, Cargo(COMPAT)),
@@ -92,32 +90,32 @@ pub(super) const GATES: &[Gate] = &[
     gate("protobuf", Idle, Cargo(PROTOBUF)),
     gate("lint", Idle, Script(".ci/lint/run", &[])),
     gate("site-model", Idle, Call(site_model)),
-    gate("run", Tests, Harness(RUN)),
-    gate("features", Tests, Harness(FEATURES)),
-    gate("sdk", Tests, Harness(SDK)),
-    gate("sites", Tests, Call(sites)),
-    gate("transactions", Tests, Call(transactions)),
-    gate("indexes", Tests, Call(indexes)),
-    gate("dynamodb", Tests, Call(dynamodb)),
-    gate("matrix", Tests, Call(matrix)),
-    gate("boto3", Clients, Script("node/dynamodb/ci", BINARY)),
-    gate("python", Clients, Script("client/python/ci", BINARY)),
-    gate(
-        "deploy",
-        Clients,
-        Script("deploy/test-manifests.sh", BINARY),
-    ),
+    gate("run", Programs, Harness(RUN)),
+    gate("features", Programs, Harness(FEATURES)),
+    gate("sdk", Programs, Harness(SDK)),
+    gate("sites", Programs, Call(sites)),
+    gate("transactions", Programs, Call(transactions)),
+    gate("indexes", Programs, Call(indexes)),
+    gate("dynamodb", Programs, Call(dynamodb)),
+    gate("matrix", Programs, Call(matrix)),
+    gate("boto3", Programs, Script("node/dynamodb/ci", BINARY)),
+    gate("python", Programs, Script("client/python/ci", BINARY)),
     gate(
         "typescript",
-        Clusters,
+        Programs,
         Script("client/typescript/ci", BINARY),
     ),
-    gate("client", Clusters, Script("deploy/test-client.sh", BINARY)),
-    gate("sink", Clusters, Script("sink/ci", &[])).after("sink-build"),
+    gate("client", Programs, Script("deploy/test-client.sh", BINARY)),
+    gate(
+        "deploy",
+        Programs,
+        Script("deploy/test-manifests.sh", BINARY),
+    ),
+    gate("sink", Tests, Call(sink)).after("sink-build"),
     gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
     gate("restores", Release, Call(restores)),
-    gate("packages", Clusters, Call(packages)).after("sink-build"),
+    gate("packages", Programs, Call(packages)).after("sink-build"),
     gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
     gate("mutants", Idle, Call(mutants)),
@@ -132,7 +130,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the mutants outside the sample, and the mutants on real processes",
     "the benchmark tests, and the checkers on very long histories",
     "the commands on the pages about the harness and the benchmarks",
-    "the last third of the simulator's seeds",
+    "the other seeds of the simulator, and the other schedules of the models",
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
     "the index run with random steps",
@@ -188,7 +186,7 @@ const PROTOBUF: &[&str] = &[
     "--workspace",
     "--test",
     "protobuf",
-    TOOLS,
+    "--features=hansa-tools/protobuf",
     "--locked",
 ];
 const SINK_WITHOUT_DELTA: &[&str] = &[
@@ -202,7 +200,6 @@ const SINK_WITHOUT_DELTA: &[&str] = &[
 ];
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
-const MODEL: &[&str] = &["model", "--schedules", "100000"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of these gates.
@@ -214,16 +211,20 @@ const ROTATING: [&str; 6] = [
     "indexes",
     "dynamodb",
 ];
+/// The simulator's seeds, and the number of parts of which a commit runs one.
+const SEEDS: u32 = 120;
+const SEED_PARTS: u32 = 4;
+/// A commit runs one of this many parts of the sink's integration tests.
+const SINK_PARTS: u32 = 3;
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
 const MUTANT_PARTS: u32 = 16;
 /// The most simulated runs per mutant in a sample. A run takes about a second of CPU time.
 const SAMPLE_RUNS: &str = "40";
-/// The time limit of a sample, in seconds. A mutant may prevent a simulated run from ending.
-const SAMPLE_SECONDS: &str = "100";
-/// The exit code of `timeout` when the time limit is reached.
-pub(super) const TIMED_OUT: i32 = 124;
+/// The CPU time of a sample, in seconds, after which the kernel sends `SIGXCPU`. A mutant may prevent a simulated run from ending.
+const SAMPLE_LIMIT: &str = "--cpu=100:110";
+const SIGXCPU: i32 = 24;
 
 /// The fixed steps of the feature run.
 const FEATURES: &[&str] = &[
@@ -465,12 +466,31 @@ fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let seeds = if matches!(scope, Scope::Commit(_)) {
-        "80"
-    } else {
-        "120"
+    let (skipped, count) = match scope {
+        Scope::Commit(rotation) => {
+            let count = SEEDS / SEED_PARTS;
+            (rotation.index(SEED_PARTS) * count, count)
+        }
+        Scope::Full => (0, SEEDS),
     };
-    succeeds(harness(root).args(["sim", "--seeds", seeds]))
+    let (first, count) = ((skipped + 1).to_string(), count.to_string());
+    succeeds(harness(root).args(["sim", "--seed", &first, "--seeds", &count]))
+}
+
+fn model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let schedules = if scope == Scope::Full {
+        "100000"
+    } else {
+        "20000"
+    };
+    succeeds(harness(root).args(["model", "--schedules", schedules]))
+}
+
+fn sink(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    match scope {
+        Scope::Commit(rotation) => script(root, "sink/ci", &["--part", &rotation.part(SINK_PARTS)]),
+        Scope::Full => script(root, "sink/ci", &[]),
+    }
 }
 
 fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -494,15 +514,14 @@ fn mutants(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     if !has_mutants && !build(root, scope)? {
         return Ok(false);
     }
-    let mut command = Command::new("timeout");
-    command.current_dir(root);
-    command.args(["--foreground", SAMPLE_SECONDS]);
+    let mut command = Command::new("prlimit");
+    command.current_dir(root).args([SAMPLE_LIMIT, "--core=0"]);
     command.arg(binary(root, "hansa-jepsen"));
     command.args(["mutants", "--budget", SAMPLE_RUNS, "--sample"]);
     let status = status(command.arg(rotation.part(MUTANT_PARTS)))?;
-    let is_cut_short = status.code() == Some(TIMED_OUT);
+    let is_cut_short = status.signal() == Some(SIGXCPU);
     if is_cut_short {
-        println!("not run: the rest of the sample of mutants: its {SAMPLE_SECONDS} s are used up");
+        println!("not run: the rest of the sample of mutants: its CPU time is used up");
     }
     Ok(status.success() || is_cut_short)
 }

@@ -11,10 +11,13 @@ use std::{env, thread};
 
 use anyhow::Context;
 
-use super::gates::{Gate, Lane, TIMED_OUT};
+use super::gates::{Gate, Lane};
 use super::report::{self, Outcome, Verdict};
 use super::rotation::{self, Rotation};
 use crate::test_build;
+
+/// The exit code of `timeout` when the time limit is reached.
+const TIMED_OUT: i32 = 124;
 
 /// Runs the gates, and prints the output of each when it ends. A gate that has not ended at the deadline fails.
 pub(super) fn run(
