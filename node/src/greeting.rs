@@ -116,9 +116,9 @@ impl Greeting {
         self.formats.reads(peer, newest.unwrap_or(u8::MAX));
     }
 
-    /// Whether this node writes format 2 or a newer one, and has notified the core of that.
-    pub(crate) fn writes_format_2(&self) -> bool {
-        self.formats.written() >= FORMAT_CONFIGURED
+    /// Whether the core has been notified that all nodes read format 2 or a newer one.
+    pub(crate) fn has_announced_format_2(&self) -> bool {
+        self.formats.driver.is_some() && self.formats.written() >= FORMAT_CONFIGURED
     }
 
     /// Whether all nodes have agreed on format 3 or a newer one. Once true, it stays true.

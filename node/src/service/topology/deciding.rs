@@ -115,8 +115,12 @@ impl Edge {
             );
             return Err(Failure::rejected(Reason::QuorumUnreachable, message));
         }
-        // The status lags behind the core. The core gets the format before any proposal, so it accepts one once the format is written.
-        match status.may_configure || self.greeting().is_some_and(|it| it.writes_format_2()) {
+        // The status lags behind the core. A proposal would reach the core after the announcement, so the core would accept it.
+        match status.may_configure
+            || self
+                .greeting()
+                .is_some_and(|it| it.has_announced_format_2())
+        {
             true => Ok(()),
             false => Err(Failure::change_refused(self.not_upgraded(&names))),
         }
