@@ -169,8 +169,18 @@ const SKIP_HARNESS_TESTS: &[&str] = &["--skip=bench::", "--skip=scale::"];
 
 const TEST_MUTANTS: &[&str] = &["test", ALL_MUTANTS, "--workspace", "--locked"];
 
-/// Type-checks the tests without mutants, as a plain `cargo test` builds them.
-const CHECK: &[&str] = &["check", "--workspace", "--all-targets", TOOLS, "--locked"];
+/// Type-checks the tests without mutants, as a plain `cargo test` builds them. Only these crates have mutants in the test build. The
+/// last two packages select the same features as in the other gates.
+const CHECK: &[&str] = &[
+    "check",
+    "--all-targets",
+    "--locked",
+    TOOLS,
+    "--package=hansa-consistency",
+    "--package=hansa-jepsen*",
+    "--package=hansa-test-build",
+    "--package=hansa-tools",
+];
 /// Type-checks the frozen program of each release against today's crates (`compat/README.md`).
 const COMPAT: &[&str] = &[
     "check",
