@@ -202,6 +202,7 @@ const PROTOBUF: &[&str] = &[
 const SINK_WITHOUT_DELTA: &[&str] = &[
     "clippy",
     "--manifest-path=sink/Cargo.toml",
+    "--target-dir=target",
     "--no-default-features",
     "--all-targets",
     "--locked",
