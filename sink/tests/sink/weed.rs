@@ -1,8 +1,8 @@
 //! SeaweedFS, an S3-compatible store, on loopback.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::{env, fs};
 
 use object_store::ObjectStoreExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -43,7 +43,7 @@ impl Weed {
             {"name": "anonymous", "actions": ["Read", "Write", "List"]},
             {"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": "test", "secretKey": "test"}]}
         ]}"#;
-        fs::write(folder.join("s3.json"), identities).unwrap();
+        std::fs::write(folder.join("s3.json"), identities).unwrap();
         Weed::start_with(binary, folder, s3_port, &["-s3.config=s3.json"])
     }
 

@@ -58,6 +58,7 @@ pub(crate) fn has_python(test: &str) -> bool {
     is_there
 }
 
+#[cfg(feature = "delta")]
 pub(crate) fn python(folder: &Path, program: &str) -> String {
     let mut python = Command::new(env::var_os("HANSA_SINK_PYTHON").unwrap());
     let output = python
