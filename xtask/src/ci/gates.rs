@@ -222,9 +222,6 @@ const ROTATING: [&str; 6] = [
     "indexes",
     "dynamodb",
 ];
-/// The simulator's seeds, and the number of parts of which a commit runs one.
-const SEEDS: u32 = 120;
-const SEED_PARTS: u32 = 4;
 /// A commit runs one of this many parts of the sink's integration tests.
 const SINK_PARTS: u32 = 3;
 /// A commit runs one of this many parts of the matrix.
@@ -477,15 +474,8 @@ fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let (skipped, count) = match scope {
-        Scope::Commit(rotation) => {
-            let count = SEEDS / SEED_PARTS;
-            (rotation.index(SEED_PARTS) * count, count)
-        }
-        Scope::Full => (0, SEEDS),
-    };
-    let (first, count) = ((skipped + 1).to_string(), count.to_string());
-    succeeds(harness(root).args(["sim", "--seed", &first, "--seeds", &count]))
+    let seeds = if scope == Scope::Full { "120" } else { "30" };
+    succeeds(harness(root).args(["sim", "--seeds", seeds]))
 }
 
 fn model(root: &Path, scope: Scope) -> anyhow::Result<bool> {

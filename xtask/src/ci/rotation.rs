@@ -48,14 +48,9 @@ impl Rotation {
         names[self.0 as usize % names.len()]
     }
 
-    /// Selects a number below `count`.
-    pub(super) fn index(self, count: u32) -> u32 {
-        self.0 % count
-    }
-
     /// Selects one of `count` parts, in the harness's notation `NUMBER/COUNT`.
     pub(super) fn part(self, count: u32) -> String {
-        format!("{}/{count}", self.index(count) + 1)
+        format!("{}/{count}", self.0 % count + 1)
     }
 }
 
