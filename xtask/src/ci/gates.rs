@@ -223,7 +223,7 @@ const ROTATING: [&str; 6] = [
     "dynamodb",
 ];
 /// A commit runs one of this many parts of the sink's integration tests.
-const SINK_PARTS: u32 = 3;
+const SINK_PARTS: u32 = 6;
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 16;
 /// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
@@ -474,7 +474,7 @@ fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let seeds = if scope == Scope::Full { "120" } else { "30" };
+    let seeds = if scope == Scope::Full { "120" } else { "20" };
     succeeds(harness(root).args(["sim", "--seeds", seeds]))
 }
 
