@@ -14,9 +14,11 @@
 //! | `index.rs` | Secondary indexes |
 //! | `range.rs` | The messages of strong scans |
 //! | `site.rs` | Edge sites |
+//! | `availability.rs` | The rules for when each feature must work |
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
 
+pub mod availability;
 mod claim;
 pub mod clear;
 mod delegation;
