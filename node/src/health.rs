@@ -21,6 +21,8 @@ mod membership;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hansa_consistency::quorum::majority;
+use hansa_consistency::unstable::availability::ReplicaCount;
 use hansa_proto::v1::{KeyspaceStatus, Standing, StatusReply};
 
 use self::membership::{NodesByName, reaches_majority};
@@ -268,20 +270,21 @@ fn voting_regions(
 }
 
 /// The number of regions that can fail while a majority stays up, or `None` if no majority is up.
-fn spare(all: usize, up: usize) -> Option<usize> {
-    up.checked_sub(all / 2 + 1)
+pub(crate) fn spare(all: usize, up: usize) -> Option<usize> {
+    up.checked_sub(majority(all))
 }
 
 /// Returns the regions of these nodes, each with whether a majority of its nodes is up.
 fn regions_up<'a>(nodes: &NodesByName<'a>) -> BTreeMap<&'a str, bool> {
-    let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+    let mut counts: BTreeMap<&str, ReplicaCount> = BTreeMap::new();
     for &(region, is_up) in nodes.values() {
-        let (all, up) = counts.entry(region).or_default();
-        (*all, *up) = (*all + 1, *up + usize::from(is_up));
+        let count = counts.entry(region).or_default();
+        count.all += 1;
+        count.up += usize::from(is_up);
     }
     let counts = counts.into_iter();
     counts
-        .map(|(region, (all, up))| (region, up * 2 > all))
+        .map(|(region, count)| (region, count.has_majority()))
         .collect()
 }
 

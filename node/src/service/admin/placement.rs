@@ -9,6 +9,7 @@ use hansa_consistency::replica::Status;
 use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 
+use crate::health::spare;
 use crate::settings::Names;
 
 /// The topologies whose quorums requests need now. Only the joint stage of rebalancing needs two.
@@ -118,5 +119,5 @@ pub(super) fn keyspace_quorum(
         .into_iter()
         .filter(|it| !it.is_regional(id));
     let counts = topologies.map(count).filter(|it| it.regions > 0);
-    counts.min_by_key(|it| it.regions_up.checked_sub(it.regions / 2 + 1))
+    counts.min_by_key(|it| spare(it.regions as usize, it.regions_up as usize))
 }
