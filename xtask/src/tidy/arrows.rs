@@ -78,6 +78,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
             "hansa-backup",
             "hansa-certs",
             "hansa-client",
+            "hansa-consistency",
             "hansa-dynamodb",
             "hansa-node",
             "hansa-linkproxy",

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use hansa_client::admin::StatusReply;
+use hansa_consistency::quorum::majority_time;
 use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
@@ -113,7 +114,7 @@ impl RoundTripMatrix {
         let (at, there) = self.nearest(from, of)?;
         let mut times: Vec<Duration> = of.iter().filter_map(|to| self.between(at, to)).collect();
         times.sort_unstable();
-        Some(there + *times.get(of.len() / 2)?)
+        Some(there + majority_time(&times, of.len())?)
     }
 
     fn print(&self, output: Output) -> Result<(), Failure> {

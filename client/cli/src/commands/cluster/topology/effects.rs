@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use hansa_consistency::quorum::majority;
 use hansa_node::limits::COPY_BYTES_PER_SECOND;
 use hansa_node::settings::{KeyspaceSettings, NodeSettings, TopologySpec};
 
@@ -168,7 +169,7 @@ pub(super) fn of_votes(running: &TopologySpec, next: &TopologySpec) -> Vec<Strin
         let read_only = topology.protections.get(&keyspace.name);
         keyspace.regions.len() - read_only.map_or(0, |it| it.read_only.len())
     };
-    let spare = |regions: usize| regions.saturating_sub(1) / 2;
+    let spare = |regions: usize| regions.saturating_sub(majority(regions));
     let mut worse = BTreeMap::<(usize, usize), Vec<&str>>::new();
     for keyspace in &next.topology.keyspaces {
         let mut known = running.topology.keyspaces.iter();

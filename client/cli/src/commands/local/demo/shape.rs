@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use hansa_consistency::quorum::majority;
 
 /// The demo's regions, in the order of the topology file.
 pub(crate) const REGIONS: [&str; 3] = ["us-east", "eu-central", "ap-northeast"];
@@ -156,13 +157,11 @@ impl Shape {
     /// The shortest round trip in which `region` reaches a majority of regions. This is the minimum latency of one round of a
     /// strong operation.
     pub(crate) fn majority_round_trip(&self, region: usize) -> Duration {
-        let mut others: Vec<Duration> = (0..REGIONS.len())
-            .filter(|other| *other != region)
-            .map(|other| self.round_trip(region, other))
+        let mut times: Vec<Duration> = (0..REGIONS.len())
+            .map(|to| self.round_trip(region, to))
             .collect();
-        others.sort();
-        // The region itself counts toward the majority.
-        others[REGIONS.len() / 2 - 1]
+        times.sort();
+        times[majority(REGIONS.len()) - 1]
     }
 }
 
