@@ -8,7 +8,7 @@
 //! 1. `args.rs`: the options.
 //! 2. `scenario.rs` and `outage.rs`: the cluster with the hypothetical changes.
 //! 3. `operation.rs` and `estimate.rs`: the latencies.
-//! 4. `feature.rs`, `effects.rs` and `verdict.rs`: the rehearsal of a loss.
+//! 4. `feature.rs`, `shard.rs`, `effects.rs`, `deviations.rs` and `verdict.rs`: the rehearsal of a loss.
 //! 5. `advice.rs`, `borders.rs`, `hot.rs` and `report.rs`: the advice, the traffic between regions, the hot keys and the output.
 //! 6. `apply.rs`: previews and changes a default level.
 
@@ -16,6 +16,7 @@ mod advice;
 mod apply;
 pub(crate) mod args;
 mod borders;
+mod deviations;
 mod effects;
 mod estimate;
 mod feature;
@@ -24,6 +25,7 @@ mod operation;
 mod outage;
 mod report;
 mod scenario;
+mod shard;
 #[cfg(test)]
 mod tests;
 mod verdict;

@@ -1,19 +1,17 @@
 //! Derives what an outage stops or loses, from the replicas that each shard has left.
 //!
-//! The rules describe a lasting outage of nodes that have not been removed. `tests/end_to_end/rehearsal/` compares them with
-//! real kills.
+//! A feature stops if a shard does not meet the feature's rule in the core's `availability` module, or if a case in
+//! `deviations.rs` applies. The effects describe a lasting outage of nodes that have not been removed.
+//! `tests/end_to_end/rehearsal/` compares them with real kills.
 
-use std::time::Duration;
+use hansa_client::admin::KeyspaceInfo;
+use hansa_consistency::unstable::availability::{Feature as Rule, ReplicaCount, Requirement};
 
-use hansa_client::admin::{KeyspaceInfo, ShardGroup};
-
-use super::ClusterMeasurements;
-use super::feature::{Feature, Outcome};
+use super::feature::{Feature, Outcome, at_risk, unless};
 use super::operation::{Level, Operation};
-use super::outage::{CountsByRegion, Outage, ReplicaCount, most};
-
-/// A node may forward a request to any region whose round trip is within a fifth, plus this time, of the shortest.
-const ROUND_TRIP_NOISE: Duration = Duration::from_millis(10);
+use super::outage::Outage;
+use super::shard::{ShardState, Shards, reach, states};
+use super::{ClusterMeasurements, deviations};
 
 /// One consequence of an outage.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,26 +26,6 @@ pub(super) struct Effect<'a> {
     pub(super) shards: (u32, u32),
 }
 
-/// The replicas that a shard has left.
-struct ShardState<'a> {
-    replicas: CountsByRegion<'a>,
-    voters: CountsByRegion<'a>,
-}
-
-/// Groups of shards, each with its size and one state per layout.
-type Shards<'a> = Vec<(u32, Vec<ShardState<'a>>)>;
-
-fn states<'a>(outage: &'a Outage, groups: &[ShardGroup]) -> Shards<'a> {
-    let of_group = |group: &ShardGroup| {
-        let states = group.layouts.iter().map(|it| ShardState {
-            replicas: outage.count(&it.replicas),
-            voters: outage.count(&it.voters),
-        });
-        (group.shards, states.collect())
-    };
-    groups.iter().map(of_group).collect()
-}
-
 /// The worst outcome among the shards, the number of shards that have any outcome, and the number of all shards.
 fn worst(
     shards: &Shards<'_>,
@@ -60,22 +38,16 @@ fn worst(
     Some((outcome, (count, shards.iter().map(|it| it.0).sum())))
 }
 
-fn unless(works: bool) -> Option<Outcome> {
-    (!works).then_some(Outcome::Unavailable)
-}
-
-impl ShardState<'_> {
-    fn has_replica(&self) -> bool {
-        self.replicas.values().any(|it| it.up > 0)
-    }
-
-    fn has_replica_in(&self, region: &str) -> bool {
-        self.replicas.get(region).is_some_and(|it| it.up > 0)
-    }
-
-    /// Whether every region that accepts writes can still report how far they go.
-    fn hears_all_writers(&self) -> bool {
-        self.voters.values().all(ReplicaCount::has_majority)
+/// The availability rule of an operation.
+fn rule_of(operation: Operation, keyspace: &KeyspaceInfo) -> Rule {
+    match (operation, operation.level(keyspace)) {
+        (_, Level::Regional) => Rule::Regional,
+        (Operation::Transaction, _) => Rule::Transaction,
+        (_, Level::Strong) => Rule::Strong,
+        // Any replica can serve a session's read. `Feature::SessionTokens` covers the writes that the session has seen.
+        (Operation::Read(_), _) => Rule::EventualRead,
+        (_, Level::Session) => Rule::Session,
+        (_, Level::Eventual) => Rule::EventualWrite,
     }
 }
 
@@ -190,81 +162,41 @@ impl<'a> Rehearsal<'a> {
             .collect()
     }
 
-    /// The outcome of a write's commit. The nearest region with a running replica takes the write, even if it lacks a majority.
-    fn commit(&self, shard: &ShardState<'_>, from: &str) -> Option<Outcome> {
-        if let Some(own) = shard.voters.get(from).filter(|it| it.up > 0) {
-            return unless(own.has_majority());
-        }
-        let running = shard.voters.iter().filter(|it| it.1.up > 0);
-        let running = running.map(|(to, count)| {
-            (
-                self.seen.then.matrix.between(from, to),
-                count.has_majority(),
-            )
-        });
-        let limit = running
-            .clone()
-            .filter_map(|it| it.0)
-            .min()
-            .map(|it| it + it / 5 + ROUND_TRIP_NOISE);
-        let mut candidates = running.filter(|it| it.0 <= limit).map(|it| it.1);
-        unless(candidates.clone().any(|commits| commits)).or_else(|| {
-            candidates
-                .any(|commits| !commits)
-                .then_some(Outcome::AtRisk)
+    fn read(&self, rule: Rule, shard: &ShardState<'_>, from: &str) -> Option<Outcome> {
+        let matrix = &self.seen.then.matrix;
+        unless(shard.meets(rule, Some(from))).or_else(|| match rule {
+            Rule::Strong => deviations::strong_read_does_not_fail_over(matrix, shard, from),
+            _ => None,
         })
     }
 
-    fn request(
-        &self,
-        is_read: bool,
-        level: Level,
-        shard: &ShardState<'_>,
-        from: &str,
-    ) -> Option<Outcome> {
-        let quorum = || unless(most(&shard.voters, ReplicaCount::has_majority));
-        match level {
-            Level::Regional => unless(
-                shard
-                    .voters
-                    .get(from)
-                    .is_some_and(ReplicaCount::has_majority),
-            ),
-            // A strong read needs a commit only if it finds a value that the region has not logged.
-            Level::Strong if is_read => {
-                quorum().or_else(|| self.commit(shard, from).map(|_| Outcome::AtRisk))
-            }
-            Level::Strong => quorum().or_else(|| self.commit(shard, from)),
-            _ if is_read => unless(shard.has_replica()),
-            _ => self.commit(shard, from),
-        }
+    fn write(&self, rule: Rule, shard: &ShardState<'_>, from: &str) -> Option<Outcome> {
+        let matrix = &self.seen.then.matrix;
+        unless(shard.meets(rule, Some(from)))
+            .or_else(|| deviations::write_does_not_fail_over(matrix, shard, from))
     }
 
     fn on_requests(&self, keyspace: &KeyspaceInfo, shards: &Shards<'_>) -> Vec<Effect<'a>> {
         let stores = |region: &str| keyspace.regions.iter().any(|it| it == region);
         let mut effects = Vec::new();
         for operation in Operation::all() {
-            let (level, is_read) = (
-                operation.level(keyspace),
-                matches!(operation, Operation::Read(_)),
-            );
+            let (level, rule) = (operation.level(keyspace), rule_of(operation, keyspace));
             let is_offered = |region: &str| {
                 self.seen.offers(operation, keyspace, region)
                     && (level != Level::Regional || stores(region))
             };
-            let rule =
-                |shard: &ShardState<'_>, from: &str| self.request(is_read, level, shard, from);
-            effects.extend(self.by_region(Feature::of(operation), shards, is_offered, rule));
+            let outcome = |shard: &ShardState<'_>, from: &str| match operation {
+                Operation::Read(_) => self.read(rule, shard, from),
+                _ => self.write(rule, shard, from),
+            };
+            effects.extend(self.by_region(Feature::of(operation), shards, is_offered, outcome));
         }
-        // A stream is never forwarded to another region.
         effects.extend(
             self.by_region(Feature::Streams, shards, stores, |shard, from| {
-                unless(shard.has_replica_in(from))
+                unless(shard.has_replica()).or(deviations::stream_is_not_forwarded(shard, from))
             }),
         );
         let keys = states(self.outage, self.outage.groups(&keyspace.encrypted_by));
-        let rule =
-            |shard: &ShardState<'_>, from: &str| self.request(false, Level::Strong, shard, from);
         effects.extend(self.by_region(
             Feature::SubjectKeys,
             &keys,
@@ -272,7 +204,7 @@ impl<'a> Rehearsal<'a> {
                 self.seen
                     .offers(Operation::Read(Level::Eventual), keyspace, it)
             },
-            rule,
+            |shard, from| self.write(Rule::Strong, shard, from),
         ));
         effects
     }
@@ -280,15 +212,9 @@ impl<'a> Rehearsal<'a> {
     /// The effects that do not depend on the client's region.
     fn on_keyspace(&self, keyspace: &KeyspaceInfo, shards: &Shards<'_>) -> Vec<Effect<'a>> {
         let regions = self.outage.regions();
-        // Such a region keeps writing to its other shards, so sessions and streams soon wait for this shard.
-        let is_stalled = |shard: &ShardState<'_>| {
-            shard.voters.iter().any(|(region, it)| {
-                !it.has_majority() && regions.get(region).is_some_and(|it| it.up > 0)
-            })
-        };
-        let has_full_copy = regions
-            .keys()
-            .any(|region| worst(shards, |it| unless(it.has_replica_in(region))).is_none());
+        let names = regions.keys().copied();
+        let evicted: Vec<&str> = names.filter(|it| self.outage.is_evicted(it)).collect();
+        let backup_stops = deviations::backup_needs_all_shards_in_one_region(shards, &regions);
         let has_local_writes = keyspace.regional
             || keyspace
                 .regions
@@ -296,16 +222,13 @@ impl<'a> Rehearsal<'a> {
                 .any(|it| Operation::Write(Level::Eventual).is_offered(keyspace, it));
         let loses_writes = |shard: &ShardState<'_>| match has_local_writes {
             true => shard.voters.values().any(ReplicaCount::is_majority_down),
-            false => most(&shard.voters, ReplicaCount::is_majority_down),
+            false => shard.is_quorum_down(),
         };
         let is_whole: fn(&ReplicaCount) -> bool = |it| it.up == it.all;
-        let all_but_evicted = |shard: &ShardState<'_>, test: fn(&ReplicaCount) -> bool| {
-            shard
-                .replicas
-                .iter()
-                .all(|(region, it)| test(it) || self.outage.is_evicted(region))
+        let can_collect = |shard: &ShardState<'_>| {
+            let mut replicas = shard.replicas.iter();
+            replicas.all(|(region, it)| is_whole(it) || evicted.contains(region))
         };
-        let at_risk = |is: bool| is.then_some(Outcome::AtRisk);
         let is_lost = |shard: &ShardState<'_>| (!shard.has_replica()).then_some(Outcome::Lost);
         let keys = states(self.outage, self.outage.groups(&keyspace.encrypted_by));
         let effects = [
@@ -315,26 +238,30 @@ impl<'a> Rehearsal<'a> {
                 at_risk(it.has_replica() && loses_writes(it))
             }),
             effect(Feature::SessionTokens, shards, |it| {
-                unless(!is_stalled(it)).or(at_risk(!it.hears_all_writers()))
+                deviations::session_waits_for_stalled_shard(it, &regions)
+                    .or(at_risk(!it.hears_all_writers()))
             }),
             effect(Feature::BoundedReads, shards, |it| {
-                unless(it.hears_all_writers())
+                unless(it.meets(Rule::BoundedRead, None))
             }),
             effect(Feature::StreamDelivery, shards, |it| {
-                unless(!is_stalled(it))
+                deviations::stream_waits_for_stalled_shard(it, &regions)
             }),
             effect(Feature::StableStreams, shards, |it| {
-                unless(all_but_evicted(it, ReplicaCount::has_majority))
+                unless(it.can_become_stable(&evicted))
             }),
             effect(Feature::Backups, shards, |it| unless(it.has_replica())),
             effect(Feature::ContinuousBackups, shards, |it| {
-                unless(has_full_copy).or(at_risk(!it.hears_all_writers()))
+                // Without a quorum, the backup continues, but its times are incomplete.
+                backup_stops
+                    .or(at_risk(!it.meets(Rule::ContinuousBackup, None)))
+                    .or(deviations::backup_needs_every_region(it))
             }),
             effect(Feature::QuotaShares, shards, |it| {
                 unless(keyspace.r#type != "quota" || it.voters.values().all(is_whole))
             }),
             effect(Feature::TombstoneCollection, shards, |it| {
-                (!all_but_evicted(it, is_whole)).then_some(Outcome::Delayed)
+                (!can_collect(it)).then_some(Outcome::Delayed)
             }),
         ];
         effects.into_iter().flatten().collect()
@@ -343,19 +270,18 @@ impl<'a> Rehearsal<'a> {
     fn on_cluster(&self) -> Vec<Effect<'a>> {
         let placement = &self.outage.placement;
         let system = states(self.outage, placement.system.as_slice());
-        let rule =
-            |shard: &ShardState<'_>, from: &str| self.request(false, Level::Strong, shard, from);
-        let mut effects = self.by_region(Feature::Consumers, &system, |_| true, rule);
+        let outcome = |shard: &ShardState<'_>, from: &str| self.write(Rule::Consumer, shard, from);
+        let mut effects = self.by_region(Feature::Consumers, &system, |_| true, outcome);
         let voters = self.outage.count(&placement.configuration_voters);
         let can_decide = match placement.needs_all_voters {
             true => voters.values().all(|it| it.up == it.all),
-            false => most(&voters, ReplicaCount::has_majority),
+            false => Requirement::Quorum.is_met(&reach(&voters, None)),
         };
         let is_any_down = !self.outage.down_names().is_empty();
         let others = [
             // The command tries all nodes, so any region of the quorum will do.
             effect(Feature::AccessChanges, &system, |it| {
-                unless(most(&it.voters, ReplicaCount::has_majority))
+                unless(it.meets(Rule::Strong, None))
             }),
             effect(Feature::SystemData, &system, |it| {
                 (!it.has_replica()).then_some(Outcome::Lost)

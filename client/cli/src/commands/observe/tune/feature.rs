@@ -27,6 +27,14 @@ impl Outcome {
     }
 }
 
+pub(super) fn unless(works: bool) -> Option<Outcome> {
+    (!works).then_some(Outcome::Unavailable)
+}
+
+pub(super) fn at_risk(may_fail: bool) -> Option<Outcome> {
+    may_fail.then_some(Outcome::AtRisk)
+}
+
 // The report prints these comments as its legend.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Feature {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use hansa_client::admin::{
     CheckReply, ClusterPlacement, KeyspaceInfo, NodeReport, PlacedNode, ShardGroup,
 };
+use hansa_consistency::unstable::availability::ReplicaCount;
 
 use crate::terminal::exit::Failure;
 
@@ -21,30 +22,7 @@ pub(super) struct Outage {
     pub(super) drained: BTreeSet<String>,
 }
 
-/// A shard's replicas in one region.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReplicaCount {
-    pub(super) all: usize,
-    pub(super) up: usize,
-}
-
-impl ReplicaCount {
-    pub(super) fn has_majority(&self) -> bool {
-        self.up * 2 > self.all
-    }
-
-    /// Whether the nodes that are down could have acknowledged a write without the others.
-    pub(super) fn is_majority_down(&self) -> bool {
-        self.up * 2 < self.all
-    }
-}
-
 pub(super) type CountsByRegion<'a> = BTreeMap<&'a str, ReplicaCount>;
-
-/// Whether a majority of the regions passes a test.
-pub(super) fn most(counts: &CountsByRegion<'_>, test: fn(&ReplicaCount) -> bool) -> bool {
-    counts.values().filter(|it| test(it)).count() * 2 > counts.len()
-}
 
 impl Outage {
     /// The nodes that do not respond or cannot vote now. Returns `None` if the node's version does not report the placement.

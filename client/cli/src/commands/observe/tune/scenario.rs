@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use hansa_client::admin::KeyspaceInfo;
+use hansa_consistency::quorum::majority_time;
+use hansa_consistency::unstable::availability::ReplicaCount;
 
-use super::outage::{Outage, ReplicaCount};
+use super::deviations;
+use super::outage::Outage;
 use crate::commands::observe::latency::RoundTripMatrix;
 use crate::terminal::exit::Failure;
 
@@ -126,7 +129,7 @@ impl Scenario {
         };
         let (readers, writers) = (
             passing(&holders, |it| it.up > 0),
-            passing(&voters, |it| it.up > 0),
+            passing(&voters, deviations::attracts_writes),
         );
         let intact = passing(&voters, ReplicaCount::has_majority);
         move |from| {
@@ -137,7 +140,7 @@ impl Scenario {
                     .filter_map(|to| self.matrix.between(at, to))
                     .collect();
                 times.sort_unstable();
-                times.get(voters.len() / 2).copied()
+                majority_time(&times, voters.len())
             });
             Routes {
                 reader: self.matrix.nearest(from, &readers).map(|it| it.1),
