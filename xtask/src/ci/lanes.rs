@@ -3,6 +3,7 @@
 //! Each gate runs in a child process of this program, which gives it its own output file, CPU time, priority and time limit.
 
 use std::fs::{self, File};
+use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
@@ -44,12 +45,12 @@ pub(super) fn run(
     }))
 }
 
-/// Calls `run` for each gate once the gates that it waits for have ended. Returns the results in the order of the gates.
-fn schedule<T: Send + Sync>(
+/// Calls `run` for each gate once the gates that it waits for have ended. Returns the outcomes in the order of the gates.
+fn schedule(
     gates: &[&'static Gate],
-    run: impl Fn(&'static Gate) -> T + Sync,
-) -> Vec<T> {
-    let results: Vec<OnceLock<T>> = gates.iter().map(|_| OnceLock::new()).collect();
+    run: impl Fn(&'static Gate) -> Outcome + Sync,
+) -> Vec<Outcome> {
+    let results: Vec<OnceLock<Outcome>> = gates.iter().map(|_| OnceLock::new()).collect();
     thread::scope(|scope| {
         for (index, gate) in gates.iter().enumerate() {
             let (results, run) = (&results, &run);
@@ -60,12 +61,28 @@ fn schedule<T: Send + Sync>(
                         result.wait();
                     }
                 }
-                results[index].get_or_init(|| run(gate));
+                results[index].get_or_init(|| fail_on_panic(gate.name, || run(gate)));
             });
         }
     });
     let results = results.into_iter();
     results.filter_map(OnceLock::into_inner).collect()
+}
+
+/// Turns a panic into a failure of the gate. Without an outcome, the gates that wait for it would never start.
+fn fail_on_panic(name: &'static str, run: impl FnOnce() -> Outcome) -> Outcome {
+    let began = Instant::now();
+    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or(payload.downcast_ref::<&str>().copied());
+        Outcome {
+            name,
+            verdict: Verdict::Failed,
+            wall: began.elapsed(),
+            cpu: None,
+            output: format!("xtask panicked: {}", message.unwrap_or("no message")),
+        }
+    })
 }
 
 /// Returns a command that runs `program` with the lane's priority, and ends it and its children after `left`.
@@ -112,10 +129,20 @@ fn run_logged(name: &'static str, command: &mut Command, log: &Path) -> Outcome 
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Barrier, Mutex};
+    use std::sync::{Barrier, Mutex, mpsc};
 
     use super::super::gates::GATES;
     use super::*;
+
+    fn passed(gate: &Gate) -> Outcome {
+        Outcome {
+            name: gate.name,
+            verdict: Verdict::Passed,
+            wall: Duration::ZERO,
+            cpu: None,
+            output: String::new(),
+        }
+    }
 
     #[test]
     fn lanes_run_concurrently_after_the_build_and_a_gate_waits_for_what_it_needs() {
@@ -128,9 +155,10 @@ mod tests {
                 both_lanes.wait();
             }
             events.lock().unwrap().push(format!("end {}", gate.name));
-            gate.name
+            passed(gate)
         });
-        assert!(results.iter().eq(gates.iter().map(|it| &it.name)));
+        let reported = results.iter().map(|it| it.name);
+        assert!(reported.eq(gates.iter().map(|it| it.name)));
         let events = events.into_inner().unwrap();
         let at = |event: String| events.iter().position(|it| *it == event).unwrap();
         for (first, second) in [
@@ -142,6 +170,25 @@ mod tests {
             let is_ordered = at(format!("end {first}")) < at(format!("start {second}"));
             assert!(is_ordered, "{events:?}");
         }
+    }
+
+    #[test]
+    fn a_panic_fails_its_gate_and_the_waiting_gates_still_run() {
+        let (sender, receiver) = mpsc::channel();
+        // With a thread of its own, a schedule that hangs fails the test instead of blocking it.
+        thread::spawn(move || {
+            let names = ["build", "test"];
+            let gates: Vec<&Gate> = GATES.iter().filter(|it| names.contains(&it.name)).collect();
+            let outcomes = schedule(&gates, |gate| {
+                assert!(gate.name != "build", "cannot run {}", gate.name);
+                passed(gate)
+            });
+            sender.send(outcomes).unwrap();
+        });
+        let outcomes = receiver.recv_timeout(Duration::from_secs(60)).unwrap();
+        let verdicts: Vec<Verdict> = outcomes.iter().map(|it| it.verdict).collect();
+        assert_eq!(verdicts, [Verdict::Failed, Verdict::Passed]);
+        assert_eq!(outcomes[0].output, "xtask panicked: cannot run build");
     }
 
     #[test]
