@@ -33,16 +33,12 @@ impl Selection {
     /// option, and for a gate that the command does not have.
     pub(crate) fn parse(words: &[&str]) -> Option<Selection> {
         let mut limit = None;
-        let (has, rest): (fn(&Gate) -> bool, &[&str]) = match words {
-            ["release-check", rest @ ..] => (|_| true, rest),
-            ["ci", "--no-tests", rest @ ..] => (|it| it.name != "test", rest),
-            ["ci", "--offline", rest @ ..] => (|it| it.lane == Lane::Idle, rest),
-            ["ci", "--live", rest @ ..] => (Gate::starts_clusters, rest),
+        let rest = match words {
             ["ci", "--within", seconds, rest @ ..] => {
                 limit = Some(Duration::from_secs(seconds.parse::<u32>().ok()?.into()));
-                (|_| true, rest)
+                rest
             }
-            ["ci", rest @ ..] => (|_| true, rest),
+            ["ci" | "release-check", rest @ ..] => rest,
             _ => return None,
         };
         let (runs_named, names) = match rest {
@@ -52,7 +48,7 @@ impl Selection {
             _ => return None,
         };
         let is_full = words[0] == "release-check";
-        let is_offered = |gate: &&Gate| has(gate) && (is_full || gate.lane != Lane::Release);
+        let is_offered = |gate: &&Gate| is_full || gate.lane != Lane::Release;
         let mut gates: Vec<&Gate> = GATES.iter().filter(is_offered).collect();
         let are_known = names
             .iter()
@@ -173,19 +169,6 @@ mod tests {
                 .unwrap()
                 .starts_with("build test end-to-end fmt ")
         );
-        assert!(
-            selected("ci --no-tests")
-                .unwrap()
-                .starts_with("build end-to-end ")
-        );
-        assert_eq!(
-            selected("ci --offline").unwrap(),
-            "fmt tidy sink-build sim model clippy check compat doc protobuf lint site-model mutants"
-        );
-        assert_eq!(
-            selected("ci --live").unwrap(),
-            "end-to-end run features sdk sites transactions indexes dynamodb matrix boto3 python typescript client deploy sink packages"
-        );
     }
 
     #[test]
@@ -201,11 +184,8 @@ mod tests {
     fn gates_are_selected_by_name_and_unknown_names_are_rejected() {
         assert_eq!(selected("ci --only tidy fmt").unwrap(), "fmt tidy");
         assert_eq!(
-            selected(
-                "ci --live --skip end-to-end boto3 python typescript client deploy sink packages"
-            )
-            .unwrap(),
-            "run features sdk sites transactions indexes dynamodb matrix"
+            selected("ci --skip build test").unwrap(),
+            selected("ci").unwrap().replacen("build test ", "", 1)
         );
         for line in [
             "ci --only",

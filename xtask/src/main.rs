@@ -35,9 +35,7 @@ use anyhow::Context;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  ci [--no-tests]  Run the checks for a commit, without changing source files
-  ci --offline     Run the timing-independent checks (build the tests first)
-  ci --live        Run the checks that start real processes (build the tests first)
+  ci               Run the checks for a commit, without changing source files
   ci --within SECONDS
                    Run the checks for a commit, and fail if they take longer
   release-check    Run all checks in full, which takes hours
