@@ -29,7 +29,7 @@ const PEER: Origin = Origin {
     incarnation: 1000,
 };
 
-struct EmptyStore;
+pub(super) struct EmptyStore;
 
 impl Reader for EmptyStore {
     fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, Damaged> {

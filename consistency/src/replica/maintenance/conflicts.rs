@@ -302,31 +302,10 @@ crate::codec::round_trip::round_trip_tests!(ConflictLogExtent);
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
-
-    use bytes::Bytes;
-
     use super::*;
     use crate::clock::Now;
-    use crate::port::Damaged;
+    use crate::replica::tests::EmptyStore;
     use crate::version::{Dot, Origin, Tag};
-
-    struct EmptyStore;
-
-    impl Reader for EmptyStore {
-        fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, Damaged> {
-            Ok(None)
-        }
-        fn scan(
-            &self,
-            _: Family,
-            _: &[u8],
-            _: Option<&[u8]>,
-            _: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
-        ) -> Result<(), Damaged> {
-            Ok(())
-        }
-    }
 
     fn write(node: u16, ms: u64, bytes: usize) -> State {
         let origin = Origin {
