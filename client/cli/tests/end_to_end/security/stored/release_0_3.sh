@@ -11,17 +11,17 @@ binary=$(realpath "$1") archive=$(realpath "$2") work=$(mktemp -d)
 declare -A pids
 trap 'kill -KILL "${pids[@]}" 2>/dev/null || true; wait; rm -r "$work"' EXIT
 cd "$work"
-export HANSA_ENDPOINTS=127.0.0.1:23010 HANSA_TIMEOUT=20s
+export HANSA_ENDPOINTS=127.0.0.1:21950 HANSA_TIMEOUT=20s
 nodes=(de fr us)
 
 hansa() { "$binary" "$@"; }
-at_us() { HANSA_ENDPOINTS=127.0.0.1:23012 hansa "$@"; }
-at_site() { HANSA_ENDPOINTS=127.0.0.1:23013 hansa "$@"; }
+at_us() { HANSA_ENDPOINTS=127.0.0.1:21952 hansa "$@"; }
+at_site() { HANSA_ENDPOINTS=127.0.0.1:21953 hansa "$@"; }
 post() { curl -q --silent --show-error --fail-with-body --noproxy '*' "$@"; }
-http() { post --json "$2" "http://127.0.0.1:23020/v1/kv/$1"; }
+http() { post --json "$2" "http://127.0.0.1:21960/v1/kv/$1"; }
 pull() { http pull '{"keyspace": "letters", "consumer": "mails", "wait_ms": 5000}' | jq -e '.deliveries[0].handle'; }
 dynamodb() {
-  post --aws-sigv4 aws:amz:de:dynamodb --user dummy:dummy --header "X-Amz-Target: DynamoDB_20120810.$1" --json "$2" http://127.0.0.1:23030
+  post --aws-sigv4 aws:amz:de:dynamodb --user dummy:dummy --header "X-Amz-Target: DynamoDB_20120810.$1" --json "$2" http://127.0.0.1:21970
 }
 
 # await TEXT COMMAND...: repeats the command until it succeeds and prints the text.
@@ -38,13 +38,13 @@ await() {
 
 # start NAME NUMBER FLAGS...
 start() {
-  "$binary" serve --data-dir "$1" --listen "127.0.0.1:2301$2" --peer-listen "127.0.0.1:2300$2" --metrics-listen "127.0.0.1:2302$2" \
+  "$binary" serve --data-dir "$1" --listen "127.0.0.1:2195$2" --peer-listen "127.0.0.1:2194$2" --metrics-listen "127.0.0.1:2196$2" \
     --history 36500d --cache 4MiB --log-level error "${@:3}" &
   pids[$1]=$!
 }
 
 start_cluster() {
-  start de 0 --node de --keys file:de.key --dynamodb-listen 127.0.0.1:23030
+  start de 0 --node de --keys file:de.key --dynamodb-listen 127.0.0.1:21970
   start fr 1 --node fr --keys file:fr.key
   start us 2 --node us
   await '' hansa check
@@ -64,9 +64,9 @@ cat >topology.toml <<'END'
 cluster_id = "release"
 epoch = 1
 regions = [
-  { name = "de", nodes = [{ name = "de", peer_address = "127.0.0.1:23000", client_address = "127.0.0.1:23010" }] },
-  { name = "fr", nodes = [{ name = "fr", peer_address = "127.0.0.1:23001", client_address = "127.0.0.1:23011" }] },
-  { name = "us", nodes = [{ name = "us", peer_address = "127.0.0.1:23002", client_address = "127.0.0.1:23012" }] },
+  { name = "de", nodes = [{ name = "de", peer_address = "127.0.0.1:21940", client_address = "127.0.0.1:21950" }] },
+  { name = "fr", nodes = [{ name = "fr", peer_address = "127.0.0.1:21941", client_address = "127.0.0.1:21951" }] },
+  { name = "us", nodes = [{ name = "us", peer_address = "127.0.0.1:21942", client_address = "127.0.0.1:21952" }] },
 ]
 keyspaces = [
   { name = "accounts", type = "register", shards = 2, mixing = "strong_only" },
@@ -159,7 +159,7 @@ hansa access key app -o json | jq -j .id >app.id
 hansa access token kiosk >token
 hansa kv put catalog tea 'Assam'
 hansa kv incr stock kiosk/tea 100
-start kiosk 3 --hub http://127.0.0.1:23010 --token-file token
+start kiosk 3 --hub http://127.0.0.1:21950 --token-file token
 await Assam at_site kv get catalog tea
 await 100 at_site kv get stock kiosk/tea
 at_site kv incr stock kiosk/tea -2
