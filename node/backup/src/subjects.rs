@@ -3,6 +3,7 @@
 //! regions that store the keys.
 
 use hansa_consistency::codec::DecodeError;
+use hansa_consistency::quorum::majority;
 use hansa_proto::v1::{KeyspaceInfo, RegionInfo, ShardPage};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,7 +21,7 @@ pub fn majority_responds(
         .iter()
         .filter(|it| keyspace.regions.contains(&it.name));
     let whole = homes.filter(|it| it.nodes.iter().all(|node| responds(&node.name)));
-    whole.count() * 2 > keyspace.regions.len()
+    whole.count() >= majority(keyspace.regions.len())
 }
 
 /// The reason why the keys of a shard cannot be copied.

@@ -312,11 +312,6 @@ impl Gate {
         [Build, self.lane].contains(&earlier.lane) || self.needs == Some(earlier.name)
     }
 
-    /// Whether `ci --live` selects this gate.
-    pub(super) fn starts_clusters(&self) -> bool {
-        ![Build, Idle].contains(&self.lane) && self.name != "test"
-    }
-
     /// Whether the samples of this scope leave out the gate.
     pub(super) fn is_rotated_out(&self, scope: Scope) -> bool {
         matches!(scope, Scope::Commit(it) if ROTATING.contains(&self.name) && it.pick(&ROTATING) != self.name)
@@ -508,11 +503,14 @@ fn mutants(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let Scope::Commit(rotation) = scope else {
         return Ok(build_all_mutants(root)? && succeeds(harness(root).arg("mutants"))?);
     };
-    // The harness lacks the command if a plain `cargo test` built it last.
+    // The harness lacks the command if a plain `cargo test` built it last. A build here would replace the binaries that other lanes run.
     let mut probe = harness(root);
     probe.args(["mutants", "--help"]);
     let has_mutants = succeeds(probe.stdout(Stdio::null()).stderr(Stdio::null()))?;
-    if !has_mutants && !build(root, scope)? {
+    if !has_mutants {
+        eprintln!(
+            "xtask: hansa-jepsen was built without mutants: run `cargo xtask ci --only build mutants`"
+        );
         return Ok(false);
     }
     let mut command = Command::new("prlimit");
