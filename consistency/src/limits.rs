@@ -1,6 +1,6 @@
 //! The size limits, intervals and timeouts of the core, each with its unit and its reason.
 //!
-//! `limits/batches.rs` and `limits/caps.rs` have the sizes that tests can lower.
+//! `limits/batches.rs` and `limits/caps.rs` have the sizes that tests can lower. `limits/fixed.rs` lists the others.
 //!
 //! # Terms
 //!
@@ -25,6 +25,7 @@
 
 pub(crate) mod batches;
 pub(crate) mod caps;
+mod fixed;
 pub(crate) mod indexes;
 pub(crate) mod transactions;
 
@@ -243,6 +244,10 @@ pub const COLLECT_ROWS_MAX: usize = 256;
 /// Before the tombstone of a row with strong writes is collected, its deletion may have to be proposed through Paxos. This is the maximum
 /// number of deletions that one step proposes.
 pub const COLLECT_ABSORBED_MAX: usize = 16;
+
+/// The number of collections that a replica leads at once. The search starts one every `COLLECT_STEP_MS`, and should not have to wait
+/// while a request is repeated.
+pub(crate) const COLLECTIONS_AT_ONCE: usize = 64;
 
 /// How many times in succession a search for tombstones may return to the same rows. Tombstones cannot be collected while the replicas'
 /// votes on them differ. In that case, the node resends or proposes the deletions, and the search checks those rows again.
@@ -592,6 +597,9 @@ pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
 /// The number of conflicts that one step checks when it removes the conflicts of keyspaces that have left the region. The limit keeps
 /// the step short.
 pub(crate) const CONFLICTS_SWEPT_AT_ONCE: usize = 1024;
+
+/// The bytes of conflicts after which such a step ends.
+pub(crate) const CONFLICT_BYTES_SWEPT_AT_ONCE: usize = 1 << 20;
 
 /// The number of symbols in a sketch that is updated incrementally. They can find about 700 differing items. Only tests and benchmarks
 /// keep such a sketch.

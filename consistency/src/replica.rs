@@ -328,8 +328,7 @@ impl Replica {
     pub(crate) fn resize(&mut self, batches: BatchSizes) {
         self.batches = batches;
         self.eventual.recent_mut().set_caps(&batches.caps);
-        self.maintenance
-            .set_conflict_log_bytes(batches.caps.conflict_log_bytes);
+        self.maintenance.resize_conflict_log(&batches);
     }
 
     /// The store sequence, a counter that increases with every step that writes. Directly after [`Replica::open`], this is the value that

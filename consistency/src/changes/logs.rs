@@ -12,7 +12,6 @@ use super::{ChangeReader, ChangesError, decode};
 use crate::clock::Hlc;
 use crate::key::{RegionId, ShardId};
 use crate::layout;
-use crate::limits::CHANGES_READ_AHEAD_BYTES;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
@@ -30,6 +29,7 @@ pub(super) struct LogReader {
     next: Seq,
     /// The entries that were read ahead, with their sizes.
     ahead: VecDeque<(Entry, usize)>,
+    read_ahead_bytes: usize,
 }
 
 impl ChangeReader<'_> {
@@ -45,6 +45,7 @@ impl ChangeReader<'_> {
                 end,
                 next: end.0 + 1,
                 ahead: VecDeque::new(),
+                read_ahead_bytes: self.resolved.read_ahead_bytes,
             })
         };
         followed.filter_map(log).collect()
@@ -94,7 +95,7 @@ impl LogReader {
     fn read_ahead(&mut self, store: &dyn Reader) -> Result<(), Damaged> {
         let key = |seq| layout::entry(self.shard, self.origin, seq);
         let (from, to) = (key(self.next), key(self.end.0 + 1));
-        let (mut budget, mut failed) = (CHANGES_READ_AHEAD_BYTES, None);
+        let (mut budget, mut failed) = (self.read_ahead_bytes, None);
         store.scan(Family::Log, &from, Some(&to), &mut |key, stored| {
             if layout::entry_of(key).is_none_or(|it| it.2 != self.next) {
                 return ControlFlow::Break(());

@@ -72,12 +72,51 @@ pub struct BatchSizes {
     /// Bytes of the removal markers of all indexes.
     #[doc(hidden)]
     pub index_marker_bytes: usize,
-    /// Rows or index entries that an index query or a strong scan visits in one step.
+    /// Rows or index entries that an index query or a scan visits in one step.
     #[doc(hidden)]
     pub listed_rows: usize,
     /// Strong reads that one strong scan runs concurrently.
     #[doc(hidden)]
     pub range_reads: usize,
+    /// Bytes of rows after which a page of a scan or of an index query ends.
+    #[doc(hidden)]
+    pub listed_bytes: usize,
+    /// Bytes of rows after which a step of an index's backfill or sweep ends.
+    #[doc(hidden)]
+    pub index_bytes: usize,
+    /// Entries without a row after which a read of an index ends.
+    #[doc(hidden)]
+    pub absent_rows: usize,
+    /// Rows with unfinished writes that a voter reports for one strong scan. A voter with more such rows abstains.
+    #[doc(hidden)]
+    pub reported_rows: usize,
+    /// Bytes of the keys of the reported rows.
+    #[doc(hidden)]
+    pub reported_bytes: usize,
+    /// Slot records that a restarted voter reads for one strong scan. A voter with more records in the range abstains.
+    #[doc(hidden)]
+    pub range_slots: usize,
+    /// Bytes of the slot records that a restarted voter reads for one strong scan.
+    #[doc(hidden)]
+    pub range_slot_bytes: usize,
+    /// Tombstone collections that a replica leads at once.
+    #[doc(hidden)]
+    pub collection_rounds: usize,
+    /// Bytes of accepted deletions that the leader of a collection sends at once to a voter that has missed them.
+    #[doc(hidden)]
+    pub resent_vote_bytes: usize,
+    /// Rows for which a node remembers when it last forwarded a batch, and when it last agreed to a collection.
+    #[doc(hidden)]
+    pub row_times: usize,
+    /// Conflicts that one step drops when the conflict log exceeds its size or age limit.
+    #[doc(hidden)]
+    pub dropped_conflicts: usize,
+    /// Bytes of the conflicts that one step checks (see `swept_conflicts`).
+    #[doc(hidden)]
+    pub swept_conflict_bytes: usize,
+    /// Bytes that a change stream loads from one log at a time.
+    #[doc(hidden)]
+    pub stream_read_bytes: usize,
     /// The caps on queues and tables, for tests. They are not part of the compatibility promise.
     #[doc(hidden)]
     pub caps: Caps,
@@ -113,6 +152,19 @@ impl Default for BatchSizes {
             index_marker_bytes: limits::indexes::MARKER_BYTES_MAX,
             listed_rows: limits::SCAN_VISITED_MAX,
             range_reads: limits::indexes::RANGE_READS_AT_ONCE,
+            listed_bytes: limits::SCAN_BYTES_MAX,
+            index_bytes: limits::indexes::INDEX_STEP_BYTES,
+            absent_rows: limits::indexes::ABSENT_ROWS_MAX,
+            reported_rows: limits::indexes::UNSETTLED_REPORTED_MAX,
+            reported_bytes: limits::indexes::UNSETTLED_REPORTED_BYTES_MAX,
+            range_slots: limits::indexes::RANGE_SLOTS_MAX,
+            range_slot_bytes: limits::indexes::RANGE_SLOT_BYTES_MAX,
+            collection_rounds: limits::COLLECTIONS_AT_ONCE,
+            resent_vote_bytes: limits::PULL_BYTES_MAX,
+            row_times: limits::ROW_TIMES_MAX,
+            dropped_conflicts: limits::CONFLICT_LOG_DROPPED_AT_ONCE,
+            swept_conflict_bytes: limits::CONFLICT_BYTES_SWEPT_AT_ONCE,
+            stream_read_bytes: limits::CHANGES_READ_AHEAD_BYTES,
             caps: Caps::default(),
         }
     }

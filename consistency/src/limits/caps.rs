@@ -5,17 +5,6 @@
 //!
 //! A *batch* is the strong operations on one row that a node, their *coordinator*, proposes together. In a repair *comparison*, one replica
 //! leads and another follows. They find their differing rows by exchanging a *sketch*, a summary that consists of *symbols*.
-//!
-//! Tests cannot lower the following limits, so the tests of the core exceed their production values instead.
-//!
-//! | Constants | Reason |
-//! | --- | --- |
-//! | `GAPS_MAX`, `PROPOSERS_MAX`, `GROUPS_KEPT_MAX`, `COLLECTED_VERSION_MAX` | They shape stored values that all nodes must interpret alike. |
-//! | `PAGES_MAX`, `SKETCH_SYMBOLS_MAX`, `SKETCH_MESSAGE_SYMBOLS_MAX`, `REPAIR_SYMBOLS_FIRST`, `EXCHANGE_GROUPS` | They are part of the stored or wire format. |
-//! | `SIBLINGS_MAX`, `BUNDLE_BYTES_MAX`, `SCAN_BYTES_MAX`, `SCAN_VISITED_MAX`, and the sizes of requests | Clients depend on them. |
-//! | `PINGS_KEPT`, `REPAIR_LAG_MAX` | A low value would make healthy peers look silent or behind. |
-//! | `ENDS_MAX`, `CHANGES_READ_AHEAD_BYTES`, `REQUEST_ID_LINK_BYTES_MIN` | They belong to change streams and links, which are outside the replica. |
-//! | `REQUEST_ID_CACHE_BYTES`, `CONFLICT_LOG_DROPPED_AT_ONCE`, `SWEPT_BYTES_AT_ONCE`, `REPAIR_ROWS_NAMED` | No message depends on them, so a simulated run would show nothing. |
 
 use crate::limits;
 

@@ -12,7 +12,6 @@ use super::step::{Turn, damaged};
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{Row, ShardId};
-use crate::limits::indexes::ABSENT_ROWS_MAX;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
@@ -111,7 +110,7 @@ impl Replica {
         let (entries, mut next) = self.read_entries(turn, stored, query, bytes_max)?;
         let (mut rows, mut bytes, mut absent) = (Vec::with_capacity(entries.len()), 0, 0);
         for (position, row) in entries {
-            if bytes >= bytes_max || absent >= ABSENT_ROWS_MAX {
+            if bytes >= bytes_max || absent >= self.batches.absent_rows {
                 next = Some(query.order.position_of(&position));
                 break;
             }

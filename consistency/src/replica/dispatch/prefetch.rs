@@ -15,10 +15,7 @@ use crate::clock::Now;
 use crate::codec::Encode;
 use crate::key::{Row, ShardId, partition_prefix, prefix_end};
 use crate::layout;
-use crate::limits::indexes::INDEX_STEP_BYTES;
-use crate::limits::{
-    COLLECT_ROW_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES,
-};
+use crate::limits::{COLLECT_ROW_BYTES, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES};
 use crate::message::{Fetch, Need, Prefix, Repair, Run, Snapshot, Transfer, Votes};
 use crate::mutants::Mutant;
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
@@ -177,11 +174,7 @@ impl Replica {
                 }
             }
             Message::ReadRange(request) => {
-                let reader = PrefetchReader::new(
-                    reads,
-                    RANGE_RECORDS_FIRST..=SCAN_VISITED_MAX,
-                    SCAN_BYTES_MAX,
-                );
+                let reader = self.listing_reader(RANGE_RECORDS_FIRST, reads);
                 // The step reports a damaged record.
                 let _ = self.report_range(&Turn::new(now, &reader), request, None);
             }
@@ -213,7 +206,8 @@ impl Replica {
             }
             TaskKind::Index { may_backfill } => {
                 let records = self.batches.index_rows;
-                let reader = PrefetchReader::new(reads, records..=records, INDEX_STEP_BYTES);
+                let reader =
+                    PrefetchReader::new(reads, records..=records, self.batches.index_bytes);
                 self.predict_index_pass(&Turn::new(now, &reader), *may_backfill);
             }
             TaskKind::Move => {
@@ -256,10 +250,23 @@ impl Replica {
         }
     }
 
+    /// The reader for the prediction of a listing. Its first request is for `first` records.
+    fn listing_reader<'a>(
+        &self,
+        first: usize,
+        reads: &'a mut dyn Prefetcher,
+    ) -> PrefetchReader<'a> {
+        let most = self.batches.listed_rows;
+        PrefetchReader::new(
+            reads,
+            first.clamp(1, most)..=most,
+            self.batches.listed_bytes,
+        )
+    }
+
     /// A page of a client's scan. The prediction reads the page as the step will, from the records that are in memory.
     fn prefetch_scan(&self, now: Now, request: &Request, scan: &Scan, reads: &mut dyn Prefetcher) {
-        let records = scan.limit.clamp(1, SCAN_VISITED_MAX)..=SCAN_VISITED_MAX;
-        let reader = PrefetchReader::new(reads, records, SCAN_BYTES_MAX);
+        let reader = self.listing_reader(scan.limit, reads);
         // The step reports a damaged record.
         let _ = self.read_page(&Turn::new(now, &reader), request, scan);
     }
@@ -272,14 +279,13 @@ impl Replica {
         level: Level,
         reads: &mut dyn Prefetcher,
     ) {
-        let records = query.extent().2.clamp(1, SCAN_VISITED_MAX)..=SCAN_VISITED_MAX;
-        let reader = PrefetchReader::new(reads, records, SCAN_BYTES_MAX);
+        let reader = self.listing_reader(query.extent().2, reads);
         let turn = Turn::new(now, &reader);
         let listing = match query {
             RangeQuery::Scan(it) => {
-                self.list_scan(&turn, it, SCAN_BYTES_MAX, self.clock.moment(now))
+                self.list_scan(&turn, it, self.batches.listed_bytes, self.clock.moment(now))
             }
-            RangeQuery::Index(it) => self.list_entries(&turn, it, SCAN_BYTES_MAX),
+            RangeQuery::Index(it) => self.list_entries(&turn, it, self.batches.listed_bytes),
         };
         // The step reports a damaged record.
         if let Ok(listing) = listing

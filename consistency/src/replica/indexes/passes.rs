@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::key::{Row, ShardId, is_index_entry, key_prefix};
 use crate::layout;
-use crate::limits::indexes::{ABSENT_ROWS_MAX, INDEX_PAUSE_MS, INDEX_STEP_BYTES};
+use crate::limits::indexes::INDEX_PAUSE_MS;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::replica::listing::decode_row;
@@ -120,7 +120,8 @@ impl Replica {
             from,
             stored.rows().end(),
             &mut |key, value| {
-                if page.rows >= self.batches.index_rows as u64 || bytes >= INDEX_STEP_BYTES {
+                if page.rows >= self.batches.index_rows as u64 || bytes >= self.batches.index_bytes
+                {
                     page.next = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
                 }
@@ -161,7 +162,7 @@ impl Replica {
         });
         let (mut bytes, mut absent) = (0, 0);
         for entry in entries {
-            if bytes >= INDEX_STEP_BYTES || absent >= ABSENT_ROWS_MAX {
+            if bytes >= self.batches.index_bytes || absent >= self.batches.absent_rows {
                 page.next = Some(entry);
                 break;
             }

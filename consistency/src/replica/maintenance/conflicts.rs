@@ -19,7 +19,8 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::conflict::Conflict;
 use crate::key::{KeyspaceId, NodeId, Row, ShardId};
 use crate::layout;
-use crate::limits::{CONFLICT_LOG_AGE_MS, CONFLICT_LOG_BYTES_MAX, CONFLICT_LOG_DROPPED_AT_ONCE};
+use crate::limits::CONFLICT_LOG_AGE_MS;
+use crate::limits::batches::BatchSizes;
 use crate::port::{Family, Reader};
 use crate::value::State;
 use crate::version::Stamp;
@@ -27,10 +28,6 @@ use crate::version::Stamp;
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
-
-/// The maximum bytes of conflicts that one maintenance round checks to find those whose keyspace has left the region. The limit keeps
-/// client requests from waiting long.
-const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// The in-memory state of the conflict log.
 #[derive(Clone, Debug)]
@@ -43,6 +40,10 @@ pub(crate) struct ConflictLog {
     pub(crate) found: BTreeMap<KeyspaceId, u64>,
     /// The size limit of the log.
     bytes_max: u64,
+    /// The number of conflicts that one step drops to meet the size and age limits.
+    dropped_max: usize,
+    /// The bytes of conflicts that one step checks to find those whose keyspace has left the region.
+    swept_bytes_max: u64,
     /// The keyspaces that have left this region, and whose conflicts are being dropped. `swept` is the number of the
     /// next conflict to check.
     departed: KeyspaceRanges,
@@ -84,9 +85,11 @@ struct ConflictLogExtent {
 }
 
 impl Maintenance {
-    /// Replaces the default size limit of the conflict log.
-    pub(crate) fn set_conflict_log_bytes(&mut self, bytes: usize) {
-        self.conflicts.bytes_max = bytes as u64;
+    /// Replaces the default limits of the conflict log.
+    pub(crate) fn resize_conflict_log(&mut self, sizes: &BatchSizes) {
+        self.conflicts.bytes_max = sizes.caps.conflict_log_bytes as u64;
+        self.conflicts.dropped_max = sizes.dropped_conflicts;
+        self.conflicts.swept_bytes_max = sizes.swept_conflict_bytes as u64;
     }
 
     /// Records `conflict`. `met` holds the states of the two conflicting writes.
@@ -143,11 +146,14 @@ impl ConflictLog {
             .ok()
             .flatten()
             .map(|it| ConflictLogExtent::from_record(&it));
+        let sizes = BatchSizes::default();
         ConflictLog {
             extent: extent.and_then(Result::ok).unwrap_or_default(),
             oldest: Hlc::ZERO,
             found: BTreeMap::new(),
-            bytes_max: CONFLICT_LOG_BYTES_MAX,
+            bytes_max: sizes.caps.conflict_log_bytes as u64,
+            dropped_max: sizes.dropped_conflicts,
+            swept_bytes_max: sizes.swept_conflict_bytes as u64,
             departed: KeyspaceRanges::default(),
             swept: 0,
         }
@@ -194,7 +200,7 @@ impl ConflictLog {
         let now = Hlc::from_ms(turn.now.wall_ms);
         let young = |found: Hlc| found.plus_ms(CONFLICT_LOG_AGE_MS) > now;
         let before = self.extent;
-        for _ in 0..CONFLICT_LOG_DROPPED_AT_ONCE {
+        for _ in 0..self.dropped_max {
             let ConflictLogExtent { first, next, bytes } = self.extent;
             let too_large = bytes > self.bytes_max;
             if first == next || (!too_large && young(self.oldest)) {
@@ -228,7 +234,7 @@ impl ConflictLog {
         let (before, mut bytes_read) = (self.extent, 0);
         self.swept = self.swept.max(before.first);
         let end = before.next.min(self.swept + most);
-        while self.swept < end && bytes_read < SWEPT_BYTES_AT_ONCE {
+        while self.swept < end && bytes_read < self.swept_bytes_max {
             if let Some((conflict, bytes)) = read(turn, self.swept) {
                 bytes_read += bytes;
                 if self.departed.contains(conflict.row.shard().keyspace) {
@@ -414,7 +420,7 @@ mod tests {
                 &mut conflicts,
                 &mut turn,
                 key,
-                SWEPT_BYTES_AT_ONCE as usize / 2,
+                BatchSizes::default().swept_conflict_bytes / 2,
             );
         }
         conflicts.sweep(&mut turn, departed(&[0]), 10);

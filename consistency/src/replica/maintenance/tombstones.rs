@@ -44,9 +44,7 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
-use crate::limits::{
-    COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS, PULL_BYTES_MAX,
-};
+use crate::limits::{COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
@@ -65,10 +63,6 @@ use crate::replica::{Replica, Timer};
 
 /// The digest by which a collection names an empty slot, whose row has no state.
 pub(super) const NO_STATE: u128 = 0;
-
-/// The number of collections that a replica leads at once. The search starts one every `COLLECT_STEP_MS`, and should not have to wait
-/// while a request is repeated.
-const ROUNDS_MAX: usize = 64;
 
 /// The collections that this replica leads, and the searches for more rows.
 #[derive(Clone, Debug, Default)]
@@ -121,13 +115,13 @@ impl Collection {
         self.rounds.values().any(|it| it.kind == kind)
     }
 
-    fn may_search(&self) -> bool {
-        !self.has(RoundKind::Tombstones) && self.rounds.len() < ROUNDS_MAX
+    fn may_search(&self, rounds_max: usize) -> bool {
+        !self.has(RoundKind::Tombstones) && self.rounds.len() < rounds_max
     }
 
     /// Whether a search is in the middle of a shard, and does not wait for a round.
-    fn is_searching(&self) -> bool {
-        (self.may_search() && self.search.seen.is_some())
+    fn is_searching(&self, rounds_max: usize) -> bool {
+        (self.may_search(rounds_max) && self.search.seen.is_some())
             || (self.empty_slots.is_running() && !self.has(RoundKind::EmptySlots))
     }
 }
@@ -155,7 +149,8 @@ impl Replica {
         if let Err(damage) = self.advance_collection(turn) {
             self.handle_damage(turn, damage);
         }
-        let pause = match self.maintenance.collection.is_searching() {
+        let rounds_max = self.batches.collection_rounds;
+        let pause = match self.maintenance.collection.is_searching(rounds_max) {
             true => COLLECT_STEP_MS,
             false => COLLECT_LOOK_MS,
         };
@@ -175,7 +170,8 @@ impl Replica {
         let next_tick = now + Duration::from_millis(COLLECT_LOOK_MS);
         let collection = &self.maintenance.collection;
         let mut rounds = collection.rounds.values();
-        !collection.may_search() && rounds.all(|it| next_tick < it.again_at.min(it.until))
+        !collection.may_search(self.batches.collection_rounds)
+            && rounds.all(|it| next_tick < it.again_at.min(it.until))
     }
 
     /// Sets the collection timer.
@@ -194,7 +190,7 @@ impl Replica {
         }
         let collection = &mut self.maintenance.collection;
         collection.rounds.retain(|_, it| now < it.until);
-        let may_search = collection.may_search();
+        let may_search = collection.may_search(self.batches.collection_rounds);
         let due = collection.rounds.values().filter(|it| now >= it.again_at);
         for number in due.map(|it| it.request.round).collect::<Vec<_>>() {
             self.send_collect_requests(turn, number);
@@ -445,7 +441,7 @@ impl Replica {
                 self.note_votes_fixed(turn, kind);
             }
         }
-        let mut room = PULL_BYTES_MAX;
+        let mut room = self.batches.resent_vote_bytes;
         for row in behind {
             self.send_accepted(turn, kind, from, row, &mut room);
         }

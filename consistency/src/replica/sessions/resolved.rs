@@ -85,6 +85,8 @@ pub struct Resolved {
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
     pub(crate) topology: Arc<Topology>,
+    /// The bytes that a stream loads from one log at a time.
+    pub(crate) read_ahead_bytes: usize,
     /// The replica's protocol rules. Tests use them to enable deliberate bugs.
     pub rules: Rules,
 }
@@ -245,6 +247,7 @@ impl Replica {
             tombstone_retention: self.retention.deleted,
             horizon: self.history_horizon(keyspace),
             topology: self.topology.clone(),
+            read_ahead_bytes: self.batches.stream_read_bytes,
             rules: self.rules,
         };
         // Limit the times to the clock's stored upper bound, because after a restart this node may assign any later timestamp to a write. A

@@ -254,7 +254,9 @@ impl Replica {
 
     fn send_to_owner(&mut self, turn: &mut Turn<'_>, owner: NodeId, vote: Vote, errand: Batch) {
         let sent = self.clock.read(turn.now);
-        self.strong.late_batches.note_forwarded(&vote.row, sent);
+        self.strong
+            .late_batches
+            .note_forwarded(&vote.row, sent, self.batches.row_times);
         self.send(turn, owner, Message::Combine { vote, errand });
     }
 

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::limits::ROW_TIMES_MAX;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::tombstone::Collect;
@@ -29,8 +28,8 @@ struct RowTimes {
 }
 
 impl RowTimes {
-    fn raise(&mut self, row: &Row, time: Hlc) {
-        if self.young.len() >= ROW_TIMES_MAX / 2 {
+    fn raise(&mut self, row: &Row, time: Hlc, most: usize) {
+        if self.young.len() >= most / 2 {
             let dropped = std::mem::replace(&mut self.old, std::mem::take(&mut self.young));
             self.floor = dropped.into_values().fold(self.floor, Hlc::max);
         }
@@ -62,8 +61,8 @@ impl LateBatches {
     }
 
     /// Records the timestamp of a message that forwards a batch.
-    pub(super) fn note_forwarded(&mut self, row: &Row, sent: Hlc) {
-        self.forwarded.raise(row, sent);
+    pub(super) fn note_forwarded(&mut self, row: &Row, sent: Hlc, most: usize) {
+        self.forwarded.raise(row, sent, most);
     }
 }
 
@@ -78,7 +77,7 @@ impl Replica {
     pub(crate) fn note_agreed(&mut self, request: &Collect) {
         let agreed = &mut self.strong.late_batches.agreed;
         for tombstone in &request.rows {
-            agreed.raise(&tombstone.row, request.moment);
+            agreed.raise(&tombstone.row, request.moment, self.batches.row_times);
         }
     }
 
@@ -95,15 +94,16 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::key::KeyspaceId;
+    use crate::limits::ROW_TIMES_MAX;
 
     #[test]
     fn row_times_stay_bounded_and_never_understate_a_time() {
         let row = |n: u64| Row::new(KeyspaceId(0), 1, &n.to_be_bytes(), b"", None).unwrap();
         let (mut times, last) = (RowTimes::default(), 3 * ROW_TIMES_MAX as u64);
         for n in 1..=last {
-            times.raise(&row(n), Hlc(n));
+            times.raise(&row(n), Hlc(n), ROW_TIMES_MAX);
         }
-        times.raise(&row(last), Hlc(1));
+        times.raise(&row(last), Hlc(1), ROW_TIMES_MAX);
         assert!(times.young.len() + times.old.len() <= ROW_TIMES_MAX);
         assert!((1..=last).all(|n| times.of(&row(n)) >= Hlc(n)));
         assert_eq!(times.of(&row(last - 1)), Hlc(last - 1));

@@ -25,7 +25,6 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
-use crate::limits::SCAN_BYTES_MAX;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::replica::internal_events::InternalEvent;
@@ -130,7 +129,7 @@ impl Replica {
             return self.finish(turn, id, Err(refusal));
         }
         let moment = self.clock.read(turn.now);
-        let own = match self.list(turn, &query, SCAN_BYTES_MAX, moment) {
+        let own = match self.list(turn, &query, self.batches.listed_bytes, moment) {
             Ok(listing) => listing,
             Err(damage) => {
                 let refusal = self.handle_damage(turn, damage);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::key::{NodeId, ShardId};
-use crate::limits::{PULL_BYTES_MAX, SEAL_ATTEMPT_MS, SEAL_TURN_MS};
+use crate::limits::{SEAL_ATTEMPT_MS, SEAL_TURN_MS};
 use crate::message::Run;
 use crate::mutants::Mutant;
 use crate::quorum::majority;
@@ -597,7 +597,7 @@ impl Replica {
 
     /// Sends the entries after these positions, committed or not, to a replica that lacks them.
     fn on_lacks(&mut self, turn: &mut Turn<'_>, from: NodeId, lacking: &Ends) {
-        let mut budget = PULL_BYTES_MAX;
+        let mut budget = self.batches.pull_bytes;
         let mut tails = Vec::new();
         for ((shard, origin), held) in lacking {
             let log = self

@@ -14,10 +14,6 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::key::{KeyRange, NodeId, Order, Row, ShardId, key_prefix};
 use crate::layout;
-use crate::limits::SCAN_BYTES_MAX;
-use crate::limits::indexes::{
-    RANGE_SLOT_BYTES_MAX, RANGE_SLOTS_MAX, UNSETTLED_REPORTED_BYTES_MAX, UNSETTLED_REPORTED_MAX,
-};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
@@ -116,7 +112,7 @@ impl Replica {
         let listing = match own {
             Some(_) => Listing::default(),
             // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
-            None => self.list(turn, &query, 2 * SCAN_BYTES_MAX, Hlc::ZERO)?,
+            None => self.list(turn, &query, 2 * self.batches.listed_bytes, Hlc::ZERO)?,
         };
         let unsettled = match self.unsettled_rows(turn, &query.until(listing.next.as_ref()))? {
             Ok(rows) => rows,
@@ -187,8 +183,8 @@ impl Replica {
         query: &RangeQuery,
     ) -> Result<Result<BTreeSet<Row>, RangeObstacle>, Damaged> {
         let mut budget = SlotBudget {
-            records: RANGE_SLOTS_MAX,
-            bytes: RANGE_SLOT_BYTES_MAX,
+            records: self.batches.range_slots,
+            bytes: self.batches.range_slot_bytes,
         };
         let mut rows = BTreeSet::new();
         for shard in query.shards() {
@@ -198,7 +194,7 @@ impl Replica {
                     self.strong
                         .unsettled
                         .rows_in(&range)
-                        .take(2 * UNSETTLED_REPORTED_MAX)
+                        .take(2 * self.batches.reported_rows)
                         .cloned(),
                 );
             }
@@ -207,11 +203,11 @@ impl Replica {
                     self.strong
                         .intents
                         .rows_in(&range)
-                        .take(2 * UNSETTLED_REPORTED_MAX)
+                        .take(2 * self.batches.reported_rows)
                         .cloned(),
                 );
             }
-            if rows.len() > UNSETTLED_REPORTED_MAX {
+            if rows.len() > self.batches.reported_rows {
                 return Ok(Err(RangeObstacle::Busy));
             }
             if self.strong.unsettled.is_complete(shard)
@@ -230,7 +226,7 @@ impl Replica {
             }
         }
         let bytes: usize = rows.iter().map(|it| it.as_bytes().len()).sum();
-        Ok((bytes <= UNSETTLED_REPORTED_BYTES_MAX)
+        Ok((bytes <= self.batches.reported_bytes)
             .then_some(rows)
             .ok_or(RangeObstacle::Busy))
     }
