@@ -176,7 +176,7 @@ impl Focus {
             let in_turn = shapes[(seed % shapes.len() as u64) as usize];
             Profile::of(seed, shape.or(Some(in_turn)))
         };
-        match self {
+        let mut setup = match self {
             Focus::Absence => session_shapes::absence(profile(&[Shape::Busy]), seed).into(),
             Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
             Focus::Streams => streams(profile(&STREAMS_SHAPES), seed).into(),
@@ -199,7 +199,17 @@ impl Focus {
                 1 => backup_shapes::collections(profile(&[Shape::Forgetting]), random).into(),
                 _ => backup_shapes::lost_entries(profile(&[Shape::Busy])).into(),
             },
+        };
+        if self.uses_reference_model() || setup.indexes.is_some() {
+            setup.sizes.shrink_pages(random);
         }
+        if setup.indexes.is_some() {
+            setup.sizes.shrink_index_work(random);
+        }
+        if setup.transactions.is_some() {
+            setup.sizes.shrink_transaction_work(random);
+        }
+        setup
     }
 }
 
@@ -277,6 +287,7 @@ fn small_caps(mut profile: Profile, random: &mut Random) -> Setup {
     let mut sizes = Sizes::default();
     sizes.batches.request_ids_per_page = random.between(1, 3) as usize;
     caps::lower_some(caps::OF_LOAD, &mut sizes.batches, random);
+    sizes.batches.dropped_conflicts = random.between(1, 3) as usize;
     Setup {
         sizes,
         interrupts: true,

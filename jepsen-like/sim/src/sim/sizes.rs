@@ -63,6 +63,7 @@ impl Sizes {
             &mut batches.swept_conflicts,
             &mut batches.spread_rows,
             &mut batches.spread_scan_shards,
+            &mut batches.row_times,
         ] {
             draw(count, [1, 2, 3, 8], scale);
         }
@@ -72,11 +73,42 @@ impl Sizes {
             &mut batches.history_bytes,
             &mut batches.tombstone_search_bytes,
             &mut batches.spread_scan_bytes,
+            &mut batches.resent_vote_bytes,
+            &mut batches.swept_conflict_bytes,
+            &mut batches.stream_read_bytes,
         ] {
             draw(bytes, [1, 1, 300, 1000], scale);
         }
         draw(&mut batches.request_ids_per_page, [1, 1, 2, 3], 1);
         sizes
+    }
+
+    /// Makes pages of scans and index queries end before the limit of their request. The run's clients must follow every page's position.
+    pub(super) fn shrink_pages(&mut self, random: &mut Random) {
+        let batches = &mut self.batches;
+        lower(&mut batches.listed_rows, 330, [2, 5], random);
+        lower(&mut batches.listed_bytes, 330, [100, 300], random);
+    }
+
+    /// Shrinks the steps of index passes, and the reports of voters. A report that does not fit fails its query, so few runs lower those
+    /// sizes.
+    pub(super) fn shrink_index_work(&mut self, random: &mut Random) {
+        let batches = &mut self.batches;
+        lower(&mut batches.index_bytes, 330, [1, 300], random);
+        lower(&mut batches.absent_rows, 500, [1, 2], random);
+        lower(&mut batches.reported_rows, 100, [2, 4], random);
+        lower(&mut batches.reported_bytes, 100, [50, 100], random);
+        lower(&mut batches.range_slots, 200, [1, 4], random);
+        lower(&mut batches.range_slot_bytes, 200, [1, 200], random);
+    }
+
+    /// Shrinks the search for intents after a restart, their recovery, and the collection of records. Every transaction adds a row, so
+    /// lower values would make a run take minutes.
+    pub(super) fn shrink_transaction_work(&mut self, random: &mut Random) {
+        let batches = &mut self.batches;
+        lower(&mut batches.scanned_slots, 330, [32, 64], random);
+        lower(&mut batches.recovered_rows, 200, [2, 4], random);
+        lower(&mut batches.collection_rounds, 200, [2, 4], random);
     }
 
     /// How many times as many shards the run has as a default run, rounded up.
@@ -95,5 +127,12 @@ impl Sizes {
             true => default_us,
             false => default_us * SMALL_BATCH_PATIENCE,
         }
+    }
+}
+
+/// Lowers a size to one of the choices, with a chance in permille.
+fn lower(size: &mut usize, permille: u64, choices: [usize; 2], random: &mut Random) {
+    if random.chance(permille) {
+        *size = choices[random.below(2) as usize].min(*size);
     }
 }
