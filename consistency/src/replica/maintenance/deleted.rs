@@ -80,8 +80,17 @@ impl Replica {
             true => *tries + 1,
             false => 0,
         };
-        if *tries > 0 {
-            seen.clone_from(batch);
+        if *tries == 0 {
+            return;
+        }
+        // In a regional keyspace, another region's collection also causes a retry. The search may have moved on since its last batch, and
+        // must return to the shard that it leaves unfinished.
+        if let Some((shard, after)) = std::mem::replace(seen, batch.clone())
+            && !batch
+                .as_ref()
+                .is_some_and(|it| it.0 == shard && it.1 <= after)
+        {
+            self.note_deleted(shard, Hlc::ZERO);
         }
     }
 
