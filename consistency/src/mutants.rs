@@ -392,7 +392,7 @@ rules! {
     /// A node that lost its data does not compare its rows with its peers when it resumes voting.
     ReadmittedUncompared: Script("a_node_that_votes_again_compares_its_rows");
     /// The digest that anti-entropy compares covers which logs exist, but not how long they are.
-    DigestWithoutEnds: Script("a_replica_that_cannot_hear_a_writer_fetches_from_others");
+    DigestWithoutEnds: Simulator, Script("a_replica_that_cannot_hear_a_writer_fetches_from_others");
     /// A node starts a new log at every startup.
     LogEachStart: Simulator;
     /// At startup, a node does not look for accepted values whose proposals were never completed.
@@ -1041,6 +1041,14 @@ rules! {
     RepairedRegionalRowNotSettled: Script("a_row_from_another_region_is_settled_again");
     /// A lost node does not repeat its startup check, so it may never learn that its start number is too low.
     LostNodeAsksOnce: Script("a_lost_node_repeats_its_startup_check");
+    /// The digest by which repair compares a register omits the register's expiry time.
+    RepairIgnoresExpiry: Simulator;
+    /// Truncation does not subtract the dropped entries from the size of their log.
+    TruncationKeepsLogSize: Simulator;
+    /// A shard keeps the first deletion time that it has learned, instead of the earliest time among its rows.
+    EarlierDeletionIgnored: Simulator;
+    /// An eventual or session scan ends with a page that has reached the node's size limit before the request's limit.
+    ShortPageEndsScan: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -118,6 +118,18 @@ impl Record {
         (!self.retired).then(|| self.state.digest().to_be_bytes())
     }
 
+    /// The bytes by which repair compares a row. They differ from [`Record::compared`] only under a mutant.
+    #[doc(hidden)]
+    pub fn compared_under(&self, rules: Rules) -> Option<[u8; 16]> {
+        #[cfg(feature = "mutants")]
+        if rules.broken(Mutant::RepairIgnoresExpiry) {
+            return self.without_expiry().compared();
+        }
+        #[cfg(not(feature = "mutants"))]
+        let _ = rules;
+        self.compared()
+    }
+
     /// Merges another replica's record of the row into this record.
     pub fn join(&mut self, other: Record) {
         let mine = self.state.clone();

@@ -61,6 +61,7 @@
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
 //! | `audit.rs` | A comparison of the state in memory with the store, for tests |
+//! | `summaries.rs` | A comparison of totals, minima and lists with the state that they summarize, for tests |
 //! | `status.rs` | The status that operators see |
 
 mod admission;
@@ -89,6 +90,7 @@ mod status;
 mod step;
 mod stored;
 mod strong;
+mod summaries;
 mod tally;
 #[cfg(test)]
 mod tests;

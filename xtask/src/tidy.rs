@@ -21,6 +21,7 @@
 //! | [`modules`] | A crate's modules have no dependency cycles, and respect its layers if it declares any. |
 //! | [`wings`] | The replica's subsystems have no dependency cycles. |
 //! | [`row_writes`] | The replica writes rows only together with their index entries. |
+//! | [`limits`] | The simulator can lower each limit of the core, or a table gives the reason. |
 //! | [`purity`] | The core is deterministic, and mutants (deliberate bugs) stay out of the product. |
 //! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
 //! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
@@ -39,6 +40,7 @@ mod docs;
 mod extensible;
 mod features;
 mod legacy;
+mod limits;
 mod modules;
 mod mutants;
 mod purity;
@@ -98,6 +100,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(tokens::check(sources));
     violations.extend(wings::check(sources));
     violations.extend(row_writes::check(sources));
+    violations.extend(limits::check(tree, sources));
     violations.extend(modules::check(sources, arrows::LAYERS));
     violations.extend(purity::check_files(tree, sources));
     violations

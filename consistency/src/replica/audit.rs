@@ -91,7 +91,7 @@ impl Replica {
             }
         })?;
         let mut faults = Vec::new();
-        let positions = |it: &LogState| (it.applied, it.dropped, it.hlc);
+        let positions = |it: &LogState| (it.applied, it.dropped, it.hlc, it.bytes);
         for (shard, held) in &self.shards {
             for (origin, memory) in &held.logs {
                 let store = stored.remove(&(*shard, *origin)).unwrap_or_default();

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use self::removals::Removals;
 use super::step::Turn;
 use super::stored::read_meta;
+use super::summaries::SummaryAudit;
 use super::{Replica, Timer};
 use crate::codec::Encode;
 use crate::key::{KeyspaceId, Row, ShardId};
@@ -67,6 +68,22 @@ impl Indexes {
             indexes.stored.insert(id, stored);
         }
         Ok(indexes)
+    }
+
+    /// Compares the progress of each index with its stored record, and the totals over the removal markers with the markers.
+    pub(super) fn audit(
+        &self,
+        reader: &dyn Reader,
+        audit: &mut SummaryAudit,
+    ) -> Result<(), Damaged> {
+        for (id, index) in &self.stored {
+            let stored = reader.get(Family::Meta, &index.record_key())?;
+            audit.compare("index progress", id, Some(index.to_record()), stored);
+        }
+        for (keyspace, removals) in &self.removals {
+            removals.audit(*keyspace, &Removals::load(reader, *keyspace)?, audit);
+        }
+        Ok(())
     }
 
     /// An index, unless it is unknown or dropped.

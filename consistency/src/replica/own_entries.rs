@@ -13,6 +13,8 @@ use crate::record::{Change, Entry};
 use crate::value::State;
 use crate::version::{Origin, Seq};
 
+use super::summaries::SummaryAudit;
+
 /// An entry of one of this node's logs.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnEntry {
@@ -93,6 +95,27 @@ impl OwnEntries {
         names: RangeInclusive<EntryName>,
     ) -> impl Iterator<Item = (Seq, &Entry)> {
         self.entries.range(names).map(|(_, it)| (it.seq, &it.entry))
+    }
+
+    /// All entries, each with its log.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Origin, &OwnEntry)> {
+        self.entries.iter().map(|(name, own)| (name.0, own))
+    }
+
+    /// Checks that the listed changes of each counter and quota exist, and include all of its uncommitted changes.
+    pub(crate) fn audit_totals(&self, audit: &mut SummaryAudit) {
+        const NAME: &str = "uncommitted totals";
+        for (row, listed) in &self.totals {
+            audit.compare(NAME, row, listed.len(), self.totals_of(row).count());
+        }
+        let changes = self.entries.values().flat_map(|it| &it.entry.changes);
+        for change in changes.filter(|it| has_totals(it)) {
+            let mut listed = self.totals_of(&change.row);
+            let is_included = listed.any(|(_, it)| !change.state.beyond(Some(&it.state)));
+            audit.require(NAME, is_included, || {
+                format!("no listed change includes {change:?}")
+            });
+        }
     }
 
     /// The encodings of the entries in a range.

@@ -130,7 +130,9 @@ impl Replica {
     /// Records that a shard has a row that is deleted or expires at the time `since`, so that tombstone collection visits the shard.
     pub(crate) fn note_deleted(&mut self, shard: ShardId, since: Hlc) {
         if let Some(held) = self.shards.get_mut(&shard)
-            && held.deleted.is_none_or(|first| since < first)
+            && held.deleted.is_none_or(|first| {
+                since < first && !self.rules.broken(Mutant::EarlierDeletionIgnored)
+            })
         {
             let before = held.deleted.replace(since);
             self.maintenance.note_deleted(shard, before, since);

@@ -91,7 +91,7 @@ pub(crate) struct PushProgress {
 }
 
 /// The IDs and sizes of this node's uncommitted entries in all shards.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Uncommitted {
     entries: BTreeMap<(Hlc, ShardId, Origin, Seq), usize>,
     /// The number of uncommitted entries in each log.

@@ -21,6 +21,7 @@ use super::Replica;
 use super::seals::sealer;
 use super::shard::Shard;
 use super::step::Turn;
+use super::summaries::SummaryAudit;
 
 /// A position in the order in which heartbeats list this node's logs. Shards are ordered by the number of the last heartbeat
 /// before their newest local entry, and then by ID.
@@ -281,6 +282,34 @@ impl Replica {
             }
         }
         faults
+    }
+
+    /// Compares the lists of shards with the shards themselves.
+    pub(super) fn audit_shard_lists(&self, audit: &mut SummaryAudit) {
+        const NAME: &str = "shard lists";
+        let examples = self.tally.examples().filter_map(|it| self.shards.get(&it));
+        let listed: BTreeSet<_> = examples.map(|it| &it.placement).collect();
+        let all: BTreeSet<_> = self.shards.values().map(|it| &it.placement).collect();
+        audit.compare(NAME, "the set of placements", listed, all);
+        for (node, peer) in &self.peers {
+            let shards = self.shards.iter();
+            let shared = shards.filter(|(_, held)| held.holders().contains(*node));
+            let shared: Vec<ShardId> = shared.map(|(shard, _)| *shard).collect();
+            audit.compare(
+                NAME,
+                ("the shared shards", node),
+                peer.shared.clone(),
+                shared,
+            );
+        }
+        for (shard, held) in &self.shards {
+            if held.logs_of(self.me.node).any(|(_, log)| log.logged > 0) {
+                let is_listed = self.tally.stated.contains(&(held.changed_at, *shard));
+                audit.require(NAME, is_listed, || {
+                    format!("heartbeats do not list {shard:?}")
+                });
+            }
+        }
     }
 
     /// Marks the shards that are shared with a peer as changed, so that this node learns the peer's log positions

@@ -43,6 +43,7 @@
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
 //! - `sim/loss/renewals.rs`: a node that returns from an eviction reports a loss exactly if it had one.
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
+//! - `sim/summaries.rs`: digests, totals, minima and lists agree with the state that they summarize.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
 //! - `sim/reference.rs`: values, expiry, clears and listings match a model of the documented rules.
 //! - `sim/transactions.rs`: transactions are atomic and strictly serializable, and are recovered. Unique indexes have no duplicates.
@@ -90,6 +91,7 @@ pub mod several;
 mod shares;
 pub mod sizes;
 mod stores;
+mod summaries;
 #[doc(hidden)]
 pub mod transactions;
 mod unrecoverable;
@@ -145,12 +147,14 @@ pub struct Run {
     pub violations: Vec<(String, String)>,
 }
 
-/// The results of a run's additional clients. Both are `None` after a panic.
+/// The results of a run's additional clients and checks. All are empty after a panic.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Reports {
     pub transactions: Option<transactions::Report>,
     pub indexes: Option<indexes::Counts>,
+    /// The number of comparisons of each summary.
+    pub summaries: BTreeMap<&'static str, u64>,
 }
 
 thread_local! {
@@ -400,6 +404,7 @@ fn simulate_with_report(
     let reports = Reports {
         transactions: transactions::report(&mut world, &mut violations),
         indexes: indexes::report(&mut world, &mut violations),
+        summaries: world.summaries.comparisons(),
     };
     // This check loses data, so it comes last.
     if let Some(versions) = versions.filter(|_| violations.is_empty()) {

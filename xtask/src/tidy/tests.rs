@@ -102,6 +102,29 @@ fn only_the_index_module_and_tests_write_rows_directly() {
 }
 
 #[test]
+fn a_limit_of_the_core_is_only_a_default_unless_it_has_a_reason() {
+    let limits = "const ROWS: usize = 9;\nconst TRIES_MAX: u8 = 3;\nconst PAUSE_MS_MAX: u64 = 5;\n";
+    let code = "use crate::limits::ROWS;\n\
+                impl Default for Sizes { fn default() -> Sizes { Sizes(ROWS) } }\n\
+                fn f() { g(TRIES_MAX, PAUSE_MS_MAX); }\n\
+                fn g() { rows.take(ROWS); }\n\
+                const LOCAL_MAX: u32 = 7;\n";
+    let mut violations = found(&[
+        ("consistency/src/limits.rs", limits),
+        ("consistency/src/limits/fixed.rs", "//! `TRIES_MAX`\n"),
+        ("consistency/src/replica/rows.rs", code),
+    ]);
+    violations.retain(|it| it.ends_with(": limits"));
+    assert_eq!(
+        violations,
+        [
+            "consistency/src/replica/rows.rs:4: limits",
+            "consistency/src/replica/rows.rs:5: limits"
+        ]
+    );
+}
+
+#[test]
 fn a_violation_prints_its_path_line_rule_and_message() {
     let violation = Violation::new("a/b.rs", 7, "rule", "what");
     assert_eq!(violation.to_string(), "a/b.rs:7: rule: what");

@@ -186,6 +186,11 @@ impl TableCache {
         }
     }
 
+    /// The tables of the young generation.
+    pub(crate) fn young(&self) -> impl Iterator<Item = (&Row, &RequestIds)> {
+        self.young.iter()
+    }
+
     /// The approximate encoded size of the young generation.
     pub(crate) fn young_bytes(&self) -> usize {
         self.young_bytes

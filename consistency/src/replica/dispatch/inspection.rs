@@ -20,6 +20,8 @@ use crate::replica::sessions::time::HeartbeatTime;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 
+pub use crate::replica::summaries::SummaryAudit;
+
 /// The slot records that a restarted voter reads for one strong scan.
 pub const RANGE_SLOTS_MAX: usize = crate::limits::indexes::RANGE_SLOTS_MAX;
 
@@ -50,6 +52,22 @@ pub fn shard(replica: &Replica, shard: ShardId) -> Option<ShardSummary> {
         awaited_entries: held.waiting.len(),
         acknowledgements: held.acknowledged.len(),
     })
+}
+
+/// The applied position of each log in the shards that a peer also holds, which the digests for that peer summarize. Returns `None` if
+/// the node is not a peer, or if this node was removed.
+pub fn shared_positions(replica: &Replica, peer: NodeId) -> Option<Vec<(ShardId, Origin, Seq)>> {
+    if replica.is_removed() || !replica.peers.contains_key(&peer) {
+        return None;
+    }
+    let mut positions = Vec::new();
+    for (shard, held) in &replica.shards {
+        if !held.logs.is_empty() && held.holders().contains(peer) {
+            let logs = held.logs.iter().filter(|(_, log)| log.applied > 0);
+            positions.extend(logs.map(|(origin, log)| (*shard, *origin, log.applied)));
+        }
+    }
+    Some(positions)
 }
 
 /// The origin of this node's newest logs.

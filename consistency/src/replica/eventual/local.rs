@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{Row, ShardId};
-use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
+use crate::limits::CLOCK_AHEAD_MAX_MS;
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::{Change, Entry, Record};
@@ -125,7 +125,7 @@ impl Replica {
         query: &IndexQuery,
     ) -> Result<Reply, Refusal> {
         let listing = self
-            .list_index(turn, query, SCAN_BYTES_MAX)
+            .list_index(turn, query, self.batches.listed_bytes)
             .map_err(|damage| self.handle_damage(turn, damage))?;
         let moment = self.moment_for(turn, request);
         let mut seen = self.removals_before(query, listing.next.as_ref());
@@ -179,7 +179,9 @@ impl Replica {
             rows.extend(row);
             is_shown
         };
-        let unvisited = visit_page(turn, scan, SCAN_VISITED_MAX, SCAN_BYTES_MAX, visit)?;
+        let (visited_max, bytes_max) = (self.batches.listed_rows, self.batches.listed_bytes);
+        let unvisited = visit_page(turn, scan, visited_max, bytes_max, visit)?
+            .filter(|_| rows.len() >= scan.limit || !self.rules.broken(Mutant::ShortPageEndsScan));
         let next = unvisited.as_ref().map(|key| scan.order.position_of(key));
         #[cfg(feature = "mutants")]
         let next = (next.zip(unvisited))

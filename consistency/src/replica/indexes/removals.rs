@@ -23,6 +23,7 @@ use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
+use crate::replica::summaries::SummaryAudit;
 use crate::session::Context;
 
 /// The memory of a marker, besides its key.
@@ -47,6 +48,28 @@ impl Removals {
             bound,
             ..Removals::default()
         })
+    }
+
+    /// Compares the size and the bound with the markers. `stored` is the state that a restart would load.
+    pub(super) fn audit(&self, keyspace: KeyspaceId, stored: &Removals, audit: &mut SummaryAudit) {
+        const NAME: &str = "index markers";
+        let bytes: usize = self.markers.keys().map(|it| it.len() + MARKER_BYTES).sum();
+        audit.compare(NAME, ("the size", keyspace), self.bytes, bytes);
+        let mut joined = self.floor.clone();
+        self.markers.values().for_each(|it| joined.join(it));
+        let times = |context: &Context| context.iter().collect::<Vec<_>>();
+        audit.compare(
+            NAME,
+            ("the bound", keyspace),
+            times(&self.bound),
+            times(&joined),
+        );
+        audit.compare(
+            NAME,
+            ("the stored bound", keyspace),
+            times(&stored.bound),
+            times(&joined),
+        );
     }
 
     fn raise_bound(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, context: &Context) {

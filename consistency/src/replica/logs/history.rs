@@ -42,6 +42,7 @@ use self::sizes::{OpenEntries, median_size};
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
+use crate::replica::summaries::SummaryAudit;
 
 /// A position in a log, and an upper bound for the timestamps of the entries up to that position.
 pub(crate) type LogPosition = (Seq, Hlc);
@@ -220,6 +221,59 @@ impl Replica {
         for ((keyspace, at), bytes) in closed {
             let segments = history.keyspaces.entry(keyspace).or_default();
             segments.closed.push_back((at, bytes));
+        }
+        Ok(())
+    }
+
+    /// Compares the history in memory with the stored history, and the segments and beginnings with the history of each log.
+    pub(crate) fn audit_history(
+        &self,
+        reader: &dyn Reader,
+        audit: &mut SummaryAudit,
+    ) -> Result<(), Damaged> {
+        const NAME: &str = "history";
+        let history = &self.logs.history;
+        let mut beginnings = reach::Beginnings::default();
+        let mut marked: BTreeMap<(KeyspaceId, Hlc), u64> = BTreeMap::new();
+        for (shard, logs) in &history.shards {
+            beginnings.update(*shard, logs);
+            for mark in logs.0.values().flat_map(|it| &it.marks) {
+                *marked.entry((shard.keyspace, mark.closed)).or_default() += mark.bytes;
+            }
+            if !history.unstored.contains(shard) {
+                let stored: Option<ShardHistory> = read_meta(reader, &layout::history(*shard))?;
+                audit.compare(NAME, shard, Some(logs), stored.as_ref());
+            }
+        }
+        if history.unstored.is_empty() {
+            audit.compare(
+                NAME,
+                "the list of beginnings",
+                history.beginnings.clone(),
+                beginnings,
+            );
+        }
+        // A closed segment can be larger than its marks, because it also counts entries that a copy of rows has replaced.
+        for ((keyspace, closed), bytes) in marked {
+            let mut segments = history
+                .keyspaces
+                .get(&keyspace)
+                .into_iter()
+                .flat_map(|it| &it.closed);
+            audit.require(NAME, segments.any(|it| it.0 == closed && it.1 >= bytes), || {
+                format!("{keyspace:?} has no segment with the {bytes} bytes that were closed at {closed:?}")
+            });
+        }
+        for (keyspace, segments) in &history.keyspaces {
+            let open = segments.open.iter();
+            let open = open.filter(|((shard, origin), _)| history.of(*shard, *origin).is_some());
+            let bytes: u64 = open.map(|(_, bytes)| *bytes).sum();
+            audit.compare(
+                NAME,
+                ("the open segment", keyspace),
+                segments.open_bytes,
+                bytes,
+            );
         }
         Ok(())
     }

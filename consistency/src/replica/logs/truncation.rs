@@ -18,6 +18,7 @@ use crate::limits::{
     DELETED_MS, HEARTBEAT_LOGS_MAX, HISTORY_BYTES, LOG_AGE_S, LOG_BYTES, PULL_BYTES_MAX,
 };
 use crate::message::Prefix;
+use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::Entry;
 use crate::version::{Origin, Seq};
@@ -215,7 +216,9 @@ impl Replica {
             );
             let bytes = log.bytes_of(upto.saturating_sub(log.dropped));
             let before = std::mem::replace(&mut log.dropped, upto);
-            log.bytes -= bytes;
+            if !self.rules.broken(Mutant::TruncationKeepsLogSize) {
+                log.bytes -= bytes;
+            }
             turn.move_log(shard, origin);
             self.add_to_history(turn, shard, origin, before, bytes);
         }

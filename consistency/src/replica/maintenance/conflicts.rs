@@ -21,13 +21,14 @@ use crate::key::{KeyspaceId, NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::CONFLICT_LOG_AGE_MS;
 use crate::limits::batches::BatchSizes;
-use crate::port::{Family, Reader};
+use crate::port::{Damaged, Family, Reader};
 use crate::value::State;
 use crate::version::Stamp;
 
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
-use crate::replica::step::Turn;
+use crate::replica::step::{Turn, damaged};
+use crate::replica::summaries::{SummaryAudit, visit_family};
 
 /// The in-memory state of the conflict log.
 #[derive(Clone, Debug)]
@@ -38,6 +39,8 @@ pub(crate) struct ConflictLog {
     oldest: Hlc,
     /// The number of conflicts found since startup in each keyspace that is not purged.
     pub(crate) found: BTreeMap<KeyspaceId, u64>,
+    /// The number of the first conflict that `found` counts.
+    first_found: u64,
     /// The size limit of the log.
     bytes_max: u64,
     /// The number of conflicts that one step drops to meet the size and age limits.
@@ -114,6 +117,63 @@ impl Replica {
         self.maintenance.conflicts.sweep(turn, departed, most);
     }
 
+    /// Compares the range, the size and the counts of the conflict log with the stored conflicts.
+    pub(crate) fn audit_conflict_log(
+        &self,
+        reader: &dyn Reader,
+        audit: &mut SummaryAudit,
+    ) -> Result<(), Damaged> {
+        const NAME: &str = "conflict log";
+        let conflicts = &self.maintenance.conflicts;
+        let extent = conflicts.extent;
+        audit.compare(
+            NAME,
+            "the stored extent",
+            ConflictLog::load(reader).extent,
+            extent,
+        );
+        let mut bytes = 0;
+        let mut since_startup: BTreeMap<KeyspaceId, u64> = BTreeMap::new();
+        visit_family(reader, Family::Ledger, |key, record| {
+            let Some(number) = layout::conflict_number(key) else {
+                return Ok(());
+            };
+            audit.require(NAME, (extent.first..extent.next).contains(&number), || {
+                format!("conflict {number} is outside {extent:?}")
+            });
+            let conflict =
+                Conflict::from_record(&record).map_err(|it| damaged(Family::Ledger, &it))?;
+            *since_startup
+                .entry(conflict.row.shard().keyspace)
+                .or_default() += u64::from(number >= conflicts.first_found);
+            bytes += record.len() as u64;
+            Ok(())
+        })?;
+        audit.compare(NAME, "the size", extent.bytes, bytes);
+        // The counts of purged keyspaces are discarded.
+        let keyspaces = 0..self.topology.keyspaces.len() as u16;
+        if keyspaces
+            .map(KeyspaceId)
+            .any(|it| self.topology.is_purged(it))
+        {
+            return Ok(());
+        }
+        let found: u64 = conflicts.found.values().sum();
+        audit.compare(
+            NAME,
+            "the count",
+            found,
+            extent.next - conflicts.first_found,
+        );
+        for (keyspace, stored) in since_startup {
+            let found = conflicts.found.get(&keyspace).copied().unwrap_or(0);
+            audit.require(NAME, stored <= found, || {
+                format!("{keyspace:?} has {stored} new conflicts, but its count is {found}")
+            });
+        }
+        Ok(())
+    }
+
     /// The keyspaces that have left this node: they are not placed in this region, and this node holds none of their
     /// shards. Empty on a removed node, which keeps all its records.
     fn departed_keyspaces(&self) -> KeyspaceRanges {
@@ -146,11 +206,13 @@ impl ConflictLog {
             .ok()
             .flatten()
             .map(|it| ConflictLogExtent::from_record(&it));
+        let extent = extent.and_then(Result::ok).unwrap_or_default();
         let sizes = BatchSizes::default();
         ConflictLog {
-            extent: extent.and_then(Result::ok).unwrap_or_default(),
+            extent,
             oldest: Hlc::ZERO,
             found: BTreeMap::new(),
+            first_found: extent.next,
             bytes_max: sizes.caps.conflict_log_bytes as u64,
             dropped_max: sizes.dropped_conflicts,
             swept_bytes_max: sizes.swept_conflict_bytes as u64,

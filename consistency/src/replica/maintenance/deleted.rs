@@ -21,6 +21,7 @@ use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::range_after;
+use crate::replica::summaries::{StoredRows, SummaryAudit};
 
 /// The state of the search for tombstones.
 #[derive(Clone, Debug, Default)]
@@ -215,6 +216,33 @@ impl Replica {
         };
         let enough = held.placement.all_voters().reached(|node| !outdated(node));
         self.is_at_rest(shard) && enough && held.holders().nodes().all(votes)
+    }
+
+    /// Checks that the search visits each shard no later than the earliest deletion or expiry among its rows.
+    pub(crate) fn audit_tombstone_times(&self, stored: &StoredRows, audit: &mut SummaryAudit) {
+        const NAME: &str = "tombstone times";
+        let search = &self.maintenance.collection.search;
+        let shards = self.shards.iter();
+        let queue: BTreeSet<_> = shards
+            .filter_map(|(shard, held)| Some((held.deleted?, *shard)))
+            .collect();
+        audit.compare(NAME, "the queue of shards", search.deleted.clone(), queue);
+        // The scan in progress recomputes the time of its shard.
+        let scanned = search.seen.as_ref().map(|it| it.0);
+        for (row, record) in &stored.records {
+            if let Some(ends) = record.ends()
+                && let Some(held) = self.shards.get(&row.shard())
+                && record.state.strong_version() <= COLLECTED_VERSION_MAX
+                && scanned != Some(row.shard())
+            {
+                audit.require(NAME, held.deleted.is_some_and(|it| it <= ends), || {
+                    format!(
+                        "{row:?} ends at {ends:?}, but the earliest time of its shard is {:?}",
+                        held.deleted
+                    )
+                });
+            }
+        }
     }
 
     pub(crate) fn forget_deleted(&mut self, shard: ShardId) {

@@ -27,6 +27,7 @@ use crate::replica::maintenance::Maintenance;
 use crate::replica::maintenance::tombstones::{NO_STATE, RoundKind};
 use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::range_after;
+use crate::replica::summaries::{StoredRows, SummaryAudit};
 
 /// The rounds for one batch of slots. Three are enough without faults: to propose a value, to resend it, and to collect it.
 const ROUNDS_MAX: u8 = 6;
@@ -109,6 +110,26 @@ impl Replica {
             **used < before && self.may_collect_slots(now, **shard) && self.leads(now, **shard)
         })?;
         Some((*shard, Bytes::new()))
+    }
+
+    /// Checks that the search knows every shard in which an absent row has an empty slot.
+    pub(crate) fn audit_empty_slots(&self, stored: &StoredRows, audit: &mut SummaryAudit) {
+        let search = &self.maintenance.collection.empty_slots;
+        for (row, accepted) in &stored.accepted {
+            let shard = row.shard();
+            if empty_since(&accepted.value).is_some()
+                && !stored.records.contains_key(row)
+                && self.has_scanned_slots(shard)
+                && !self.may_have_collected(shard)
+            {
+                let is_scanned = search.shard == Some(shard) && search.is_running();
+                audit.require(
+                    "empty slots",
+                    is_scanned || search.shards.contains_key(&shard),
+                    || format!("the search does not know the shard of {row:?}"),
+                );
+            }
+        }
     }
 
     fn may_collect_slots(&self, now: Now, shard: ShardId) -> bool {

@@ -456,7 +456,9 @@ impl Replica {
         self.maintenance.repairs.stepping = false;
         self.maintenance.repairs.pace.begin_step(turn.now.monotonic);
         if let Some(mut pass) = self.maintenance.repairs.passes.pop_front() {
-            match pass.step(turn, &self.batches, &|shard| self.retired_in(shard)) {
+            match pass.step(turn, &self.batches, self.rules, &|shard| {
+                self.retired_in(shard)
+            }) {
                 Ok(done) => self.after_step(turn, pass, done),
                 Err(damage) => {
                     match damage.key.is_empty() {

@@ -10,7 +10,9 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::key::{RegionId, ShardId};
 
+use crate::replica::Replica;
 use crate::replica::pending::JobId;
+use crate::replica::summaries::SummaryAudit;
 
 /// The kind of condition that the requests of one queue wait for. Requests that only some kinds of replica can serve have separate queues.
 /// If this replica becomes read-only, for example, it can then serve either all requests in a queue or none.
@@ -124,6 +126,16 @@ impl Waiters {
         });
         let queues = &self.0.get(&shard)?.queues;
         queues.range((start, Bound::Unbounded)).next().copied()
+    }
+}
+
+impl Replica {
+    /// Compares the queues of each shard with the conditions of its waiting requests.
+    pub(crate) fn audit_waiters(&self, audit: &mut SummaryAudit) {
+        for (shard, waiters) in &self.sessions.waiting.0 {
+            let queues: BTreeSet<_> = waiters.jobs.iter().map(|(id, it)| (*it, *id)).collect();
+            audit.compare("waiting requests", shard, waiters.queues.clone(), queues);
+        }
     }
 }
 

@@ -24,6 +24,7 @@ use crate::version::Ballot;
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
 use crate::replica::strong::recovery::only_reads;
+use crate::replica::summaries::{StoredRows, SummaryAudit};
 use crate::replica::{Replica, Timer};
 
 const CONTENDED: &str = "transactions kept the key locked until the deadline, so nothing was applied; retry, or allow more time";
@@ -82,6 +83,23 @@ impl Replica {
             *counts.entry(row.shard().keyspace).or_default() += intents.len();
         }
         counts
+    }
+
+    /// Compares the list of held intents with the stored slots.
+    pub(crate) fn audit_intents(&self, stored: &StoredRows, audit: &mut SummaryAudit) {
+        let listed = &self.strong.intents.rows;
+        let known = listed.keys().filter(|it| self.tracks_slots(it.shard()));
+        let locked = stored.accepted.iter().filter(|(row, accepted)| {
+            accepted.value.has_intents() && self.has_scanned_slots(row.shard())
+        });
+        for row in known.chain(locked.map(|(row, _)| row)) {
+            let held = listed.get(row).into_iter().flatten();
+            let held: Vec<TransactionId> = held.map(|it| it.id).collect();
+            let slot = stored.accepted.get(row).into_iter();
+            let in_slot = slot.flat_map(|it| it.value.intents());
+            let in_slot: Vec<TransactionId> = in_slot.map(|it| it.owner.tag.id).collect();
+            audit.compare("intents", row, held, in_slot);
+        }
     }
 
     /// Records the intents of a row's accepted value.

@@ -32,6 +32,7 @@ use crate::version::Ballot;
 use crate::replica::pending::{JobId, Requester};
 use crate::replica::shard::Shard;
 use crate::replica::step::{Turn, damaged};
+use crate::replica::summaries::{StoredRows, SummaryAudit};
 use crate::replica::{Replica, Timer};
 
 /// The rows whose accepted value is not known to be chosen.
@@ -152,6 +153,37 @@ impl Replica {
                 self.set_timer(at, Timer::Task(TaskKind::Slots(next)));
             }
             (Ok(()), _) => {}
+        }
+    }
+
+    /// Whether this node votes on a shard, and has read all of its slots since startup.
+    pub(crate) fn has_scanned_slots(&self, shard: ShardId) -> bool {
+        self.tracks_slots(shard) && self.strong.unsettled.is_complete(shard)
+    }
+
+    /// Checks that each listed row has the ballot of its slot, and that the list has every row whose accepted value may be newer than the
+    /// row. A settled row can remain listed, if its entry arrived before its accept request.
+    pub(crate) fn audit_unsettled(&self, stored: &StoredRows, audit: &mut SummaryAudit) {
+        const NAME: &str = "unsettled rows";
+        let listed = &self.strong.unsettled.rows;
+        for (row, (ballot, _)) in listed.iter().filter(|it| self.tracks_slots(it.0.shard())) {
+            let accepted = stored.accepted.get(row).map(|it| it.ballot);
+            audit.compare(NAME, row, Some(*ballot), accepted);
+        }
+        for (row, accepted) in &stored.accepted {
+            let chosen = stored.records.get(row).map(|it| it.chosen);
+            if accepted.value.state.is_some()
+                && chosen.is_none_or(|it| it < accepted.ballot)
+                && self.has_scanned_slots(row.shard())
+                && !self.may_have_collected(row.shard())
+            {
+                audit.require(NAME, listed.contains_key(row), || {
+                    format!(
+                        "{row:?} is not listed, but has accepted {:?} and shows {chosen:?}",
+                        accepted.ballot
+                    )
+                });
+            }
         }
     }
 

@@ -24,6 +24,7 @@ use crate::version::Ballot;
 
 use crate::replica::Replica;
 use crate::replica::step::{Turn, damaged};
+use crate::replica::summaries::SummaryAudit;
 
 /// The decoded tables of recently used rows. The mutex lets a read fill the cache through `&self`, and is never contended.
 #[derive(Debug, Default)]
@@ -158,6 +159,18 @@ impl Replica {
         for page in 0..missing.map_or(0, |it| it.pages) {
             reads.get(Family::Slot, &page_key(row, page));
         }
+    }
+
+    /// Compares the digest of each recently cached table, and the size of the cache, with the tables' entries.
+    pub(crate) fn audit_table_cache(&self, audit: &mut SummaryAudit) {
+        const NAME: &str = "request ID tables";
+        let (cache, mut bytes) = (self.strong.tables.lock(), 0);
+        for (row, table) in cache.young() {
+            let rebuilt = RequestIds::from_entries(table.iter().cloned().collect());
+            audit.compare(NAME, row, table.digest(), rebuilt.digest());
+            bytes += row.as_bytes().len() + table.estimated_bytes();
+        }
+        audit.compare(NAME, "the size of the cache", cache.young_bytes(), bytes);
     }
 
     /// Describes each accepted value whose request IDs a restart could not load.

@@ -67,6 +67,8 @@ pub struct Disk {
     damaged: BTreeSet<Key>,
     /// Whether a crash that undoes the repair of a record brings its damage back.
     restores_damage: bool,
+    /// How often rows or slots were damaged or changed without the node.
+    pub(super) silent_changes: u64,
 }
 
 /// A disk's content at one moment.
@@ -288,6 +290,7 @@ impl Disk {
     /// Damages one of the recently written rows and ballot records, selected by `place`. Damage to an unused record
     /// would go unnoticed. Returns `false` if there is no such record.
     pub fn damage_in_use(&mut self, place: u64) -> bool {
+        self.silent_changes += 1;
         let lately = self.groups.iter().rev().flat_map(|group| &group.before);
         let in_use: BTreeSet<&Key> = lately
             .map(|(key, _)| key)
@@ -304,6 +307,7 @@ impl Disk {
 
     /// Silently deletes a third of the rows and damages another third. Returns the number of affected rows.
     pub fn harm_rows(&mut self, first: u64) -> usize {
+        self.silent_changes += 1;
         let rows = self.rows.keys().filter(|key| is_row(key));
         let harmed: Vec<Key> = rows.cloned().collect();
         let mut count = 0;
@@ -320,6 +324,7 @@ impl Disk {
 
     /// Silently replaces or removes a row.
     pub(super) fn replace_row(&mut self, key: &Bytes, record: Option<&Record>) {
+        self.silent_changes += 1;
         let key = (Family::Data, key.clone());
         match record {
             Some(record) => self.rows.insert(key, record.to_record()),
@@ -329,6 +334,7 @@ impl Disk {
 
     /// Damages a row that the disk has.
     pub(super) fn damage_row(&mut self, key: &Bytes) {
+        self.silent_changes += 1;
         self.damaged.insert((Family::Data, key.clone()));
     }
 

@@ -376,6 +376,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::ForeignOwnerReleased
         | Mutant::OwnerNotRenewed => Some(Focus::Unique),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
+        Mutant::ShortPageEndsScan => Some(Focus::Reference),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
         | Mutant::ClearEndsAfterPage
@@ -463,6 +464,8 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::SlotScanEndsAfterBatch => Some(Shape::Flapping),
         Mutant::LostSlotsKeptAfterBatch => Some(Shape::TailLosing),
         Mutant::LogEachStart => Some(Shape::Old),
+        // A deletion must arrive after a later deletion in the same shard.
+        Mutant::EarlierDeletionIgnored => Some(Shape::Torn),
         // A replica must have received an owner row, but not yet the row that it names.
         Mutant::FormerOwnerNotChecked => Some(Shape::Lossy),
         // The focus restores an old disk only in runs without rebalancing.

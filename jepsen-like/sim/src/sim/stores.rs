@@ -9,6 +9,7 @@
 //! | `cleanup` | At the end | No column family has a record that the node no longer needs. |
 //!
 //! The first two properties hold after every step. They therefore show that a crash would do harm, even if the node does not crash.
+//! `summaries.rs` compares the other totals, lists and digests with the stores.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -259,7 +260,7 @@ fn has_replaced_tombstone(record: &Record, accepted: &Accepted) -> bool {
 }
 
 /// The shards that follow `prefix` in the keys of a family. Reads one record of each shard.
-fn shards_under(disk: &Disk, family: Family, prefix: &[u8]) -> BTreeSet<ShardId> {
+pub(super) fn shards_under(disk: &Disk, family: Family, prefix: &[u8]) -> BTreeSet<ShardId> {
     let shard_of = |key: &[u8]| {
         let [a, b, c, d] = *key.strip_prefix(prefix)?.first_chunk::<4>()?;
         Some(ShardId {

@@ -51,6 +51,7 @@ use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
 use super::sizes::Sizes;
+use super::summaries::Summaries;
 use super::transactions::{self, Transactions};
 use super::wire::Observer;
 
@@ -122,6 +123,7 @@ pub struct World {
     interruptions: Option<interruptions::Interruptions>,
     /// The first violation that a check of a store has found, with its property.
     pub(super) store_violation: Option<(&'static str, String)>,
+    pub(super) summaries: Summaries,
     /// The fault plan and the state of its execution.
     pub faults: Faults,
     load_until_us: u64,
@@ -264,6 +266,7 @@ impl World {
             cancellations: None,
             interruptions: None,
             store_violation: None,
+            summaries: Summaries::default(),
             sizes,
             faults: Faults::none(layout),
             load_until_us: profile.load_us,

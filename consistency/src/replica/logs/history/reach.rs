@@ -13,7 +13,7 @@ use crate::key::{KeyspaceId, ShardId};
 use crate::replica::Replica;
 
 /// For each shard, the latest time at which the history of one of its logs begins.
-#[derive(Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Beginnings {
     by_shard: BTreeMap<ShardId, Hlc>,
     by_time: BTreeSet<(Hlc, ShardId)>,

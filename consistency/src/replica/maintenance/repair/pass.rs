@@ -12,6 +12,7 @@ use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::REPAIR_SYMBOLS_MAX;
+use crate::mutants::Rules;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::replica::BatchSizes;
@@ -142,6 +143,7 @@ impl Pass {
         &mut self,
         turn: &Turn<'_>,
         sizes: &BatchSizes,
+        rules: Rules,
         retired_in: &dyn Fn(ShardId) -> Hlc,
     ) -> Result<bool, Damaged> {
         let (mut rows, mut room) = (sizes.repair_rows, sizes.caps.repair_step_bytes);
@@ -149,7 +151,7 @@ impl Pass {
             let Some(shard) = self.shards.front().copied() else {
                 return Ok(true);
             };
-            if self.read(turn, shard, retired_in(shard), &mut rows, &mut room)? {
+            if self.read(turn, shard, retired_in(shard), rules, &mut rows, &mut room)? {
                 return Ok(false);
             }
             self.shards.pop_front();
@@ -164,6 +166,7 @@ impl Pass {
         turn: &Turn<'_>,
         shard: ShardId,
         retired: Hlc,
+        rules: Rules,
         rows: &mut usize,
         room: &mut usize,
     ) -> Result<bool, Damaged> {
@@ -179,7 +182,7 @@ impl Pass {
             *rows -= 1;
             *room = room.saturating_sub(key.len() + value.len());
             self.after = Bytes::copy_from_slice(key);
-            failed = self.take(retired, value).err();
+            failed = self.take(retired, value, rules).err();
             match failed {
                 None => ControlFlow::Continue(()),
                 Some(_) => ControlFlow::Break(()),
@@ -193,7 +196,7 @@ impl Pass {
     }
 
     /// Processes the current row, whose key is `self.after`.
-    fn take(&mut self, retired: Hlc, value: Bytes) -> Result<(), Damaged> {
+    fn take(&mut self, retired: Hlc, value: Bytes, rules: Rules) -> Result<(), Damaged> {
         let key = &self.after;
         let damaged = |what: String| Damaged {
             family: Family::Data,
@@ -201,7 +204,7 @@ impl Pass {
             what,
         };
         let record = Record::from_record(&value).map_err(|error| damaged(error.to_string()))?;
-        let Some(compared) = record.compared() else {
+        let Some(compared) = record.compared_under(rules) else {
             return Ok(());
         };
         let item = self.name.secret.row(key).item(&compared);

@@ -56,6 +56,12 @@ impl World {
             let mut nodes = self.nodes.values();
             self.store_violation = nodes.find_map(|it| stores::check_node(it, self.now_us));
         }
+        for node in self.nodes.values() {
+            self.summaries.check_node(node, self.now_us);
+        }
+        if self.store_violation.is_none() {
+            self.store_violation = self.summaries.violation().map(|it| ("summaries", it));
+        }
     }
 
     /// Returns the status of every running node.

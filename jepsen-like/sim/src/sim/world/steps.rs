@@ -46,6 +46,7 @@ impl World {
             readers.facts.note_collections(node, now);
             readers.history.note_step_time(node, now);
         }
+        self.summaries.after_step(node, &at_once, self.rules, now);
         let work = node.work;
         if now >= node.check_due_us && self.store_violation.is_none() {
             node.check_due_us = now + STORE_CHECK_US;

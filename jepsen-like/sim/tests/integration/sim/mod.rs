@@ -7,4 +7,6 @@ mod indexes;
 mod mutants;
 mod reference;
 mod several;
+mod sizes;
+mod summaries;
 mod transactions;

@@ -48,6 +48,19 @@ fn every_mutant_of_the_durability_rules_and_predictions_is_detected() {
 }
 
 #[test]
+fn wrong_summaries_and_short_pages_are_detected() {
+    for (mutant, property) in [
+        (Mutant::RepairIgnoresExpiry, "summaries"),
+        (Mutant::TruncationKeepsLogSize, "summaries"),
+        (Mutant::EarlierDeletionIgnored, "summaries"),
+        (Mutant::DigestWithoutEnds, "summaries"),
+        (Mutant::ShortPageEndsScan, "reference"),
+    ] {
+        assert!(violates(mutant, property, 40), "{mutant:?}");
+    }
+}
+
+#[test]
 fn selected_core_mutants_are_detected_within_60_runs() {
     for mutant in [
         Mutant::TimeoutSaysNotApplied,
