@@ -1049,6 +1049,14 @@ rules! {
     EarlierDeletionIgnored: Simulator;
     /// An eventual or session scan ends with a page that has reached the node's size limit before the request's limit.
     ShortPageEndsScan: Simulator;
+    /// Another region counts as storing an entry as soon as one of its replicas has acknowledged the entry.
+    RegionDurableOnOneReplica: Simulator;
+    /// The receipt of a strong write lists all voting regions as durable, including those outside its quorum.
+    StrongRegionsAssumed: Simulator;
+    /// The session token of a failed condition does not cover the version on which the condition failed.
+    FailedConditionNotInToken: Simulator;
+    /// A quota's row does not record the timestamps of later changes, so the session token of a read does not cover them.
+    QuotaChangeNotInToken: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

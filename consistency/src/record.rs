@@ -182,7 +182,10 @@ impl Record {
             element.forget_removed();
         }
         if changed {
-            record.touched.raise(region, entry.hlc);
+            let is_quota = matches!(record.state, State::Quota(_));
+            if !(is_quota && rules.broken(Mutant::QuotaChangeNotInToken)) {
+                record.touched.raise(region, entry.hlc);
+            }
             // A register shows one write, so it keeps only the winner's dependencies. Other types keep those of all
             // writes.
             if matches!(record.state, State::Register(_)) {

@@ -35,6 +35,7 @@
 //! - [`invariants`]: protocol invariants that clients cannot observe.
 //! - `sim/wire.rs`: the messages that nodes send follow the protocol's rules, across restarts.
 //! - `sim/early_messages.rs`: messages that leave before a sync depend on nothing that a crash can lose.
+//! - `sim/replies.rs`: each receipt is true of the disks, and each token covers everything that its reply depends on.
 //! - `sim/predictions.rs`: a step reads only the records that were predicted for it.
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams and continuous backups.
@@ -85,6 +86,8 @@ pub mod readers;
 #[doc(hidden)]
 pub mod reference;
 pub mod repair;
+#[doc(hidden)]
+pub mod replies;
 pub mod scenario;
 mod session_shapes;
 pub mod several;
@@ -155,6 +158,8 @@ pub struct Reports {
     pub indexes: Option<indexes::Counts>,
     /// The number of comparisons of each summary.
     pub summaries: BTreeMap<&'static str, u64>,
+    /// The comparisons of tokens and receipts. Runs with the reference model do not return them.
+    pub replies: replies::Counts,
 }
 
 thread_local! {
@@ -401,7 +406,10 @@ fn simulate_with_report(
             .map(|v| named("fences", v)),
     );
     violations.extend(world.observer.violations().map(|v| named("wire", v)));
+    let wrong_replies = world.replies.violations.iter();
+    violations.extend(wrong_replies.map(|(name, text)| named(name, text)));
     let reports = Reports {
+        replies: world.replies.counts.clone(),
         transactions: transactions::report(&mut world, &mut violations),
         indexes: indexes::report(&mut world, &mut violations),
         summaries: world.summaries.comparisons(),

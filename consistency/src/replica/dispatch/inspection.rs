@@ -1,22 +1,26 @@
-//! Access to a replica's private state, for the tests in `tests/integration/replication/`. A node never calls these functions, and the
-//! compatibility promise does not cover them.
+//! Access to a replica's private state, for the simulator and the tests in `tests/integration/replication/`. A node never calls these
+//! functions, and the compatibility promise does not cover them.
 //!
 //! Add a function only if a test cannot use [`Replica::status`], events or effects instead.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::clock::{Hlc, Now};
+use crate::codec::Encode;
 use crate::key::{NodeId, OpId, Row, ShardId};
 use crate::port::{Damaged, Reader};
+use crate::topology::Topology;
 use crate::unstable::range::{RangeReport, RangeRequest};
 use crate::unstable::{BackgroundTask, Request};
 use crate::version::{Origin, Seq};
 
 use crate::replica::pending::Requester;
 use crate::replica::sessions::time::HeartbeatTime;
+use crate::replica::shard::LogStates;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 
@@ -68,6 +72,18 @@ pub fn shared_positions(replica: &Replica, peer: NodeId) -> Option<Vec<(ShardId,
         }
     }
     Some(positions)
+}
+
+/// The topology that the replica uses. During rebalancing, it is the target topology.
+pub fn topology(replica: &Replica) -> &Arc<Topology> {
+    &replica.topology
+}
+
+/// A shard's applied position in a stored record of one origin's log positions.
+pub fn applied_position(record: &Bytes, shard: ShardId) -> Option<Seq> {
+    let LogStates(states) = LogStates::from_record(record).ok()?;
+    let (_, log) = states.into_iter().find(|it| it.0 == shard.index)?;
+    Some(log.applied)
 }
 
 /// The origin of this node's newest logs.

@@ -314,6 +314,8 @@ impl Replica {
             if self.rules.broken(Mutant::RegionsAssumed) {
                 regions = held.holders().regions().keys().copied().collect();
             }
+            #[cfg(feature = "mutants")]
+            let regions = super::mutants::mutate_regions(regions, held, origin, seq, self.rules);
             let needs_more = |it: &mut PendingReply| regions.len() <= usize::from(it.ack_regions);
             let rest: Vec<PendingReply> = done.extract_if(.., needs_more).collect();
             match rest.is_empty() {

@@ -123,11 +123,15 @@ impl Replica {
         let held = self.shards.get(&shard);
         let regions = held.map_or_else(Vec::new, |h| h.voters().regions_reached(|n| votes.has(n)));
         let far = held.is_some_and(|h| h.voters().regions().len() > 1);
+        let mut durable_regions = regions.clone();
+        if let Some(held) = held.filter(|_| self.rules.broken(Mutant::StrongRegionsAssumed)) {
+            durable_regions = held.voters().regions().keys().copied().collect();
+        }
         Receipt {
             staleness: self.quorum_staleness(shard),
             replicas: votes.nodes().iter().copied().collect(),
-            regions: regions.clone(),
-            durable_regions: regions,
+            regions,
+            durable_regions,
             wan_round_trips: if far { round_trips } else { 0 },
             path: Some(path),
             ..Receipt::default()
@@ -233,7 +237,9 @@ impl Replica {
         let waiting = results
             .into_iter()
             .map(|(job, mut result)| {
-                raise(&mut result, self.me.region, hlc);
+                if result.is_ok() || !self.rules.broken(Mutant::FailedConditionNotInToken) {
+                    raise(&mut result, self.me.region, hlc);
+                }
                 // A strong write is already stored in a majority of regions.
                 let is_local_write = |it: &&Request| {
                     result.is_ok() && !it.command.is_read() && self.is_regional(row.shard())

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::{Order, Row, ShardId, is_index_entry};
+use hansa_consistency::key::{KeyRange, Order, Row, ShardId, is_index_entry};
 use hansa_consistency::layout;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
@@ -69,6 +69,8 @@ pub struct Disk {
     restores_damage: bool,
     /// How often rows or slots were damaged or changed without the node.
     pub(super) silent_changes: u64,
+    /// The time of the first startup since the disk was new or lost synced data, in microseconds of the run.
+    intact_since_us: Option<u64>,
 }
 
 /// A disk's content at one moment.
@@ -171,6 +173,7 @@ impl Disk {
                     break;
                 }
                 lost_synced += 1;
+                self.intact_since_us = None;
             }
             lost.extend(self.undo_newest());
         }
@@ -218,6 +221,7 @@ impl Disk {
         self.write(&discard.metadata(self, rules).unwrap_or_default());
         // A lost tail must not undo only a part of this.
         self.groups.clear();
+        self.intact_since_us = None;
         gone.into_entries().collect()
     }
 
@@ -265,6 +269,16 @@ impl Disk {
     /// Makes all visible data durable, as happens at startup.
     pub fn settle(&mut self) {
         self.sync(self.next);
+    }
+
+    /// Notes that a node starts on this disk.
+    pub(super) fn note_startup(&mut self, now_us: u64) {
+        self.intact_since_us.get_or_insert(now_us);
+    }
+
+    /// Whether the disk was in use at a time, and has lost no synced data since.
+    pub(super) fn is_intact_since(&self, since_us: u64) -> bool {
+        self.intact_since_us.is_some_and(|it| it <= since_us)
     }
 
     /// Emulates a power cut during a write. The oldest `written` unsynced groups survive, and the next group is torn. A
@@ -349,6 +363,12 @@ impl Disk {
         let records = self.rows.range((Family::Data, Bytes::new())..);
         let records = records.take_while(|(key, _)| key.0 == Family::Data);
         records.map(|(key, record)| (&key.1, record))
+    }
+
+    /// The records of [`Disk::raw_data`] in a range of keys.
+    pub(super) fn raw_range(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        let keys = (Family::Data, range.start().clone())..(Family::Data, range.end().clone());
+        self.rows.range(keys).map(|(key, record)| (&key.1, record))
     }
 
     /// One record of [`Disk::raw_data`].
@@ -548,6 +568,22 @@ mod tests {
         assert!(!disk.take_touched_pending());
         disk.crash(1);
         assert_eq!((get(&disk, "a"), get(&disk, "b")), (Some("1".into()), None));
+    }
+
+    #[test]
+    fn disk_is_intact_until_it_loses_synced_data() {
+        let mut disk = Disk::default();
+        disk.note_startup(10);
+        disk.write(&[put("a", "1")]);
+        disk.settle();
+        disk.write(&[put("a", "2")]);
+        disk.crash(0);
+        disk.note_startup(20);
+        assert!(disk.is_intact_since(10) && !disk.is_intact_since(9));
+        disk.crash(1);
+        assert!(!disk.is_intact_since(25));
+        disk.note_startup(30);
+        assert!(disk.is_intact_since(30) && !disk.is_intact_since(25));
     }
 
     #[test]

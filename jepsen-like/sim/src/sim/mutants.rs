@@ -207,7 +207,14 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         Mutant::TakesForeignShares | Mutant::GivesWhatItLacks | Mutant::SharesTakenInDoubt => {
             |profile| profile.recipe = Workload::Quota.recipe()
         }
-        Mutant::QuotaNotSpread => |profile| profile.recipe = Workload::Quota.recipe(),
+        Mutant::QuotaNotSpread | Mutant::QuotaChangeNotInToken => {
+            |profile| profile.recipe = Workload::Quota.recipe()
+        }
+        // An entry must reach only a minority of another region, while its client waits for that region.
+        Mutant::RegionDurableOnOneReplica => |profile| {
+            (profile.replicas, profile.mix) = (3, MOSTLY_EVENTUAL);
+            (profile.recipe.acked, profile.recipe.acking) = (1000, 1);
+        },
         Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => {
             |profile| profile.idle_regions = 1
         }
@@ -406,6 +413,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::LossNotStreamed
         | Mutant::RegionsAssumed => Some(Shape::TailLosing),
         Mutant::PendingNotOverlaid => Some(Shape::Busy),
+        Mutant::RegionDurableOnOneReplica => Some(Shape::Lossy),
         Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys | Mutant::CopyKeepsHistory => {
             Some(Shape::Away)
         }

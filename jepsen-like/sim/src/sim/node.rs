@@ -27,6 +27,7 @@ use self::driver::Driver;
 use super::disk::{self, Disk, LostEntry};
 use super::early_messages::EarlyMessages;
 use super::predictions::Predictions;
+use super::replies::StepOutput;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a released path")]
@@ -103,6 +104,8 @@ pub struct Node {
     pub logged: Vec<Write>,
     /// The rows, index entries and records of indexes that its last step has written or deleted.
     pub(super) written: Vec<Write>,
+    /// The replies of its last step, and the shards that the step has released.
+    pub(super) output: StepOutput,
     /// Whether it has started with a new store after an eviction.
     pub renewed: bool,
     /// The late rows of the outdated stores that are not merged in yet, oldest first.
@@ -188,6 +191,7 @@ impl Node {
             collected: Vec::new(),
             logged: Vec::new(),
             written: Vec::new(),
+            output: StepOutput::default(),
             renewed: false,
             aside: VecDeque::new(),
             skew_ms,
@@ -275,6 +279,7 @@ impl Node {
         seed: u64,
     ) -> Result<(), String> {
         self.disk.settle();
+        self.disk.note_startup(now_us);
         let wall = Duration::from_millis(self.now(now_us).wall_ms);
         self.start = next_start(self.start, wall, seed);
         self.reserved_ms += CLOCK_RESERVE_MS;

@@ -161,6 +161,9 @@ pub fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -
     for text in world.observer.violations() {
         report("wire", text.clone());
     }
+    for (property, text) in &world.replies.violations {
+        report(property, text.clone());
+    }
     for text in world.failures.iter().chain(world.invariants.violations()) {
         report("invariant", text.clone());
     }

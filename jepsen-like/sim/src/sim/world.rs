@@ -50,6 +50,7 @@ use super::node::{EPOCH_MS, Node};
 use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
+use super::replies::Replies;
 use super::sizes::Sizes;
 use super::summaries::Summaries;
 use super::transactions::{self, Transactions};
@@ -133,6 +134,7 @@ pub struct World {
     pub invariants: Invariants,
     pub(super) fences: Fences,
     pub(super) observer: Observer,
+    pub(super) replies: Replies,
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<Box<Transactions>>,
@@ -274,6 +276,7 @@ impl World {
             history: History::default(),
             invariants: Invariants::default(),
             fences: Fences::default(),
+            replies: Replies::default(),
             readers: None,
             transactions: None,
             regional_entries: Vec::new(),

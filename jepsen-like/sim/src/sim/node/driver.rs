@@ -20,6 +20,7 @@ use hansa_consistency::unstable::{
 use super::{BackgroundWork, Node};
 use crate::sim::early_messages::{StepFacts, promise_in, synced_sequence};
 use crate::sim::forgotten::{stamps_collected_by, strong_versions};
+use crate::sim::replies::StepOutput;
 
 /// The sequence file is synced at least this often even without votes, in microseconds.
 const SEQUENCE_EVERY_US: u64 = 100_000;
@@ -133,6 +134,7 @@ impl Node {
         self.collected = stamps_collected_by(effects, &self.disk);
         self.forgotten = strong_versions(&self.collected);
         self.predictions.observe(effects);
+        self.output = StepOutput::of(effects);
     }
 
     /// Adds a step's effects to the open batch, except for those that it returns.

@@ -33,6 +33,7 @@ impl World {
         if let Some(indexes) = &mut self.indexes {
             indexes.before_step(&event, now);
         }
+        self.replies.before_step(id, &event, now);
         let at_once = node.handle(now, event);
         if let Some(indexes) = &mut self.indexes {
             indexes.after_step(node, now);
@@ -58,6 +59,7 @@ impl World {
         self.invariants.transactions.logged(&node.logged);
         let logged = std::mem::take(&mut node.logged);
         self.late.logged(now * 1000, &logged);
+        self.replies.after_step(&self.nodes, id, &logged, now);
         self.note_regional_entries(logged);
         if let Some(work) = work {
             self.plan_interruption(id, work);
@@ -110,6 +112,7 @@ impl World {
         node.end_sync();
         for (row, vote) in &batch.accepted {
             self.invariants.accepted(&self.topology, id, row, vote);
+            self.replies.voted(id, row, vote.ballot, self.now_us);
         }
         let mut effects = batch.effects;
         // Handle `Outdated` last, because it stops the node.
@@ -150,6 +153,8 @@ impl World {
         match effect {
             Effect::Send { to, envelope } => self.transmit(from, to, envelope),
             Effect::Reply { id, result, .. } => {
+                self.replies
+                    .left(&self.nodes, from, id, &result, self.now_us);
                 let said = match self.profile.whole_trace {
                     true => fingerprint(&result),
                     false => u64::from(result.is_ok()),

@@ -6,6 +6,7 @@ mod indexes;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod reference;
+mod replies;
 mod several;
 mod sizes;
 mod summaries;

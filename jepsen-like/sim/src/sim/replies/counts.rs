@@ -1,0 +1,65 @@
+//! Counts the comparisons of replies, so that a test can show that each rule is applied.
+
+use std::collections::BTreeMap;
+
+const TOKENS: &str = "reply_tokens";
+pub(super) const RECEIPTS: &str = "reply_receipts";
+
+/// A kind of comparison.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Count {
+    RequestToken,
+    ForwardedToken,
+    OwnEntry,
+    FailedCondition,
+    RegisterVersion,
+    ReturnedRow,
+    OmittedRow,
+    Expiry,
+    Contributions,
+    Level,
+    StalenessBound,
+    AcknowledgedEntry,
+    RequestedRegions,
+    DurableRegions,
+    Voter,
+}
+
+impl Count {
+    /// The property and the rule to which the comparison belongs.
+    pub(super) fn rule(self) -> (&'static str, &'static str) {
+        match self {
+            Count::RequestToken => (TOKENS, "K1"),
+            Count::ForwardedToken => (TOKENS, "K2"),
+            Count::OwnEntry | Count::FailedCondition => (TOKENS, "K3"),
+            Count::RegisterVersion => (TOKENS, "K4"),
+            Count::ReturnedRow | Count::OmittedRow | Count::Expiry => (TOKENS, "K5"),
+            Count::Contributions => (TOKENS, "K6"),
+            Count::Level | Count::StalenessBound => (RECEIPTS, "P1"),
+            Count::AcknowledgedEntry => (RECEIPTS, "P2"),
+            Count::RequestedRegions => (RECEIPTS, "P3"),
+            Count::DurableRegions => (RECEIPTS, "P4"),
+            Count::Voter => (RECEIPTS, "P5"),
+        }
+    }
+}
+
+/// The comparisons of one or more runs.
+#[derive(Clone, Debug, Default)]
+pub struct Counts(BTreeMap<Count, u64>);
+
+impl Counts {
+    pub(super) fn add(&mut self, kind: Count) {
+        *self.0.entry(kind).or_default() += 1;
+    }
+
+    pub fn get(&self, kind: Count) -> u64 {
+        self.0.get(&kind).copied().unwrap_or(0)
+    }
+
+    pub fn merge(&mut self, other: &Counts) {
+        for (kind, count) in &other.0 {
+            *self.0.entry(*kind).or_default() += count;
+        }
+    }
+}
