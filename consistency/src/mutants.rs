@@ -1057,6 +1057,14 @@ rules! {
     FailedConditionNotInToken: Simulator;
     /// A quota's row does not record the timestamps of later changes, so the session token of a read does not cover them.
     QuotaChangeNotInToken: Simulator;
+    /// The retry of an eventual or session write is answered without waiting for the requested regions.
+    RetryIgnoresAckRegions: Simulator;
+    /// A regional write is answered without waiting for the requested regions.
+    RegionalIgnoresAckRegions: Simulator;
+    /// The puts of an atomic write do not get the time to live of the request.
+    AtomicIgnoresTtl: Simulator;
+    /// The session token in the error of a strong operation covers only the new entry, and not the request's token.
+    ErrorDropsToken: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

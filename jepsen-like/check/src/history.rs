@@ -11,6 +11,7 @@ use std::io::{self, BufRead, Write};
 
 use serde::{Deserialize, Serialize};
 
+mod bounds;
 pub mod events;
 pub mod range;
 #[cfg(test)]

@@ -282,7 +282,7 @@ impl Workload {
 pub enum Tie {
     /// The operation does not use the session.
     None,
-    /// It carries no token, but the session keeps the one that comes back: an eventual write.
+    /// An eventual write, which does not wait for the session's token. The session keeps the token that comes back.
     Keeps,
     /// It carries the session's token and brings a new one back.
     Carries,
@@ -440,7 +440,12 @@ impl Generator {
         let kind = random.below(first + recipe.further());
         let (key, act) = match kind {
             kind if kind >= first => {
-                let key = key(recipe.space(random, kind - first));
+                let space = recipe.space(random, kind - first);
+                // A page lists a whole partition key, so it must not share that key with a single register, counter or set.
+                let key = match first {
+                    0 => key(space),
+                    _ => format!("{space}/{prefix}m{serial}"),
+                };
                 self.on_further(random, level, recipe, key)
             }
             kind if kind < recipe.registers => {

@@ -66,6 +66,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Indexes), 12),
     (None, Some(Focus::Unique), 12),
     (None, Some(Focus::Regional), 7),
+    (None, Some(Focus::Mixed), 10),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -187,6 +188,7 @@ pub(crate) fn sim_with_exports(
         let (Seeds { first, count, .. }, series_begun) = (&series.seeds, Instant::now());
         for (run, reports) in parallel::in_parallel(*first, *count, runner(series)?) {
             totals.add(&run);
+            totals.coverage.merge(&reports.coverage);
             match (&reports.indexes, &reports.transactions) {
                 // The transactions of a run with indexes have no backups, so they cannot reach all minimums.
                 (Some(counts), _) => totals.indexes.merge(counts),
@@ -324,6 +326,7 @@ struct Totals {
     transactions: transactions::Counts,
     indexes: indexes::Counts,
     unique: transactions::Counts,
+    coverage: sim::options::Coverage,
 }
 
 impl Totals {
@@ -379,6 +382,7 @@ impl Totals {
             self.steps
         );
         println!("operations: {:?}", self.operations);
+        println!("requests: {}", self.coverage);
         if !self.transactions.is_empty() {
             println!("transactions: {}", self.transactions);
         }

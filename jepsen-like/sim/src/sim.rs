@@ -25,6 +25,7 @@
 //! - [`world`]: the event loop.
 //! - [`node`], [`disk`] and [`network`]: a replica and its environment.
 //! - `sim/clients.rs` and [`several`]: single-key and multi-key client operations.
+//! - `sim/sdk.rs` and `sim/options.rs`: the behavior that all clients share with the SDKs, and the options of their requests.
 //! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
 //! - `sim/caps.rs`: small caps on queues and tables.
 //! - `sim/outages.rs` and `sim/backup_shapes.rs`: the runs for the stable timestamp and for backups.
@@ -78,6 +79,8 @@ pub mod loss;
 pub mod mutants;
 pub mod network;
 pub mod node;
+#[doc(hidden)]
+pub mod options;
 mod outages;
 mod predictions;
 pub mod profile;
@@ -89,6 +92,7 @@ pub mod repair;
 #[doc(hidden)]
 pub mod replies;
 pub mod scenario;
+mod sdk;
 mod session_shapes;
 pub mod several;
 mod shares;
@@ -160,6 +164,7 @@ pub struct Reports {
     pub summaries: BTreeMap<&'static str, u64>,
     /// The comparisons of tokens and receipts. Runs with the reference model do not return them.
     pub replies: replies::Counts,
+    pub coverage: options::Coverage,
 }
 
 thread_local! {
@@ -219,14 +224,12 @@ pub fn run_with_report(
     adjust(&mut setup.profile);
     let mut reports = Reports::default();
     let run = guarded(seed, || {
-        match focus.filter(|it| it.uses_reference_model()) {
+        let run;
+        (run, reports) = match focus.filter(|it| it.uses_reference_model()) {
             Some(focus) => reference::simulate(seed, focus, setup, rules),
-            None => {
-                let run;
-                (run, reports) = simulate_with_report(seed, setup, rules, &[]);
-                run
-            }
-        }
+            None => simulate_with_report(seed, setup, rules, &[]),
+        };
+        run
     });
     (run, reports)
 }
@@ -406,10 +409,12 @@ fn simulate_with_report(
             .map(|v| named("fences", v)),
     );
     violations.extend(world.observer.violations().map(|v| named("wire", v)));
+    violations.extend(world.options.violations.iter().map(|v| named("options", v)));
     let wrong_replies = world.replies.violations.iter();
     violations.extend(wrong_replies.map(|(name, text)| named(name, text)));
     let reports = Reports {
         replies: world.replies.counts.clone(),
+        coverage: std::mem::take(&mut world.options.coverage),
         transactions: transactions::report(&mut world, &mut violations),
         indexes: indexes::report(&mut world, &mut violations),
         summaries: world.summaries.comparisons(),

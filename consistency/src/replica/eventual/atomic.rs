@@ -158,7 +158,11 @@ impl Replica {
             if self.rules.broken(Mutant::AtomicTicks) {
                 hlc = self.clock.tick(turn.now);
             }
-            let made = self.row_change(turn, &alone(request, change), row, dot, hlc);
+            let mut part = alone(request, change);
+            if self.rules.broken(Mutant::AtomicIgnoresTtl) {
+                part.ttl = None;
+            }
+            let made = self.row_change(turn, &part, row, dot, hlc);
             let (change, _) = made.map_err(|refusal| numbered(number, refusal))?;
             all.push(change);
         }

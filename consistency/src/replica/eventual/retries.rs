@@ -379,11 +379,14 @@ impl Replica {
             return Ok(false);
         };
         self.begun(id);
-        let waiting = PendingReply {
+        let mut waiting = PendingReply {
             job: id,
             ack_regions: request.ack_regions,
             result: Ok(known),
         };
+        if self.rules.broken(Mutant::RetryIgnoresAckRegions) {
+            waiting.ack_regions = 0;
+        }
         self.await_entry(turn, shard, dot, waiting);
         Ok(true)
     }

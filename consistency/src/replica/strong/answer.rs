@@ -237,12 +237,21 @@ impl Replica {
         let waiting = results
             .into_iter()
             .map(|(job, mut result)| {
+                // A client replaces its token with that of an error, so the new token must cover the old token.
+                if let (Err(refusal), Some(open)) = (&mut result, self.jobs.get(&job))
+                    && !self.rules.broken(Mutant::ErrorDropsToken)
+                {
+                    refusal.context.join(&open.request.context);
+                }
                 if result.is_ok() || !self.rules.broken(Mutant::FailedConditionNotInToken) {
                     raise(&mut result, self.me.region, hlc);
                 }
                 // A strong write is already stored in a majority of regions.
                 let is_local_write = |it: &&Request| {
-                    result.is_ok() && !it.command.is_read() && self.is_regional(row.shard())
+                    result.is_ok()
+                        && !it.command.is_read()
+                        && self.is_regional(row.shard())
+                        && !self.rules.broken(Mutant::RegionalIgnoresAckRegions)
                 };
                 let request = self
                     .jobs

@@ -5,8 +5,8 @@
 //! Structured nemesis lines in the history state which regions are isolated but otherwise healthy, and when a majority
 //! is connected. After a grace period, an isolated region or a region of the majority must serve every eventual
 //! operation that does not wait for other regions. While a majority is connected, the longest period in which all
-//! attempted strong operations fail must stay within a bound. Failures caused only by the client are ignored. A history
-//! without structured nemesis lines passes.
+//! attempted strong operations fail must stay within a bound. Failures caused only by the client are ignored, and so
+//! are requests with a staleness bound or a short deadline. A history without structured nemesis lines passes.
 
 use std::collections::BTreeSet;
 
@@ -274,6 +274,7 @@ impl LevelOperations {
             record.level == Some(level)
                 && record.op.is_client()
                 && record.ack_regions.is_none()
+                && !record.has_bounds()
                 && !askers_fault(record)
                 && !record.takes()
         });

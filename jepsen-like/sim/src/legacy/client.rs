@@ -40,11 +40,11 @@ impl Process {
     /// Lets `change` modify this client in the form of its successor.
     fn modify<T>(&mut self, change: impl FnOnce(&mut new::Process) -> T) -> T {
         let it = &mut self.successor;
-        (it.id, it.node, it.issued) = (self.id, self.node, self.issued);
+        (it.id, it.node, it.sdk.issued) = (self.id, self.node, self.issued);
         (it.context, it.retry) = (self.context.clone(), self.retry.take());
         let result = change(it);
         (self.context, self.retry) = (it.context.clone(), it.retry.take());
-        self.issued = it.issued;
+        self.issued = it.sdk.issued;
         result
     }
 }

@@ -1,11 +1,12 @@
 //! Simulated clients: translate workload operations into requests to the core, and record the replies.
 //!
-//! Each client has one session and at most one operation in flight. It switches between nodes.
+//! Each client has one session and at most one operation in flight. It switches between nodes. `options.rs` adds the options that
+//! the workload does not choose, and `sdk.rs` has the rules for clock values, tokens and failover.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{Field, KeyspaceId, NodeId, RegionId, Row, prefix_end, sort_prefix};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::{self, Alteration, Bundle};
@@ -23,6 +24,9 @@ use hansa_jepsen_check::workload::keyspaces::{self, holds};
 use hansa_jepsen_check::workload::{self, ELEMENTS, Intent, Tie, split_row};
 use serde_json::json;
 
+use super::node::Node;
+use super::options::{Chances, decorate};
+use super::sdk::{self, Sdk};
 use super::several::{self, Several};
 
 /// The register keyspace of the simulated cluster; the others follow as in [`keyspaces::ALL`].
@@ -35,6 +39,13 @@ pub const SETS: KeyspaceId = KeyspaceId(2);
 const PAGE_ROWS: usize = 100;
 /// The default number of shards of each keyspace.
 pub const SHARDS: u16 = 4;
+/// The workload itself chooses request IDs and `ack_regions`. Values never expire, because the checkers of histories do not know expiry.
+const CHANCES: Chances = Chances {
+    ttl: 100,
+    staleness: 150,
+    deadline: 20,
+    ..Chances::NONE
+};
 
 /// One logical client.
 #[derive(Debug)]
@@ -45,20 +56,35 @@ pub(crate) struct Process {
     pub(crate) node: NodeId,
     /// The session's causal context.
     pub(crate) context: Context,
-    /// The newest server clock value it got in a reply.
-    pub(crate) issued: Hlc,
+    /// The source of its request IDs.
+    pub(crate) sdk: Sdk,
     /// The operation in flight.
     pub(crate) open: Option<Open>,
     /// An attempt whose outcome is unknown and that may be retried under its request id.
     pub(crate) retry: Option<Record>,
-    /// The node that received the first attempt of the latest request with an ID.
+    /// The latest attempt of the latest request with an ID.
+    last_write: Option<Request>,
+    /// Whether the latest operation was not a repetition.
+    is_first_attempt: bool,
+    /// A rejected write that the client sends again.
+    failover: Option<Failover>,
+    /// The node to which the client returns after a failover.
+    home: Option<NodeId>,
+    /// The node that received the first attempt of the latest request with an ID. Rejected attempts do not count.
     first_asked: NodeId,
     /// Whether a new node has since got the number `first_asked`.
     is_first_replaced: bool,
     /// Shards of each keyspace.
     shards: u16,
-    next_seq: u32,
-    session: u64,
+}
+
+/// The plan to repeat a write that a node has rejected without applying it.
+#[derive(Debug)]
+struct Failover {
+    rejected: Record,
+    node: NodeId,
+    /// Whether the client has set its time back, so that the write needs a new request ID.
+    needs_new_id: bool,
 }
 
 /// An operation in flight.
@@ -89,14 +115,16 @@ impl Process {
             id,
             node,
             context: Context::new(),
-            issued: Hlc::ZERO,
+            sdk: Sdk::new(1000 + id),
             open: None,
             retry: None,
+            last_write: None,
+            is_first_attempt: true,
+            failover: None,
+            home: None,
             first_asked: node,
             is_first_replaced: false,
             shards: SHARDS,
-            next_seq: 0,
-            session: 1000 + id,
         }
     }
 
@@ -110,14 +138,58 @@ impl Process {
         self.is_first_replaced |= self.first_asked == node;
     }
 
-    fn request_id(&mut self) -> RequestId {
-        self.next_seq += 1;
-        (self.first_asked, self.is_first_replaced) = (self.node, false);
-        RequestId {
-            session: self.session,
-            seq: self.next_seq,
-            issued: self.issued,
+    /// Selects the node for the next operation, and connects to it. `hop` is the node to which the client moves, if any.
+    pub(super) fn route(
+        &mut self,
+        nodes: &BTreeMap<NodeId, Node>,
+        hop: Option<NodeId>,
+        now_us: u64,
+    ) {
+        let home = self.home.take().filter(|it| nodes.contains_key(it));
+        self.node = hop.or(home).unwrap_or(self.node);
+        if let Some(failover) = &self.failover {
+            self.home = Some(self.node);
+            self.node = failover.node;
         }
+        self.sdk.connect(nodes.get(&self.node), now_us);
+    }
+
+    /// Takes the time from an error, and plans a failover if an SDK would repeat the write. An operation fails over at most once.
+    pub(super) fn note_refusal(
+        &mut self,
+        nodes: &BTreeMap<NodeId, Node>,
+        now_us: u64,
+        open: &Open,
+        refusal: &Refusal,
+    ) {
+        let Some(from) = nodes.get(&self.node) else {
+            return;
+        };
+        let needs_new_id = self.sdk.note_refusal(from, now_us, refusal);
+        if let Asked::One(request) = &open.asked
+            && request.request_id.is_some()
+            && self.is_first_attempt
+            && refusal.applied == Applied::No
+        {
+            let node = match needs_new_id {
+                true => Some(from.id),
+                false => sdk::failover_node(nodes, from, request, refusal.reason),
+            };
+            self.failover = node.map(|node| Failover {
+                rejected: open.record.clone(),
+                node,
+                needs_new_id,
+            });
+        }
+    }
+
+    /// Remembers a write with an ID, of which no earlier attempt can have been applied.
+    fn note_new_write(&mut self, request: &Request) {
+        (self.first_asked, self.is_first_replaced) = (self.node, false);
+        self.last_write = Some(Request {
+            deadline: Duration::ZERO,
+            ..request.clone()
+        });
     }
 }
 
@@ -156,14 +228,26 @@ pub(crate) fn next(
     intend: impl FnOnce(&mut Random) -> Intent,
     now_ns: u64,
 ) -> Option<(Record, Asked)> {
-    if let Some(retry) = process.retry.take()
+    let (before, request) = if let Some(failover) = process.failover.take() {
+        let request = resend(process, failover.needs_new_id)?;
+        (failover.rejected, request)
+    } else if let Some(retry) = process.retry.take()
         && random.chance(700)
     {
-        let (record, request) = retry_of(process, &retry, now_ns)?;
-        return Some((record, Asked::One(Box::new(request))));
-    }
-    let intent = intend(random);
-    begin(process, &intent, now_ns)
+        (retry, retry_of(process)?)
+    } else {
+        let intent = intend(random);
+        return begin(process, &intent, now_ns);
+    };
+    process.is_first_attempt = false;
+    let (key, level) = (before.key.as_deref()?, before.level?);
+    let mut record = Record::invoked(process.id, before.op, key, level, now_ns);
+    record.value = before.value;
+    record.session = before.session;
+    record.ack_regions = before.ack_regions;
+    // The checkers join attempts by this text, so it stays the same even if a failover has changed the ID.
+    record.request_id = before.request_id;
+    Some((record, Asked::One(Box::new(request))))
 }
 
 /// Formats a request ID as it appears in histories.
@@ -173,34 +257,41 @@ pub fn id_text(id: RequestId) -> String {
 }
 
 fn begin(process: &mut Process, intent: &Intent, now_ns: u64) -> Option<(Record, Asked)> {
-    let session = format!("s{}", process.session);
+    process.is_first_attempt = true;
+    let session = format!("s{}", process.sdk.number);
     let mut record = intent.record(process.id, &session, now_ns);
-    let request_id = intent.identified.then(|| process.request_id());
-    record.request_id = request_id.map(id_text);
-    let context = match intent.tie {
-        Tie::Carries => process.context.clone(),
-        Tie::Keeps | Tie::None => Context::new(),
+    let (shards, is_several) = (process.shards, matches!(intent.op, Op::BatchGet | Op::Scan));
+    let first = match is_several {
+        // Only the options of this read are used.
+        true => Command::Get(row_in(shards, REGISTERS, "k", None)?),
+        false => command(shards, intent.op, &intent.key, intent.value.as_ref())?,
     };
-    if matches!(intent.op, Op::BatchGet | Op::Scan) {
-        let several = Several::of_in(process.shards, &record, asked(intent.level), context)?;
+    let request = Request {
+        // A session sends its token at every level.
+        context: match intent.tie {
+            Tie::Carries | Tie::Keeps => process.context.clone(),
+            Tie::None => Context::new(),
+        },
+        request_id: intent.identified.then(|| process.sdk.request_id()),
+        ack_regions: intent.ack_regions,
+        ..plain(first, asked(intent.level))
+    };
+    let chances = match holds(&intent.key) {
+        Some(ValueType::Register) => CHANCES,
+        _ => Chances { ttl: 0, ..CHANCES },
+    };
+    let request = decorate(request, chances, &mut process.sdk, now_ns / 1000);
+    record.request_id = request.request_id.map(id_text);
+    let deadline = Some(request.deadline).filter(|it| !it.is_zero());
+    record.set_bounds(request.max_staleness, deadline);
+    if is_several {
+        let several = Several::of_in(shards, &record, request.level, request.context.clone())?;
+        let several = several.with_bounds_of(&request);
         return Some((record, Asked::Several(Box::new(several))));
     }
-    let request = Request {
-        command: command(
-            process.shards,
-            intent.op,
-            &intent.key,
-            intent.value.as_ref(),
-        )?,
-        level: asked(intent.level),
-        context,
-        request_id,
-        retry_of: None,
-        ttl: None,
-        max_staleness: None,
-        ack_regions: intent.ack_regions,
-        deadline: std::time::Duration::ZERO,
-    };
+    if request.request_id.is_some() {
+        process.note_new_write(&request);
+    }
     Some((record, Asked::One(Box::new(request))))
 }
 
@@ -311,59 +402,44 @@ fn asked(level: history::Level) -> Level {
     }
 }
 
-/// Builds a retry with the same request ID for the client's current node. At the original node, half of the retries are not marked
-/// as retries.
-fn retry_of(process: &mut Process, before: &Record, now_ns: u64) -> Option<(Record, Request)> {
-    let key = before.key.as_deref()?;
-    let command = command(process.shards, before.op, key, before.value.as_ref())?;
-    let mut numbers = before.request_id.as_deref()?.split('-');
-    let mut number = || numbers.next()?.parse::<u64>().ok();
-    let request_id = RequestId {
-        session: number()?,
-        seq: number()? as u32,
-        issued: Hlc(number()?),
-    };
-    let level = asked(before.level?);
+/// Builds a retry with the same request ID and options for the client's current node. At the original node, half of the retries are not
+/// marked as retries.
+fn retry_of(process: &Process) -> Option<Request> {
+    let mut request = process.last_write.clone()?;
     let says_so = process.node != process.first_asked
         || process.is_first_replaced
-        || request_id.seq.is_multiple_of(2);
-    let mut record = Record::invoked(process.id, before.op, key, before.level?, now_ns);
-    record.value = before.value.clone();
-    record.session = before.session.clone();
-    record.request_id = before.request_id.clone();
-    let request = Request {
-        command,
-        level,
-        context: match level {
-            Level::Session | Level::Strong if before.session.is_some() => process.context.clone(),
-            _ => Context::new(),
+        || request.request_id?.seq.is_multiple_of(2);
+    request.retry_of = says_so.then_some((process.first_asked, request.level));
+    Some(request)
+}
+
+/// Builds the repetition of a rejected write. No attempt was applied, so it is not marked as a retry, and has the client's latest time.
+fn resend(process: &mut Process, needs_new_id: bool) -> Option<Request> {
+    let mut request = process.last_write.take()?;
+    request.request_id = Some(match needs_new_id {
+        true => process.sdk.request_id(),
+        false => RequestId {
+            issued: process.sdk.issued,
+            ..request.request_id?
         },
-        request_id: Some(request_id),
-        retry_of: says_so.then_some((process.first_asked, level)),
-        ttl: None,
-        max_staleness: None,
-        ack_regions: 0,
-        deadline: std::time::Duration::ZERO,
-    };
-    Some((record, request))
+    });
+    process.note_new_write(&request);
+    Some(request)
 }
 
 /// Records the outcome of an operation, and updates the client's session from the reply.
 pub(crate) fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, Refusal>) {
     let record = &mut open.record;
+    if record.session.is_some() {
+        sdk::update_session(&mut process.context, result);
+    }
     match result {
         Ok(reply) => {
             record.status = Status::Ok;
-            match (&record.session, record.level) {
-                (Some(_), Some(history::Level::Eventual)) => {
-                    // The request had no token, so merge the returned context.
-                    process.context.join(&reply.context);
-                    record.token_out = Some("kept".into());
-                }
-                (Some(_), _) => process.context = reply.context.clone(),
-                (None, _) => {}
+            if record.session.is_some() && record.level == Some(history::Level::Eventual) {
+                record.token_out = Some("kept".into());
             }
-            process.issued = process.issued.max(reply.hlc);
+            process.sdk.note_reply(process.node, reply);
             match &mut open.asked {
                 Asked::One(_) => fill(record, &reply.answer),
                 Asked::Several(several) => several.fill(record),
@@ -378,14 +454,8 @@ pub(crate) fn complete(process: &mut Process, open: &mut Open, result: &Result<R
                 Reason::ConditionFailed => CONDITION_FAILED.to_owned(),
                 reason => reason.name().to_owned(),
             });
-            if refusal.reason == Reason::SessionLost && record.session.is_some() {
-                process.context.advance(&refusal.context);
-            }
             if refusal.reason == Reason::ConditionFailed {
                 record.etag = etag(&refusal.etag);
-                if record.session.is_some() {
-                    process.context.advance(&refusal.context);
-                }
             }
         }
     }
@@ -582,5 +652,5 @@ pub(crate) fn request_in(shards: u16, op: Op, key: &str, value: Option<&Datum>) 
 
 /// Builds a request without a session.
 fn plain(command: Command, level: Level) -> Request {
-    Request::new(command, level, std::time::Duration::ZERO)
+    Request::new(command, level, Duration::ZERO)
 }

@@ -54,6 +54,8 @@ pub enum Focus {
     Unique,
     /// All regions compare-and-set, delete and transact the same rows of a regional keyspace, with the faults of `transactions`.
     Regional,
+    /// Each session uses every value type, conditional writes and atomic writes.
+    Mixed,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -146,6 +148,15 @@ const CAPS_SHAPES: [Shape; 11] = [
     Shape::Crashing,
     Shape::Lossy,
 ];
+const MIXED_SHAPES: [Shape; 7] = [
+    Shape::Busy,
+    Shape::Wandering,
+    Shape::Torn,
+    Shape::Crashing,
+    Shape::Neighbours,
+    Shape::Lossy,
+    Shape::TailLosing,
+];
 const DIFFERENCES_SHAPES: [Shape; 5] = [
     Shape::Types,
     Shape::Torn,
@@ -179,6 +190,7 @@ impl Focus {
         let mut setup = match self {
             Focus::Absence => session_shapes::absence(profile(&[Shape::Busy]), seed).into(),
             Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
+            Focus::Mixed => session_shapes::mixed(profile(&MIXED_SHAPES)).into(),
             Focus::Streams => streams(profile(&STREAMS_SHAPES), seed).into(),
             Focus::Lifetimes | Focus::Reference => {
                 reference::setup(profile(&REFERENCE_SHAPES), random)

@@ -230,7 +230,7 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         Mutant::PushesHideUncommitted => |profile| profile.replicas = 3,
         Mutant::RetryTakenElsewhere => retry_elsewhere,
         // The client must retry at the node that may have applied the request.
-        Mutant::RepetitionTaken => |profile| {
+        Mutant::RepetitionTaken | Mutant::RetryIgnoresAckRegions => |profile| {
             (profile.hop, profile.replicas) = (0, 1);
             leave_outcomes_unknown(profile);
         },
@@ -345,6 +345,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::RemoteWriteSupersedesIntent
         | Mutant::RegionalForwardedElsewhere
         | Mutant::RegionalNotJoint
+        | Mutant::RegionalIgnoresAckRegions
         | Mutant::LostRegionRepeatsRequests
         | Mutant::RegionalWriteNeverLate => Some(Focus::Regional),
         Mutant::StrongScanQuorumOne
@@ -384,6 +385,8 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::OwnerNotRenewed => Some(Focus::Unique),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ShortPageEndsScan => Some(Focus::Reference),
+        Mutant::AtomicIgnoresTtl => Some(Focus::Reference),
+        Mutant::ErrorDropsToken => Some(Focus::Caps),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
         | Mutant::ClearEndsAfterPage

@@ -118,7 +118,7 @@ pub struct Node {
     timer_due_us: Option<u64>,
     /// When the newest group will be released.
     pub release_us: u64,
-    /// The clock value that the current process sends in its first handshake.
+    /// The hybrid clock of the current process at its startup.
     pub greeted: Hlc,
     /// Whether it has lost synced data.
     pub lost_data: bool,

@@ -19,7 +19,8 @@
 //! | `model.rs`, `model/` | The results that each type permits |
 //! | `checker.rs` | The comparison of the history with the model |
 //! | `workload.rs` | The choice of operations |
-//! | `clients.rs` | Sessions, nodes and timeouts |
+//! | `clients.rs` | Sessions, options, nodes and timeouts |
+//! | `retry.rs` | The retries of writes |
 //! | `update.rs`, `paging.rs`, `clearing.rs` | The requests of writes, listings and clears |
 
 mod call;
@@ -31,6 +32,7 @@ mod model;
 mod names;
 mod paging;
 mod query;
+mod retry;
 #[cfg(test)]
 mod tests;
 mod update;
@@ -52,9 +54,10 @@ use self::names::{EXPIRING_TYPES, Names, keyspace_of};
 pub use self::query::Part;
 use self::workload::Workload;
 use super::focus::{Focus, Setup};
+use super::options::Coverage;
 use super::profile::Profile;
 use super::world::{PATIENCE_US, World};
-use super::{CONVERGED_WITHIN_US, Run, repair};
+use super::{CONVERGED_WITHIN_US, Reports, Run, repair};
 
 /// Consecutive seeds cycle through these types. The length is prime, so each type meets each shape.
 const TYPES: [ValueType; 11] = [
@@ -112,12 +115,22 @@ pub(super) fn setup(mut profile: Profile, random: &mut Random) -> Setup {
 }
 
 /// Runs one seed with a result of [`setup`]. The last record of the run's history has the numbers of comparisons.
-pub(super) fn simulate(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> Run {
-    simulate_and_count(seed, focus, setup, rules).0
+pub(super) fn simulate(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Reports) {
+    let (run, _, coverage) = play(seed, focus, setup, rules);
+    let reports = Reports {
+        coverage,
+        ..Reports::default()
+    };
+    (run, reports)
 }
 
-/// Like `simulate`, but also returns the numbers of comparisons.
+/// Like `simulate`, but returns the numbers of comparisons.
 pub fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts) {
+    let (run, counts, _) = play(seed, focus, setup, rules);
+    (run, counts)
+}
+
+fn play(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts, Coverage) {
     let mut random = Random::new(seed ^ 0x11fe);
     let (types, has_ttl) = match focus {
         Focus::Lifetimes => ([ValueType::Counter, ValueType::Set], true),
@@ -164,6 +177,9 @@ pub fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -
     for (property, text) in &world.replies.violations {
         report(property, text.clone());
     }
+    for text in &world.options.violations {
+        report("options", text.clone());
+    }
     for text in world.failures.iter().chain(world.invariants.violations()) {
         report("invariant", text.clone());
     }
@@ -180,7 +196,7 @@ pub fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -
         history: world.history,
         violations,
     };
-    (run, counts)
+    (run, counts, world.options.coverage)
 }
 
 /// Selects two different types. The second type can expire.

@@ -1,10 +1,29 @@
-//! The profiles in which sessions often observe deletes, or depend on writes that a disk loses.
+//! The profiles in which sessions mix all kinds of write, often observe deletes, or depend on writes that a disk loses.
 
 use std::time::Duration;
 
 use hansa_jepsen_check::workload::{Mix, Recipe, Workload};
 
 use super::profile::{Faults, Profile};
+
+/// Each session uses every value type, conditional writes and atomic writes.
+pub(super) fn mixed(mut profile: Profile) -> Profile {
+    profile.recipe = Recipe {
+        registers: 5,
+        counters: 2,
+        sets: 2,
+        quotas: 2,
+        siblings: 2,
+        maps: 2,
+        bundles: 2,
+        distincts: 1,
+        together: 3,
+        deletes: 12,
+        rotate_after: 180,
+        ..Workload::All.recipe()
+    };
+    profile
+}
 
 /// Sessions list rows that other clients delete, and move to another region before the delete arrives there.
 ///

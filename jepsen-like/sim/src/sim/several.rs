@@ -38,6 +38,9 @@ pub struct Several {
     level: Level,
     /// The session's context when the operation began.
     context: Context,
+    /// The staleness bound and the deadline of each request.
+    max_staleness: Option<Duration>,
+    deadline: Duration,
     way: Way,
     rows: BTreeMap<String, Held>,
     /// The keys of a scan, in the order in which they were returned.
@@ -113,6 +116,8 @@ impl Several {
             shards,
             level,
             context,
+            max_staleness: None,
+            deadline: Duration::ZERO,
             way,
             rows: BTreeMap::new(),
             returned: Vec::new(),
@@ -121,13 +126,30 @@ impl Several {
         })
     }
 
+    /// Gives all requests the staleness bound and the deadline of `template`.
+    pub(super) fn with_bounds_of(self, template: &Request) -> Several {
+        Several {
+            max_staleness: template.max_staleness,
+            deadline: template.deadline,
+            ..self
+        }
+    }
+
+    fn bounded(&self, request: Request) -> Request {
+        Request {
+            max_staleness: self.max_staleness,
+            deadline: self.deadline,
+            ..request
+        }
+    }
+
     /// Returns the initial requests. `number` allocates their request numbers.
     pub(crate) fn first_requests(
         &mut self,
         mut number: impl FnMut() -> u64,
     ) -> Vec<(u64, Request)> {
         let (shards, level, context) = (self.shards, self.level, self.context.clone());
-        match &mut self.way {
+        let requests: Vec<(u64, Request)> = match &mut self.way {
             Way::SideBySide { keys, asked } => {
                 let all = std::mem::take(keys).into_iter();
                 let requests = all.filter_map(|key| {
@@ -143,7 +165,9 @@ impl Several {
                 let first = walk.next(level);
                 first.map(|first| (number(), first)).into_iter().collect()
             }
-        }
+        };
+        let requests = requests.into_iter();
+        requests.map(|it| (it.0, self.bounded(it.1))).collect()
     }
 
     /// Returns the rows and versions in the reply to one request. Returns nothing at level strong.
@@ -210,7 +234,7 @@ impl Several {
         match (next, self.sum.take()) {
             (Some((next, by_client)), sum) => {
                 self.sum = sum;
-                Progress::Ask(Box::new(next), by_client)
+                Progress::Ask(Box::new(self.bounded(next)), by_client)
             }
             (None, Some(sum)) => Progress::Done(Box::new(Ok(sum))),
             (None, None) => Progress::Wait,

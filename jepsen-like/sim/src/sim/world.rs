@@ -47,6 +47,7 @@ use super::loss::Losses;
 use super::loss::renewals::Renewals;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node};
+use super::options::OptionChecks;
 use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
@@ -133,6 +134,7 @@ pub struct World {
     /// The checker of the protocol invariants.
     pub invariants: Invariants,
     pub(super) fences: Fences,
+    pub(super) options: OptionChecks,
     pub(super) observer: Observer,
     pub(super) replies: Replies,
     readers: Option<Readers>,
@@ -277,6 +279,7 @@ impl World {
             invariants: Invariants::default(),
             fences: Fences::default(),
             replies: Replies::default(),
+            options: OptionChecks::default(),
             readers: None,
             transactions: None,
             regional_entries: Vec::new(),
@@ -616,16 +619,12 @@ impl World {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         let hop = self.profile.recipe.hop.unwrap_or(self.profile.hop);
         let hops = self.random.chance(hop);
-        if let Some(node) = self.random.pick(&ids).copied().filter(|_| hops) {
-            self.processes[index].node = node;
-        }
+        let next = self.random.pick(&ids).copied().filter(|_| hops);
+        self.processes[index].route(&self.nodes, next, self.now_us);
         let now_ns = self.now_ns();
         let Profile { mix, recipe, .. } = self.profile;
         let (random, generator) = (&mut self.random, &mut self.generator);
         let process = &mut self.processes[index];
-        // The client is connected to its node, so it has the clock value from the current process's handshake.
-        let greeted = self.nodes.get(&process.node).map(|node| node.greeted);
-        process.issued = process.issued.max(greeted.unwrap_or_default());
         let intend = |random: &mut Random| generator.next(random, &recipe, mix);
         let made = clients::next(random, process, intend, now_ns);
         let Some((mut record, mut asked)) = made else {
@@ -658,6 +657,7 @@ impl World {
         self.plan_cancellation(number);
     }
 
+    /// Delivers a client's request. Its deadline is relative, and zero selects the usual deadline.
     fn ask(&mut self, id: NodeId, number: u64, mut request: Request) {
         let Some(node) = self.nodes.get(&id) else {
             return;
@@ -667,7 +667,10 @@ impl World {
             self.schedule(CLIENT_US, Scheduled::Answer(number, Box::new(Err(refused))));
             return;
         }
-        request.deadline = node.now(self.now_us).monotonic + Duration::from_millis(2_500);
+        if request.deadline.is_zero() {
+            request.deadline = Duration::from_millis(2_500);
+        }
+        request.deadline += node.now(self.now_us).monotonic;
         self.deliver(
             id,
             Event::Request {
@@ -698,6 +701,9 @@ impl World {
             return;
         };
         let process = &mut self.processes[index];
+        if let Err(refusal) = &result {
+            process.note_refusal(&self.nodes, self.now_us, &open, refusal);
+        }
         clients::complete(process, &mut open, &result);
         open.record.complete_ns = Some(now_ns);
         let region = self.nodes.get(&process.node).map(|node| node.region);

@@ -105,6 +105,17 @@ fn periods_reach_from_one_line_to_the_next() {
 }
 
 #[test]
+fn an_isolated_region_may_miss_a_staleness_bound_or_a_short_deadline() {
+    let bound = Some(std::time::Duration::from_millis(200));
+    for (max_staleness, deadline) in [(bound, None), (None, bound), (None, None)] {
+        let mut read = at("eu", Eventual, 205).failed();
+        read.set_bounds(max_staleness, deadline);
+        let is_excused = max_staleness.or(deadline).is_some();
+        assert_eq!(check(&while_cut([read])).is_ok(), is_excused);
+    }
+}
+
+#[test]
 fn an_isolated_region_serves_eventual_operations() {
     let served = every_second("eu", Eventual, 10, 30);
     assert_eq!(check(&while_cut(served.clone())), Verdict::Ok);

@@ -16,16 +16,21 @@ use super::oracle::MAPS;
 use super::query::{Page, Query, partition_of};
 use super::report::Count;
 use super::{IndexEvent, Indexes};
+use crate::sim::options::{Chances, decorate};
+use crate::sim::sdk::{Sdk, update_session};
 use crate::sim::world::{CLIENT_US, PATIENCE_US, Scheduled, World};
 
 /// The time for which a client waits for a read, in microseconds. Writes get longer, because an unknown outcome weakens the checks.
 const READ_PATIENCE_US: u64 = 1_200_000;
+/// The number of the first client's SDK. Other kinds of client have lower numbers.
+const FIRST_SDK: u64 = 7000;
 
 #[derive(Debug)]
 pub(super) struct Client {
     node: NodeId,
     session: u64,
     context: Context,
+    sdk: Sdk,
     /// The last query that returned a page, and that page's token.
     last: Option<(Query, Option<Bytes>)>,
 }
@@ -36,6 +41,7 @@ impl Client {
             node: NodeId(number as u16),
             session: number as u64,
             context: Context::new(),
+            sdk: Sdk::new(FIRST_SDK + number as u64),
             last: None,
         }
     }
@@ -76,10 +82,11 @@ impl Indexes {
         }
         let running = world.nodes.values().filter(|it| it.replica.is_some());
         let running: Vec<NodeId> = running.map(|it| it.id).collect();
-        let node = &mut self.clients[client].node;
+        let Client { node, sdk, .. } = &mut self.clients[client];
         if self.random.chance(500) || !running.contains(node) {
             *node = self.random.pick(&running).copied().unwrap_or(*node);
         }
+        sdk.connect(world.nodes.get(&*node), world.now_us);
         let rows = &self.oracle.rows;
         let row = rows[self.random.below(rows.len() as u64) as usize].clone();
         match self.random.below(100) {
@@ -121,9 +128,9 @@ impl Indexes {
         query
     }
 
-    /// Draws the level of a request, and whether it belongs to the session.
+    /// Draws the level and the options of a request, and whether it belongs to the session.
     fn draw_call(&mut self, world: &World, client: usize, command: Command) -> (Call, Request) {
-        let (random, client) = (&mut self.random, &self.clients[client]);
+        let (random, client) = (&mut self.random, &mut self.clients[client]);
         let Mix { eventual, session } = match command.is_read() {
             true => self.settings.reads,
             false => self.settings.writes,
@@ -134,12 +141,19 @@ impl Indexes {
             _ => (Level::Strong, random.chance(300)),
         };
         let mut request = Request::new(command, level, Duration::ZERO);
-        if has_session {
+        // An eventual request can also carry a token, although it gets no session guarantees.
+        if has_session || (level == Level::Eventual && random.chance(300)) {
             request.context = client.context.clone();
         }
-        if level == Level::Eventual && request.command.is_read() && random.chance(500) {
-            request.max_staleness = Some(Duration::from_millis(random.between(200, 1500)));
-        }
+        let chances = Chances {
+            request_id: 400,
+            ack_regions: 30,
+            ttl: self.settings.ttl_permille,
+            ttl_ms: (1000, 2000),
+            staleness: 500,
+            deadline: 40,
+        };
+        let request = decorate(request, chances, &mut client.sdk, world.now_us);
         let call = Call {
             node: client.node,
             level,
@@ -155,15 +169,11 @@ impl Indexes {
         if self.stays_deleted(&row) {
             return self.think(world, client);
         }
-        let is_put = self.random.chance(850);
-        let command = match is_put {
+        let command = match self.random.chance(850) {
             true => Command::Put(row.clone(), self.oracle.new_value(&row, &mut self.random)),
             false => Command::Delete(row),
         };
-        let (call, mut request) = self.draw_call(world, client, command);
-        if is_put && self.random.chance(self.settings.ttl_permille) {
-            request.ttl = Some(Duration::from_millis(self.random.between(1000, 2000)));
-        }
+        let (call, request) = self.draw_call(world, client, command);
         self.send_write(world, client, call, request, None);
     }
 
@@ -269,6 +279,13 @@ impl Indexes {
         };
         pending.call.end_us = world.now_us;
         let client = pending.client;
+        if let Some(result) = result {
+            let Client { sdk, context, .. } = &mut self.clients[client];
+            sdk.note_result(world.nodes.get(&pending.call.node), world.now_us, result);
+            if pending.call.session.is_some() {
+                update_session(context, result);
+            }
+        }
         let clearing = match result {
             Some(Ok(reply)) => self.succeed(pending, reply),
             _ => {
@@ -304,9 +321,6 @@ impl Indexes {
     /// Records a reply, and returns the clear that must continue.
     fn succeed(&mut self, pending: Pending, reply: &Reply) -> Option<Box<Clearing>> {
         let (call, client) = (pending.call, &mut self.clients[pending.client]);
-        if call.session.is_some() {
-            client.context = reply.context.clone();
-        }
         let is_possible = |row: &Row, found: &Found| match found {
             Found::Value(value) => self.oracle.is_written(row, value),
             _ => *found == Found::Nothing,

@@ -196,8 +196,7 @@ fn uninformed_read(world: &World, witness: &Witness<'_>) -> Option<String> {
     }
     let key = key_of(witness.row)?;
     let later = records[witness.line + 1..].iter();
-    // An eventual write sends no token, and its client merges the token of the reply. That moves a token without a loss mark past
-    // the lost range.
+    // An eventual write does not wait for its token, so it can move a token without a loss mark past the lost range.
     let has_mark = witness.token.loss_mark().is_some();
     let mut uninformed = later
         .filter(|it| it.session == first.session)

@@ -7,6 +7,7 @@ use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::session::Context;
+use hansa_consistency::topology::ValueType;
 use hansa_consistency::unstable::clear::Deletion;
 use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
@@ -15,7 +16,10 @@ use super::call::{Call, NO_REQUEST, OPEN_US};
 use super::clearing::Clearing;
 use super::history::History;
 use super::paging::Paging;
+use super::retry::Retry;
 use super::update::Update;
+use crate::sim::options::{Chances, decorate};
+use crate::sim::sdk::{Sdk, update_session};
 use crate::sim::world::{PATIENCE_US, World};
 
 pub(super) const CLIENTS: usize = 4;
@@ -28,6 +32,26 @@ const UNEXPECTED_ERRORS: [Reason; 5] = [
     Reason::Invalid,
     Reason::Overflow,
 ];
+
+/// The options of all requests. Only writes to registers get a time to live.
+const CHANCES: Chances = Chances {
+    request_id: 600,
+    ack_regions: 80,
+    ttl: 0,
+    ttl_ms: (1_000, 9_000),
+    staleness: 200,
+    deadline: 80,
+};
+const TTL_PERMILLE: u64 = 300;
+/// The share of writes with a request ID whose client acts as if it had missed the reply, in permille.
+const MISSED_PERMILLE: u64 = 300;
+
+/// Whether an error shows a fault. A client cannot know that another node's clock was ahead, or that rebalancing has removed a region.
+fn is_unexpected(world: &World, refusal: &Refusal) -> bool {
+    let is_excused = refusal.message.contains("`issued`")
+        || (world.profile.move_us > 0 && refusal.message.contains("ack_regions"));
+    UNEXPECTED_ERRORS.contains(&refusal.reason) && !is_excused
+}
 
 #[derive(Debug)]
 pub(super) enum Operation {
@@ -54,6 +78,7 @@ struct Pending {
     /// When the client stops waiting for those answers.
     due_us: u64,
     has_failed: bool,
+    retry: Retry,
 }
 
 impl Pending {
@@ -68,20 +93,40 @@ impl Pending {
     }
 }
 
-#[derive(Default)]
 struct Client {
     node: Option<NodeId>,
     session: Context,
+    sdk: Sdk,
     queue: VecDeque<Planned>,
     pending: Option<Pending>,
 }
 
 impl Client {
-    fn request(&self, command: Command, level: Level) -> Request {
-        Request {
+    fn new(index: usize) -> Client {
+        Client {
+            node: None,
+            session: Context::new(),
+            sdk: Sdk::new(index as u64 + 1),
+            queue: VecDeque::new(),
+            pending: None,
+        }
+    }
+
+    fn request(
+        &mut self,
+        world: &World,
+        command: Command,
+        level: Level,
+        mut chances: Chances,
+    ) -> Request {
+        if world.profile.regions < 3 {
+            chances.ack_regions = 0;
+        }
+        let request = Request {
             context: self.session.clone(),
             ..Request::new(command, level, Duration::ZERO)
-        }
+        };
+        decorate(request, chances, &mut self.sdk, world.now_us)
     }
 }
 
@@ -97,7 +142,7 @@ impl<'a> Clients<'a> {
     pub(super) fn new(history: History<'a>, rules: Rules, seed: u64) -> Clients<'a> {
         Clients {
             history,
-            clients: (0..CLIENTS).map(|_| Client::default()).collect(),
+            clients: (0..CLIENTS).map(Client::new).collect(),
             phase: 0,
             rules,
             random: Random::new(seed ^ 0xc11e),
@@ -118,7 +163,9 @@ impl<'a> Clients<'a> {
         self.history.close_writes(now_us);
         self.phase += 1;
         // A new session does not wait for other regions, so its first writes are concurrent with theirs.
-        self.clients.fill_with(Client::default);
+        for client in &mut self.clients {
+            (client.node, client.session) = (None, Context::new());
+        }
     }
 
     /// Runs the world until all submitted operations have ended.
@@ -187,18 +234,33 @@ impl<'a> Clients<'a> {
         let Some((node, region)) = self.choose_node(world, index, planned.hops) else {
             return;
         };
-        let (client, names) = (&self.clients[index], self.history.names);
+        let (client, names) = (&mut self.clients[index], self.history.names);
+        client.sdk.connect(world.nodes.get(&node), world.now_us);
         let (mut operation, level) = (planned.operation, planned.level);
-        let get = |row: usize| client.request(Command::Get(names.rows[row].clone()), level);
+        let mut build =
+            |command: Command, chances: Chances| client.request(world, command, level, chances);
         let request = match &mut operation {
-            Operation::Get(row) => Some(get(*row)),
-            Operation::Write(update) => update.command(names).map(|command| Request {
-                ttl: update.ttl,
-                ..client.request(command, level)
-            }),
-            Operation::List(paging) => paging.command().map(|it| client.request(it, level)),
-            // A clear ignores the command of its template.
-            Operation::Clear(clearing) => clearing.start(get(0), self.rules, &mut self.history),
+            Operation::Get(row) => Some(build(Command::Get(names.rows[*row].clone()), CHANCES)),
+            Operation::Write(update) => {
+                let ttl = match names.all[update.changes[0].0].value_type {
+                    ValueType::Register | ValueType::Map => TTL_PERMILLE,
+                    _ => 0,
+                };
+                let command = update.command(names);
+                let request = command.map(|it| build(it, Chances { ttl, ..CHANCES }));
+                update.ttl = request.as_ref().and_then(|it| it.ttl);
+                request
+            }
+            Operation::List(paging) => paging.command().map(|it| build(it, CHANCES)),
+            Operation::Clear(clearing) => {
+                // A clear ignores the command of its template, and rejects a request ID.
+                let chances = Chances {
+                    request_id: 0,
+                    ..CHANCES
+                };
+                let template = build(Command::Delete(names.rows[0].clone()), chances);
+                clearing.start(template, self.rules, &mut self.history)
+            }
         };
         let Some(request) = request else {
             return;
@@ -220,6 +282,7 @@ impl<'a> Clients<'a> {
             requests: BTreeMap::new(),
             due_us: 0,
             has_failed: false,
+            retry: Retry::new(&request, node, self.random.chance(MISSED_PERMILLE)),
         };
         pending.send(world, request, None);
         self.clients[index].pending = Some(pending);
@@ -234,9 +297,22 @@ impl<'a> Clients<'a> {
             return;
         };
         let (client, history) = (&mut self.clients[call.client], &mut self.history);
+        let node = world.nodes.get(&call.node);
+        client.sdk.note_result(node, world.now_us, result);
+        // A node merges the tokens of a clear's requests. The model relies on the first reply to a write, so a retry must keep its token.
+        if !pending.retry.is_sent && !matches!(pending.operation, Operation::Clear(_)) {
+            update_session(&mut client.session, result);
+        } else if let Ok(reply) = result {
+            client.session.join(&reply.context);
+        }
+        if pending.retry.is_sent {
+            if let Some(text) = pending.retry.contradiction(result) {
+                history.violations.push(format!("{call}: {text}"));
+            }
+            return self.continue_or_end(world, pending);
+        }
         match result {
             Ok(reply) => {
-                client.session.join(&reply.context);
                 (call.completed_us, call.is_acknowledged) = (world.now_us, true);
                 call.timestamp = (call.level != Level::Strong).then_some(reply.hlc);
             }
@@ -245,7 +321,7 @@ impl<'a> Clients<'a> {
                 if refusal.applied == Applied::No {
                     call.completed_us = world.now_us;
                 }
-                if UNEXPECTED_ERRORS.contains(&refusal.reason) {
+                if is_unexpected(world, refusal) {
                     let text = format!("{call}: {refusal:?} for {:?}", pending.operation);
                     history.violations.push(text);
                 }
@@ -267,6 +343,9 @@ impl<'a> Clients<'a> {
         for deletion in deletions {
             pending.send(world, deletion.request.clone(), Some(deletion));
         }
+        if let Some(request) = pending.retry.start(result) {
+            pending.send(world, request, None);
+        }
         self.continue_or_end(world, pending);
     }
 
@@ -275,7 +354,9 @@ impl<'a> Clients<'a> {
         let (client, level) = (&mut self.clients[pending.call.client], pending.call.level);
         let next = match &pending.operation {
             _ if pending.has_failed || !pending.requests.is_empty() => None,
-            Operation::List(paging) => paging.command().map(|it| client.request(it, level)),
+            Operation::List(paging) => paging
+                .command()
+                .map(|it| client.request(world, it, level, CHANCES)),
             Operation::Clear(clearing) => clearing.next_listing(),
             Operation::Get(_) | Operation::Write(_) => None,
         };

@@ -12,7 +12,7 @@ use hansa_consistency::unstable::Answer;
 use hansa_consistency::value::Seen;
 
 use super::call::{Call, OPEN_US, Span};
-use super::names::{EXPIRING_TYPES, Names};
+use super::names::{EXPIRING_TYPES, Kind, Names};
 use super::query::Query;
 
 /// The result of reading a row with siblings.
@@ -67,6 +67,10 @@ pub(super) enum Shown {
     Below(i64),
     Present,
     Absent,
+    /// A register had this value.
+    Equal(Bytes),
+    /// A register was absent, or had another value.
+    Different(Bytes),
 }
 
 /// The rows that a scan has returned or a clear has selected, over all pages.
@@ -110,6 +114,8 @@ pub(super) struct History<'a> {
     pub(super) listings: Vec<(Call, Listing)>,
     /// The latest read of each row with siblings, and the time of its completion in microseconds.
     pub(super) siblings_read: BTreeMap<usize, (SiblingsRead, u64)>,
+    /// The latest unique value that a client has read or written in each register, with its etag.
+    pub(super) values_seen: BTreeMap<usize, (Bytes, Bytes)>,
     /// The violations that are evident without the model.
     pub(super) violations: Vec<String>,
 }
@@ -124,6 +130,7 @@ impl<'a> History<'a> {
             reads: Vec::new(),
             listings: Vec::new(),
             siblings_read: BTreeMap::new(),
+            values_seen: BTreeMap::new(),
             violations: Vec::new(),
         }
     }
@@ -156,8 +163,18 @@ impl<'a> History<'a> {
             }
             _ => found.clone(),
         };
+        if let Found::Value(value) = &found {
+            self.note_value(row, value, etag);
+        }
         let shown = Shown::Read(found, Span::of_expiry(*expires_at));
         self.reads.push((call, row, shown));
+    }
+
+    /// Keeps a register's value for a later condition. Empty values are not unique, so they do not identify a version.
+    pub(super) fn note_value(&mut self, row: usize, value: &Bytes, etag: &Bytes) {
+        if self.names.all[row].kind == Kind::Register && !value.is_empty() {
+            self.values_seen.insert(row, (value.clone(), etag.clone()));
+        }
     }
 
     /// If a read has found siblings, keeps them for a later write that replaces them.

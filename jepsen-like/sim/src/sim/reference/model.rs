@@ -63,7 +63,18 @@ impl Expected {
             Shown::Total(total) => totals.contains(total),
             Shown::Below(amount) => self.may_be_absent || totals.iter().any(|it| it < amount),
             Shown::Present => self.value_count() > 0,
+            Shown::Equal(value) => self.may_hold(|it| it == value),
+            Shown::Different(value) => self.may_be_absent || self.may_hold(|it| it != value),
         }
+    }
+
+    /// Whether a register may have a value that meets a condition.
+    fn may_hold(&self, condition: impl Fn(&Bytes) -> bool) -> bool {
+        let Values::OneOf(values) = &self.values else {
+            return false;
+        };
+        let mut values = values.iter();
+        values.any(|it| matches!(&it.0, Found::Value(value) if condition(value)))
     }
 
     fn permits_value(&self, found: &Found, expiry: Span) -> bool {

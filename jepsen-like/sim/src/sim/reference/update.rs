@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::{Alteration, Expect};
 use hansa_consistency::request::Applied;
@@ -12,14 +13,52 @@ use super::call::{Call, NO_REQUEST};
 use super::history::{Change, History, Shown};
 use super::names::{Kind, Names};
 
+/// The condition of a write to one row, or to one register of a bundle.
+#[derive(Debug)]
+pub(super) enum Condition {
+    Absent,
+    Value(Bytes),
+    /// The row must have the etag that it had with this unique value.
+    Version {
+        value: Bytes,
+        etag: Bytes,
+    },
+}
+
+impl Condition {
+    fn expect(&self) -> Expect {
+        match self {
+            Condition::Absent => Expect::Absent,
+            Condition::Value(value) => Expect::Value(value.clone()),
+            Condition::Version { etag, .. } => Expect::Etag(etag.clone()),
+        }
+    }
+
+    /// The information about the row in the result of the condition.
+    fn shown(&self, is_met: bool, value_type: ValueType) -> Option<Shown> {
+        Some(match (self, is_met) {
+            (Condition::Absent, true) => Shown::Absent,
+            (Condition::Absent, false) => Shown::Present,
+            // A write to any of its registers changes the version of a bundle.
+            (Condition::Version { .. }, false) if value_type == ValueType::Bundle => return None,
+            (Condition::Value(value) | Condition::Version { value, .. }, true) => {
+                Shown::Equal(value.clone())
+            }
+            (Condition::Value(value) | Condition::Version { value, .. }, false) => {
+                Shown::Different(value.clone())
+            }
+        })
+    }
+}
+
 /// Changes to different rows of one partition key, which take effect together.
 #[derive(Debug)]
 pub(super) struct Update {
     pub(super) changes: Vec<(usize, Change)>,
-    /// The time to live of a single put to a register.
+    /// The time to live in the request, which applies only to its puts.
     pub(super) ttl: Option<Duration>,
-    /// Whether a single put to a register requires the register to be absent.
-    pub(super) if_absent: bool,
+    /// The condition of a single put or delete.
+    pub(super) condition: Option<Condition>,
 }
 
 impl Update {
@@ -29,12 +68,10 @@ impl Update {
         if names.all[*first].value_type == ValueType::Bundle {
             return Some(self.alteration(row, names));
         }
-        Some(match change {
-            Change::Put(value) if self.if_absent => {
-                Command::CompareAndSet(row, Expect::Absent, Some(value.clone()))
-            }
-            _ if self.changes.len() == 1 => command_of(*first, change, names),
-            _ => {
+        Some(match &self.condition {
+            Some(condition) => Command::CompareAndSet(row, condition.expect(), value_of(change)),
+            None if self.changes.len() == 1 => command_of(*first, change, names),
+            None => {
                 let changes = self.changes.iter();
                 let commands = changes.map(|(index, change)| command_of(*index, change, names));
                 Command::Atomic(row, commands.collect())
@@ -45,12 +82,14 @@ impl Update {
     fn alteration(&self, bundle: Row, names: &Names) -> Command {
         let mut alteration = Alteration::default();
         for (index, change) in &self.changes {
-            let value = match change {
-                Change::Put(value) => Some(value.clone()),
-                _ => None,
-            };
             let sort = names.all[*index].sort.clone();
-            alteration.writes.push((sort, value));
+            alteration.writes.push((sort.clone(), value_of(change)));
+            match self.condition.as_ref().map(Condition::expect) {
+                Some(Expect::Absent) => alteration.conditions.push((sort, None)),
+                Some(Expect::Value(value)) => alteration.conditions.push((sort, Some(value))),
+                Some(Expect::Etag(etag)) => alteration.version = Some(etag),
+                None => {}
+            }
         }
         Command::Alter(bundle, alteration)
     }
@@ -64,26 +103,40 @@ impl Update {
     ) {
         if !result.as_ref().is_err_and(|it| it.applied == Applied::No) {
             for (row, change) in &self.changes {
-                history.write(call, *row, change.clone(), self.ttl);
+                let ttl = self.ttl.filter(|_| matches!(change, Change::Put(_)));
+                history.write(call, *row, change.clone(), ttl);
             }
         }
         let [(row, change)] = &self.changes[..] else {
             return;
         };
         let outcome = result.as_ref().map(|it| &it.answer).map_err(|it| it.reason);
+        if let (Change::Put(value), Ok(Answer::Written { etag, .. })) = (change, outcome) {
+            history.note_value(*row, value, etag);
+        }
+        let value_type = history.names.all[*row].value_type;
+        let tested = |is_met: bool| self.condition.as_ref()?.shown(is_met, value_type);
         let (request, shown) = match (change, outcome) {
             (Change::Increment(_), Ok(Answer::Written { total, .. })) => {
-                (call.request, Shown::Total(*total))
+                (call.request, Some(Shown::Total(*total)))
             }
             (Change::Increment(amount), Err(Reason::BelowZero)) => {
-                (NO_REQUEST, Shown::Below(-*amount))
+                (NO_REQUEST, Some(Shown::Below(-*amount)))
             }
             // The condition did not see the write itself.
-            (_, Ok(_)) if self.if_absent => (NO_REQUEST, Shown::Absent),
-            (_, Err(Reason::ConditionFailed)) => (NO_REQUEST, Shown::Present),
+            (_, Ok(_)) => (NO_REQUEST, tested(true)),
+            (_, Err(Reason::ConditionFailed)) => (NO_REQUEST, tested(false)),
             _ => return,
         };
-        history.reads.push((Call { request, ..call }, *row, shown));
+        let read = shown.map(|it| (Call { request, ..call }, *row, it));
+        history.reads.extend(read);
+    }
+}
+
+fn value_of(change: &Change) -> Option<Bytes> {
+    match change {
+        Change::Put(value) => Some(value.clone()),
+        _ => None,
     }
 }
 

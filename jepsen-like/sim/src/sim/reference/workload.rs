@@ -1,7 +1,6 @@
 //! Chooses the operations of a run.
 
 use std::ops::Bound;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::Order;
@@ -16,7 +15,7 @@ use super::history::{Change, History, Listing};
 use super::names::{Kind, Names};
 use super::paging::Paging;
 use super::query::{Part, Query};
-use super::update::Update;
+use super::update::{Condition, Update};
 
 /// The items of distinct counts. Their hashes select different buckets, so the estimate for any of their subsets is exact.
 pub(super) const ITEMS: [&[u8]; 8] = [
@@ -127,14 +126,14 @@ impl<'a> Workload<'a> {
                     false => Order::Descending,
                 };
                 let query = self.query(row, 0);
-                (self.list(query, order), drawn.min(Level::Session))
+                (self.list(query, order), drawn)
             }
             25..29 if is_bundle => (self.clear(row), Level::Strong),
             25..29 if is_deletable => (self.clear(row), drawn),
             roll => {
                 let update = self.update(row, roll >= 90, history, now_us);
                 let is_weak = update.changes.len() > 1 || value_type == ValueType::Quota;
-                let level = match (is_bundle || update.if_absent, is_weak) {
+                let level = match (is_bundle || update.condition.is_some(), is_weak) {
                     (true, _) => Level::Strong,
                     (false, true) => drawn.min(Level::Session),
                     (false, false) => drawn,
@@ -208,7 +207,7 @@ impl<'a> Workload<'a> {
         let mut update = Update {
             changes: vec![(row, self.change(name.kind))],
             ttl: None,
-            if_absent: false,
+            condition: None,
         };
         if is_atomic {
             let partition = Query::whole(name, Part::Sort);
@@ -224,15 +223,28 @@ impl<'a> Workload<'a> {
         {
             let value = self.random.chance(750).then(|| self.unique_value());
             update.changes = vec![(row, Change::Replace(read.clone(), value))];
-        } else if name.kind == Kind::Register
-            && name.value_type != ValueType::Bundle
-            && matches!(update.changes[0].1, Change::Put(_))
-        {
-            let ttl = Duration::from_millis(self.random.between(1_000, 9_000));
-            update.ttl = self.random.chance(300).then_some(ttl);
-            update.if_absent = self.random.chance(120);
+        } else {
+            update.condition = self.condition(row, history);
         }
         update
+    }
+
+    /// Draws a condition for some puts and deletes. A value or a version is the latest that any client has seen.
+    fn condition(&mut self, row: usize, history: &History<'_>) -> Option<Condition> {
+        let permille = match self.names.all[row].kind {
+            Kind::Register => 300,
+            Kind::Siblings => 100,
+            Kind::Counter | Kind::Flag | Kind::Element | Kind::Quota | Kind::Distinct => 0,
+        };
+        if !self.random.chance(permille) {
+            return None;
+        }
+        let seen = history.values_seen.get(&row).cloned();
+        Some(match (seen, self.random.below(3)) {
+            (Some((value, _)), 0) => Condition::Value(value),
+            (Some((value, etag)), 1) => Condition::Version { value, etag },
+            _ => Condition::Absent,
+        })
     }
 
     fn change(&mut self, kind: Kind) -> Change {

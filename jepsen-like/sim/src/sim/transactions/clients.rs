@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::request::Level;
@@ -15,6 +14,7 @@ use super::report::Count;
 use super::unique::Action;
 use super::workload::Operation;
 use super::{CallId, ClientEvent, HostEvent, Receiver, Transactions};
+use crate::sim::sdk::Sdk;
 use crate::sim::world::{CLIENT_US, LINK_BROKEN_US, Scheduled, World};
 
 /// The number of calls after which the outcome of a request stays unknown.
@@ -32,7 +32,7 @@ pub(super) struct Client {
     pub(super) node: NodeId,
     /// The session's context. Half of the clients have no session, so they never wait for the writes of an unreachable region.
     pub(super) context: Option<Context>,
-    issued: Hlc,
+    pub(super) sdk: Sdk,
 }
 
 impl Client {
@@ -40,7 +40,7 @@ impl Client {
         Client {
             node: NodeId(number as u16),
             context: (number % 2 == 1).then(Context::new),
-            issued: Hlc::ZERO,
+            sdk: Sdk::new(FIRST_SESSION + number as u64),
         }
     }
 }
@@ -135,12 +135,8 @@ impl Transactions {
         method: Method,
     ) -> usize {
         let (number, sender) = (self.requests.len(), &mut self.clients[client]);
-        // An SDK has the server's clock from a recent reply or handshake.
-        if let Some(node) = world.nodes.get(&sender.node)
-            && let Some(replica) = &node.replica
-        {
-            sender.issued = replica.status(node.now(world.now_us)).hlc;
-        }
+        let node = world.nodes.get(&sender.node);
+        let id = sender.sdk.current_request_id(node, world.now_us);
         let writes = operation.items.iter().filter(|it| it.change.is_some());
         for item in writes.filter(|_| matches!(method, Method::Transact)) {
             world.note_transaction_sent(&item.row);
@@ -155,11 +151,7 @@ impl Transactions {
             commits_before: world.invariants.transactions.commit_count(),
             is_evaluated: false,
             note: format!("request {number}"),
-            id: RequestId {
-                session: FIRST_SESSION + client as u64,
-                seq: number as u32 + 1,
-                issued: sender.issued,
-            },
+            id,
             first_node: sender.node,
             calls: 0,
         });
@@ -208,6 +200,8 @@ impl Transactions {
                 );
                 (call.context, call.record_ttl) = (context, self.settings.record_ttl);
                 (call.request_id, call.may_be_retry) = (Some(request.id), is_retry);
+                // A node computes the digest from the items, so it is equal in all calls of a request.
+                call.digest = number as u64 + 1;
                 if let (Some(unique), Some(action)) = (&self.unique, request.operation.action) {
                     call.unique = unique.indexes_of(action).to_vec();
                     call.registers_owners = matches!(action, Action::Register(_));

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
 use hansa_consistency::limits::REGIONS_MAX;
@@ -25,12 +24,19 @@ use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;
 
 use super::{CallId, ClientEvent, HostEvent, Receiver, Transactions};
+use crate::sim::options::{Chances, decorate};
 use crate::sim::world::{CLIENT_US, Scheduled, World};
 
 pub(super) const KEYSPACE: KeyspaceId = KeyspaceId(1);
 const CALL_WITHIN: Duration = Duration::from_millis(1500);
 const CALLS_MAX: u32 = 4;
 const ROWS_PER_PARTITION: usize = 2;
+/// A write that waits for other regions stops its client during a partition, so few writes do that.
+const CHANCES: Chances = Chances {
+    ack_regions: 20,
+    ttl: 100,
+    ..Chances::NONE
+};
 
 /// The versions of rows, as pairs of a row's number and an etag. The etag of an absent row can be empty.
 type Versions = Vec<(usize, Bytes)>;
@@ -62,6 +68,7 @@ pub(super) struct Operation {
     kind: Kind,
     rows: Vec<usize>,
     id: RequestId,
+    ack_regions: u8,
     calls: u32,
     may_have_applied: bool,
     pub(super) status: Status,
@@ -220,11 +227,11 @@ impl Regional {
             .entry(operation.client)
             .or_default()
             .join(&reply.context);
-        let is_local = reply
-            .receipt
-            .durable_regions
-            .iter()
-            .all(|it| *it == operation.region);
+        let durable = &reply.receipt.durable_regions;
+        let is_local = match operation.ack_regions {
+            0 => durable.iter().all(|it| *it == operation.region),
+            _ => durable.contains(&operation.region),
+        };
         if operation.kind != Kind::EventualPut && !is_local {
             self.violations.push(format!(
                 "R5: another region served {operation:?}: {:?}",
@@ -289,20 +296,17 @@ impl Transactions {
         let Some(regional) = &mut self.regional else {
             return;
         };
-        let near = world.nodes.values().filter(|it| it.region == region);
-        let clocks =
-            near.filter_map(|it| Some(it.replica.as_ref()?.status(it.now(world.now_us)).hlc));
+        let mut nodes = world.nodes.values();
+        let near = nodes.find(|it| it.region == region && it.replica.is_some());
+        let sdk = &mut self.clients[client].sdk;
         let number = regional.operations.len();
         regional.operations.push(Operation {
             client,
             region,
             kind,
             rows,
-            id: RequestId {
-                session: client as u64 + 1,
-                seq: number as u32 + 1,
-                issued: clocks.min().unwrap_or(Hlc::ZERO),
-            },
+            id: sdk.current_request_id(near, world.now_us),
+            ack_regions: 0,
             calls: 0,
             may_have_applied: false,
             status: Status::Open,
@@ -364,14 +368,19 @@ impl Transactions {
                     (level == Level::Strong && !command.is_read()).then_some(operation.id);
                 let sent = world.next_operation();
                 self.pending.insert(sent, Receiver::Plain(call));
-                HostEvent::Step(
-                    sent,
-                    Request {
-                        request_id,
-                        context,
-                        ..Request::new(command, level, deadline)
-                    },
-                )
+                let is_retry = request_id.is_some() && operation.may_have_applied;
+                let request = Request {
+                    request_id,
+                    // Level strong ignores the node of the first attempt.
+                    retry_of: is_retry.then_some((node, level)),
+                    context,
+                    ..Request::new(command, level, deadline)
+                };
+                // The start time gives all calls of an operation the same options.
+                let sdk = &mut self.clients[operation.client].sdk;
+                let request = decorate(request, CHANCES, sdk, operation.times_us[0]);
+                regional.operations[number].ack_regions = request.ack_regions;
+                HostEvent::Step(sent, request)
             }
             (None, kind) => {
                 let target = |(at, row): (usize, &usize)| Target {

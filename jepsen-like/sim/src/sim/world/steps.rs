@@ -27,6 +27,11 @@ impl World {
             return;
         };
         self.steps += 1;
+        if let Event::Request { id: op, request } = &event {
+            let monotonic = node.now(now).monotonic;
+            self.options
+                .note_request(&self.topology, monotonic, op.0, request);
+        }
         if self.profile.evicts {
             self.renewals.received(id, &event);
         }
@@ -160,6 +165,7 @@ impl World {
                     false => u64::from(result.is_ok()),
                 };
                 self.mix_trace(id.0 ^ said);
+                self.options.check_reply(id.0, &result);
                 self.schedule(CLIENT_US, Scheduled::Answer(id.0, Box::new(result)));
             }
             Effect::Note(note) => {

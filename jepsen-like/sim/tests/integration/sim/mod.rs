@@ -5,6 +5,7 @@ mod differences;
 mod indexes;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod options;
 mod reference;
 mod replies;
 mod several;

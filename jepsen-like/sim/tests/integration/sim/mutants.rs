@@ -61,6 +61,18 @@ fn wrong_summaries_and_short_pages_are_detected() {
 }
 
 #[test]
+fn every_mutant_of_request_options_is_detected() {
+    for (mutant, property) in [
+        (Mutant::RetryIgnoresAckRegions, "options"),
+        (Mutant::RegionalIgnoresAckRegions, "options"),
+        (Mutant::AtomicIgnoresTtl, "reference"),
+        (Mutant::ErrorDropsToken, "options"),
+    ] {
+        assert!(violates(mutant, property, 60), "{mutant:?}");
+    }
+}
+
+#[test]
 fn selected_core_mutants_are_detected_within_60_runs() {
     for mutant in [
         Mutant::TimeoutSaysNotApplied,

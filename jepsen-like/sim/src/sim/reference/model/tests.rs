@@ -278,3 +278,16 @@ fn model_counts_each_distinct_item_once() {
     assert_eq!(totals(&read(Kind::Distinct, &writes, 1500)), [1, 2]);
     assert_eq!(totals(&read(Kind::Distinct, &writes, 2000)), [2]);
 }
+
+#[test]
+fn register_meets_a_condition_only_with_its_winning_value() {
+    let mut writes = vec![write(0, 100, put("a")), write(0, 1100, put("b"))];
+    let results = |writes: &[Write], value: &'static str| {
+        let expected = read(Kind::Register, writes, 3000);
+        [Shown::Equal(value.into()), Shown::Different(value.into())].map(|it| expected.permits(&it))
+    };
+    assert_eq!(results(&writes, "a"), [false, true]);
+    assert_eq!(results(&writes, "b"), [true, false]);
+    writes.push(write(0, 2100, Change::Delete));
+    assert_eq!(results(&writes, "b"), [false, true]);
+}
