@@ -30,6 +30,7 @@ Examples:
   hansa-jepsen run --time 300             Test real processes for five minutes
   hansa-jepsen run --target remote --self-check --endpoint HOST:7101
                                           Check a production cluster continuously
+  hansa-jepsen bad-day                    Test every feature under every fault, and print the table
   hansa-jepsen features                   Test all features together during scaling and faults
   hansa-jepsen sdk                        Test SDK clients during faults and node replacement
   hansa-jepsen sites --rebalance          Test edge sites through a long outage
@@ -60,6 +61,10 @@ enum Command {
     Run(commands::run::RunArgs),
     /// Run real processes under load and faults for hours; continue an interrupted run with --resume.
     Soak(commands::run::SoakArgs),
+    /// Test that every feature makes progress under every fault on real processes, and print the table of results.
+    ///
+    /// Exits with code 1 if a cell fails unexpectedly, or if an expected failure no longer occurs.
+    BadDay(commands::features::BadDayArgs),
     /// Test security, change streams and backups together on real processes, during topology changes and faults.
     Features(commands::features::FeaturesArgs),
     /// Test SDK clients with short deadlines and cancellation on real processes, during faults and node replacement.
@@ -214,6 +219,7 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Matrix(args) => args.run(),
         Command::Run(args) => commands::run::run(args),
         Command::Soak(args) => commands::run::soak(args),
+        Command::BadDay(args) => commands::features::bad_day(args),
         Command::Features(args) => commands::features::features(args),
         Command::Sdk(args) => commands::features::sdk(args),
         Command::Sites(args) => commands::features::sites(args),

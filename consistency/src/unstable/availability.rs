@@ -87,6 +87,8 @@ pub enum Feature {
     Regional,
     /// A request at `strong`.
     Strong,
+    /// A request at `strong` or a transaction in a session. It also needs the writes that its session has really seen or made.
+    StrongInSession,
     /// Acquiring and releasing a lock.
     Lock,
     /// A transaction across keys.
@@ -133,6 +135,7 @@ impl Feature {
             Feature::Regional => Requirement::OwnRegion,
             Feature::ReplicatedWrite => Requirement::TwoRegions,
             Feature::Strong
+            | Feature::StrongInSession
             | Feature::Lock
             | Feature::Transaction
             | Feature::UniqueWrite

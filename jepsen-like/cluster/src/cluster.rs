@@ -41,6 +41,7 @@ pub(crate) mod site;
 mod spec;
 
 pub use ports::{Addresses, Ports};
+pub(crate) use spec::Extras;
 pub use spec::{NODES_MAX, Spec, Wires};
 
 use clock::Clocks;
@@ -80,6 +81,8 @@ struct Node {
     waits: bool,
     /// Whether the node runs the next version after its next restart.
     next: bool,
+    /// Whether the node is outside the topology, and stays stopped.
+    spare: bool,
     /// The number of log bytes that have been searched for panics.
     searched: u64,
 }
@@ -138,46 +141,19 @@ impl Cluster {
     /// Fails if the specification is invalid, the binary is missing, a directory or port is unavailable, or a process cannot
     /// be started.
     pub async fn start(spec: Spec) -> Result<Cluster> {
-        Cluster::start_with(spec, None).await
+        Cluster::start_with(spec, &Extras::default()).await
     }
 
-    /// Like [`Cluster::start`]. `keyspaces` is topology file text that replaces the keyspaces of the workloads.
-    pub(crate) async fn start_with(spec: Spec, keyspaces: Option<&str>) -> Result<Cluster> {
-        Cluster::start_with_variables(spec, keyspaces, &[]).await
-    }
-
-    /// Like [`Cluster::start_with`], and sets these environment variables for all nodes.
-    pub(crate) async fn start_with_variables(
-        spec: Spec,
-        keyspaces: Option<&str>,
-        variables: &[(&'static str, &'static str)],
-    ) -> Result<Cluster> {
-        Cluster::launch(spec, keyspaces, variables, None).await
-    }
-
-    /// Like [`Cluster::start_with`], and also returns the loopback address of each node's DynamoDB endpoint.
-    pub(crate) async fn start_with_dynamodb(
-        spec: Spec,
-        keyspaces: &str,
-    ) -> Result<(Cluster, Vec<SocketAddr>)> {
-        let nodes = spec.layout.nodes();
-        let ports = Ports::take(nodes)?;
-        let addresses = (0..nodes).map(|it| ports.of(it).client).collect();
-        let cluster = Cluster::launch(spec, Some(keyspaces), &[], Some(ports)).await?;
-        Ok((cluster, addresses))
-    }
-
-    async fn launch(
-        spec: Spec,
-        keyspaces: Option<&str>,
-        variables: &[(&'static str, &'static str)],
-        dynamodb_ports: Option<Ports>,
-    ) -> Result<Cluster> {
+    /// Like [`Cluster::start`], with further settings.
+    pub(crate) async fn start_with(spec: Spec, extras: &Extras) -> Result<Cluster> {
         spec.check()?;
         let program = spec.binary()?;
         let files = Files::new(&spec)?;
         let (network, ports) = start_network(&spec).await?;
-        files.write(&spec, keyspaces, &ports, &network)?;
+        files.write(&spec, extras, &ports, &network)?;
+        let dynamodb_ports = extras
+            .has_dynamodb
+            .then(|| Ports::take(spec.layout.nodes()));
         if spec.secure {
             files.make_certs(&program)?;
         }
@@ -187,13 +163,13 @@ impl Cluster {
         let mut cluster = Cluster {
             program,
             ports,
-            dynamodb_ports,
+            dynamodb_ports: dynamodb_ports.transpose()?,
             network,
             clocks: clocks.transpose()?,
             copies: Copies::default(),
             nodes: nodes.take(spec.layout.nodes()).collect(),
             joins: false,
-            variables: variables.to_vec(),
+            variables: extras.variables.clone(),
             has_file_faults: false,
             deaths: Vec::new(),
             random: Random::new(spec.seed),
@@ -226,6 +202,27 @@ impl Cluster {
     #[must_use]
     pub fn addresses(&self, node: NodeIndex) -> Addresses {
         self.ports.of(node)
+    }
+
+    /// Returns the loopback address of each node's DynamoDB endpoint, or nothing if the nodes do not serve it.
+    pub(crate) fn dynamodb_addresses(&self) -> Vec<SocketAddr> {
+        let all = |ports: &Ports| {
+            (0..self.nodes.len())
+                .map(|it| ports.of(it).client)
+                .collect()
+        };
+        self.dynamodb_ports.as_ref().map_or_else(Vec::new, all)
+    }
+
+    /// Records whether a node is outside the topology. Healing does not start such a node, and no check waits for it.
+    pub(crate) fn set_spare(&mut self, node: NodeIndex, spare: bool) {
+        self.nodes[node].spare = spare;
+    }
+
+    pub(crate) fn spares(&self) -> BTreeSet<NodeIndex> {
+        (0..self.nodes.len())
+            .filter(|it| self.nodes[*it].spare)
+            .collect()
     }
 
     /// Returns the client's certificates, or `None` if the cluster does not use TLS.
@@ -377,7 +374,9 @@ impl Cluster {
                 self.change_data(node, Data::DropUnsynced)?;
             }
             self.nodes[node].share = None;
-            self.start_node(node).await?;
+            if !self.nodes[node].spare {
+                self.start_node(node).await?;
+            }
         }
         Ok(())
     }

@@ -9,8 +9,12 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, Spec};
+use crate::cluster::{Extras, Spec};
 use crate::target::hansa::HansaTarget;
+
+mod signature;
+
+pub(crate) use signature::AccessKey;
 
 /// The default timeout. It exceeds the server's deadline of 10 seconds.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(12);
@@ -19,7 +23,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(12);
 const CREATE_WITHIN: Duration = Duration::from_secs(30);
 
 /// A server without access rules accepts any well-formed signature.
-const HEADERS: &str = "Content-Type: application/x-amz-json-1.0\r\nX-Amz-Date: 20260101T000000Z\r\n\
+const DUMMY_SIGNATURE: &str = "X-Amz-Date: 20260101T000000Z\r\n\
     Authorization: AWS4-HMAC-SHA256 Credential=dummy/20260101/us-east-1/dynamodb/aws4_request, \
     SignedHeaders=host;x-amz-date, Signature=0\r\n";
 
@@ -28,9 +32,18 @@ const HEADERS: &str = "Content-Type: application/x-amz-json-1.0\r\nX-Amz-Date: 2
 /// # Errors
 /// Fails like [`HansaTarget::start`].
 pub async fn start(spec: Spec, keyspaces: &str) -> Result<(HansaTarget, Vec<SocketAddr>)> {
-    let all = keyspace(&spec, "dynamodb-catalog") + &keyspace(&spec, "dynamodb") + keyspaces;
-    let (cluster, addresses) = Cluster::start_with_dynamodb(spec, &all).await?;
-    Ok((HansaTarget::attach(cluster).await?, addresses))
+    let extras = Extras {
+        has_dynamodb: true,
+        ..Extras::with_keyspaces(own_keyspaces(&spec) + keyspaces)
+    };
+    let target = HansaTarget::start_with(spec, &extras).await?;
+    let addresses = target.cluster().dynamodb_addresses();
+    Ok((target, addresses))
+}
+
+/// Returns the topology file text of the keyspaces that the endpoint needs.
+pub(crate) fn own_keyspaces(spec: &Spec) -> String {
+    keyspace(spec, "dynamodb-catalog") + &keyspace(spec, "dynamodb")
 }
 
 /// Returns the topology file text of a keyspace that can hold tables.
@@ -96,6 +109,7 @@ pub struct Connection {
     address: SocketAddr,
     socket: Option<BufReader<TcpStream>>,
     pub(crate) timeout: Duration,
+    key: Option<AccessKey>,
 }
 
 impl Connection {
@@ -106,6 +120,15 @@ impl Connection {
             address,
             socket: None,
             timeout: TIMEOUT,
+            key: None,
+        }
+    }
+
+    /// Like [`Connection::new`], for a server with access rules.
+    pub(crate) fn signed(address: SocketAddr, key: &AccessKey) -> Connection {
+        Connection {
+            key: Some(key.clone()),
+            ..Connection::new(address)
         }
     }
 
@@ -127,10 +150,25 @@ impl Connection {
             "DescribeStream" | "GetShardIterator" | "GetRecords" => "DynamoDBStreams",
             _ => "DynamoDB",
         };
+        let target = format!("{service}_20120810.{operation}");
+        let signed = (self.key.as_ref()).map(|it| it.sign(self.address, &target, body));
+        let signature = signed.as_deref().unwrap_or(DUMMY_SIGNATURE);
+        let headers = format!(
+            "Content-Type: application/x-amz-json-1.0\r\nX-Amz-Target: {target}\r\n{signature}"
+        );
+        self.post("/", &headers, body).await
+    }
+
+    /// Like [`Connection::send`], for any HTTP API. Each header ends with a line break.
+    pub(crate) async fn post(
+        &mut self,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> Result<String, Failure> {
         let (host, length) = (self.address, body.len());
         let request = format!(
-            "POST / HTTP/1.1\r\nHost: {host}\r\n{HEADERS}X-Amz-Target: {service}_20120810.{operation}\r\n\
-             Content-Length: {length}\r\n\r\n{body}"
+            "POST {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
         );
         let socket = match self.socket.take() {
             Some(socket) => socket,
@@ -174,6 +212,18 @@ impl Connection {
         socket.read_exact(&mut body).await?;
         self.socket = (header("connection:") != Some("close")).then_some(socket);
         Ok((status.parse()?, String::from_utf8(body)?))
+    }
+
+    /// Returns the IDs of a stream's shards.
+    pub(crate) async fn stream_shards(&mut self, arn: &Value) -> Result<Vec<Value>> {
+        let reply = self
+            .call("DescribeStream", &json!({"StreamArn": arn}))
+            .await?;
+        let shards = reply["StreamDescription"]["Shards"].as_array();
+        let shards = shards
+            .filter(|it| !it.is_empty())
+            .context("the stream does not have shards")?;
+        Ok(shards.iter().map(|it| it["ShardId"].clone()).collect())
     }
 
     /// Creates a table whose key is the string `pk`, and returns its description once it is active.

@@ -1,66 +1,66 @@
-//! The feature run: real processes with TLS, access rules, a restricted keyspace, change streams, a consumer and a backup, taken
-//! through routine operations and faults.
+//! Runs that take a cluster of real processes through a series of steps, while workloads use its features.
+//!
+//! One [`runner`] serves all of them. A run chooses a cluster, its steps and its workloads.
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | [`plan`] | The cluster and the steps of a run |
-//! | [`scenario`] | Executes a step, and then waits until all properties hold |
-//! | [`scaling`] | Removes and adds nodes during a fault |
-//! | [`faults`] | The steps that the transaction, index and DynamoDB runs share |
-//! | [`checks`] | The properties, as pure functions |
-//! | [`clients`] | Writers, readers and access probes that run in the background |
-//! | [`cli`] | Operator commands, and retries |
-//! | [`sdk`] | The SDK run, which has its own steps, clients and properties on the same cluster |
+//! | [`runner`] | The workload trait, the steps, their execution and the progress check |
+//! | [`streams`] | The feature run, which tests security, change streams and backups |
+//! | [`sdk`] | The SDK run, which tests short deadlines and cancellation |
 //! | [`sites`] | The site run, which tests edge sites and their hub |
 //! | [`transactions`] | The transaction run, which tests transactions across keys |
 //! | [`indexes`] | The index run, which tests secondary indexes, unique values and strong scans |
 //! | [`dynamodb`] | The DynamoDB run, which tests the DynamoDB endpoint |
 //! | [`alarms`] | The alarm run, which tests the self-check |
+//! | [`bad_day`] | The bad-day test, which runs the workloads together under every condition |
+//! | [`checks`] | The record of writes, and its properties as pure functions |
+//! | [`clients`] | Connects clients, and records their writes |
+//! | [`cli`] | Operator commands, and retries |
+//! | [`sink`] | Runs `hansa-sink` |
 
-use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use hansa_jepsen_check::nemesis::Layout;
 
-use crate::cluster::{Cluster, Spec, data};
-use crate::target::Target as _;
-use crate::target::hansa::HansaTarget;
+use crate::cluster::{Spec, data};
 
 pub(crate) mod alarms;
+pub(crate) mod bad_day;
 mod checks;
 mod cli;
 mod clients;
 pub(crate) mod dynamodb;
-mod faults;
 pub(crate) mod indexes;
-mod plan;
-mod scaling;
-mod scenario;
+mod runner;
 pub(crate) mod sdk;
+mod sink;
 pub(crate) mod sites;
+pub(crate) mod streams;
 pub(crate) mod transactions;
 
-use checks::{Record, Scope};
-use cli::{Cli, retry};
-use clients::{Shared, lock};
-use plan::{BACKUP, CLUSTER, KEYSPACES, LAYOUT, ORDERS, PATIENTS};
-use scenario::Scenario;
+/// The number of regions in every run.
+const REGIONS: usize = 3;
 
-/// The directory of the cluster into which the backup is restored.
+/// The usual cluster. Each region has more nodes than replicas, so a node must forward requests to its neighbor.
+const LAYOUT: Layout = Layout {
+    regions: REGIONS,
+    nodes_per_region: 2,
+};
+
+/// The directories of the cluster, of the backup and of the cluster into which it is restored, inside the output directory.
+const CLUSTER: &str = "cluster";
+const BACKUP: &str = "backup";
 const RESTORED: &str = "restored";
 
-/// The file that lists every write and its outcome.
-const WRITES: &str = "writes.txt";
-
-/// The round trip between any two regions. It is short because the run does not measure latency.
+/// The round trip between any two regions. It is short because the runs do not measure latency.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// The options of a run.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// Selects the random steps, and the requests of the SDK, transaction, index and DynamoDB runs.
+    /// Selects the random steps and the requests.
     pub(crate) seed: u64,
     /// The number of random steps that follow the fixed steps.
     pub(crate) random_steps: usize,
@@ -85,19 +85,10 @@ impl Options {
         }
     }
 
-    async fn start_cluster(
-        &self,
-        name: &str,
-        layout: Layout,
-        keyspaces: &str,
-    ) -> Result<HansaTarget> {
-        let spec = self.spec(name, layout);
-        HansaTarget::attach(Cluster::start_with(spec, Some(keyspaces)).await?).await
-    }
-
-    fn prepare_folder(&self) -> Result<()> {
-        for name in [CLUSTER, RESTORED, BACKUP] {
-            let path = self.folder.join(name);
+    /// Makes sure that the output directory does not have these entries.
+    fn clear(&self, names: &[impl AsRef<str>]) -> Result<()> {
+        for name in names {
+            let path = self.folder.join(name.as_ref());
             ensure!(
                 self.replace || !path.exists(),
                 "{} already exists: overwrite the previous run with --replace, or choose another directory with --out",
@@ -106,117 +97,5 @@ impl Options {
             data::wipe(&path)?;
         }
         Ok(())
-    }
-}
-
-/// Runs all steps and prints a line for each. Stops at the first failure. Returns whether the run passed.
-///
-/// # Errors
-/// Fails if the output directory cannot be used or the first cluster does not start.
-pub(crate) async fn run(options: &Options) -> Result<bool> {
-    options.prepare_folder()?;
-    let mut target = options.start_cluster(CLUSTER, LAYOUT, KEYSPACES).await?;
-    let record = Shared::<Record>::default();
-    let played = play(options, &mut target, &record).await;
-    let passed = finish(options, target, played).await;
-    let record = lock(&record).clone();
-    let lines = record.writes.iter().map(|it| format!("{it:?}\n"));
-    fs::write(options.folder.join(WRITES), lines.collect::<String>())?;
-    if !passed {
-        return Ok(false);
-    }
-    let began = Instant::now();
-    let check = async |target: &HansaTarget| restore(options, target, &record).await;
-    let passed = check_restore(options, KEYSPACES, check).await;
-    if passed {
-        print_step("Restore", began, record.backed_up);
-    }
-    Ok(passed)
-}
-
-async fn play(options: &Options, target: &mut HansaTarget, record: &Shared<Record>) -> Result<()> {
-    let scenario = Scenario::set_up(target, &options.folder, record.clone()).await;
-    let mut scenario = scenario.context("Setup")?;
-    for step in plan::steps(options.seed, options.random_steps) {
-        let (name, began) = (format!("{step:?}"), Instant::now());
-        let first_write = lock(record).writes.len();
-        let played = scenario.play(&step).await;
-        played.with_context(|| format!("{name}, which began at write {first_write}"))?;
-        print_step(&name, began, lock(record).writes.len() - first_write);
-    }
-    Ok(())
-}
-
-fn print_step(name: &str, began: Instant, writes: usize) {
-    let seconds = began.elapsed().as_secs_f64();
-    println!("ok {seconds:>6.1} s {writes:>6} writes  {name}");
-}
-
-/// Runs `restore` on an empty cluster with one node per region. Prints a failure, and returns whether nothing failed.
-async fn check_restore(
-    options: &Options,
-    keyspaces: &str,
-    restore: impl AsyncFnOnce(&HansaTarget) -> Result<()>,
-) -> bool {
-    let layout = Layout {
-        nodes_per_region: 1,
-        ..LAYOUT
-    };
-    match options.start_cluster(RESTORED, layout, keyspaces).await {
-        Ok(target) => {
-            let restored = restore(&target).await;
-            finish(options, target, restored.context("Restore")).await
-        }
-        Err(error) => {
-            println!("FAILED Restore: {error:#}");
-            false
-        }
-    }
-}
-
-/// Restores the backup into an empty cluster, and checks that it has every write that preceded the backup.
-async fn restore(options: &Options, target: &HansaTarget, record: &Record) -> Result<()> {
-    let cli = Cli::new(target.cluster(), &options.folder)?;
-    cli.succeed(&format!("backup restore {BACKUP}")).await?;
-    let client = target.clients().next().context("no node")?;
-    for keyspace in [ORDERS, PATIENTS] {
-        let scope = Scope {
-            keyspace,
-            strong_only: false,
-            writes: 0..record.backed_up,
-        };
-        retry(async || {
-            let keys = clients::scan(client, keyspace).await?;
-            Ok(checks::backup(record, &scope, &keys)?)
-        })
-        .await?;
-    }
-    scenario::check_stores(target.cluster(), &cli).await
-}
-
-/// Stops a cluster. After a failure, first prints the error and the state of the nodes. Returns whether nothing failed.
-async fn finish(options: &Options, target: HansaTarget, outcome: Result<()>) -> bool {
-    if let Err(error) = &outcome {
-        println!("FAILED {error:#}");
-        print_state(options, target.cluster()).await;
-    }
-    let problems = target.stop().await;
-    for problem in &problems {
-        println!("FAILED {problem}");
-    }
-    outcome.is_ok() && problems.is_empty()
-}
-
-async fn print_state(options: &Options, cluster: &Cluster) {
-    if let Ok(cli) = Cli::new(cluster, &options.folder) {
-        for command in ["status", "topology status", "consumer list"] {
-            let output = cli.run(command).await;
-            let output = output.unwrap_or_else(|error| format!("{error:#}"));
-            println!("$ hansa {command}\n{output}");
-        }
-    }
-    for node in 0..cluster.layout().nodes() {
-        let name = cluster.spec().node_name(node);
-        println!("the log of {name} ends with{}", cluster.log_end(node));
     }
 }

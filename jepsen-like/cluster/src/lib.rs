@@ -13,7 +13,7 @@
 //! - [`disk`]: a file system that emulates power cuts and disk faults.
 //! - [`report`]: renders a run as HTML.
 //! - `dynamodb.rs`: a client of the DynamoDB endpoint.
-//! - `features.rs`: step-by-step tests of security, change streams, backups, the SDK and edge sites.
+//! - `features.rs`: takes workloads of all features through a series of faults.
 //! - `self_check.rs`: the continuous check of a production cluster.
 //! - [`commands`]: the command line.
 

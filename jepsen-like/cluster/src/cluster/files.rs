@@ -15,7 +15,7 @@ use hansa_jepsen_check::workload::keyspaces;
 use tempfile::TempDir;
 
 use super::data;
-use super::spec::Spec;
+use super::spec::{Extras, Spec};
 use crate::network::Network;
 use crate::network::ports::{Addresses, Ports};
 
@@ -107,12 +107,13 @@ impl Files {
     pub(super) fn write(
         &self,
         spec: &Spec,
-        keyspaces: Option<&str>,
+        extras: &Extras,
         ports: &Ports,
         network: &Network,
     ) -> Result<()> {
-        let mut topology = regions(spec, ports);
-        topology += &keyspaces.map_or_else(|| workload_keyspaces(spec), str::to_owned);
+        let mut topology = regions(spec, ports, extras.has_zones);
+        let keyspaces = extras.keyspaces.clone();
+        topology += &keyspaces.unwrap_or_else(|| workload_keyspaces(spec));
         write(&self.path.join("topology.toml"), &topology)?;
         if spec.encrypted {
             let key = self.path.join("store.key");
@@ -231,7 +232,7 @@ fn write(path: &Path, text: &str) -> Result<()> {
 }
 
 /// The topology file without its keyspaces. The names are generated, so they need no escaping.
-fn regions(spec: &Spec, ports: &Ports) -> String {
+fn regions(spec: &Spec, ports: &Ports, has_zones: bool) -> String {
     // A unique cluster ID makes nodes reject sessions of another run, instead of waiting for writes that will never
     // arrive.
     let cluster = format!("jepsen-{:08x}", rand::random::<u32>());
@@ -249,6 +250,9 @@ fn regions(spec: &Spec, ports: &Ports) -> String {
                 "\n[[regions.nodes]]\nname = \"{}\"\npeer_address = \"{peer}\"\nclient_address = \"{client}\"\n",
                 spec.node_name(node)
             );
+            if has_zones {
+                let _ = writeln!(text, "zone = \"zone-{node}\"");
+            }
         }
     }
     text

@@ -65,6 +65,28 @@ pub struct Spec {
     pub seed: u64,
 }
 
+/// The parameters that only the runs of this crate use.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extras {
+    /// Topology file text that replaces the keyspaces of the workloads.
+    pub(crate) keyspaces: Option<String>,
+    /// Environment variables for all nodes.
+    pub(crate) variables: Vec<(&'static str, &'static str)>,
+    /// Whether the nodes serve the DynamoDB endpoint.
+    pub(crate) has_dynamodb: bool,
+    /// Whether each node of a region is in a zone of its own.
+    pub(crate) has_zones: bool,
+}
+
+impl Extras {
+    pub(crate) fn with_keyspaces(text: impl Into<String>) -> Extras {
+        Extras {
+            keyspaces: Some(text.into()),
+            ..Extras::default()
+        }
+    }
+}
+
 impl Spec {
     /// The keyspace whose values are encrypted per subject.
     pub const PERSONAL: &str = "personal";

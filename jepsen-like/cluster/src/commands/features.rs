@@ -1,13 +1,19 @@
-//! `hansa-jepsen features`, `sdk`, `sites`, `transactions`, `indexes` and `dynamodb`: runs that take a cluster through a series of faults.
+//! `hansa-jepsen features`, `sdk`, `sites`, `transactions`, `indexes`, `dynamodb`, `alarms` and `bad-day`: runs that take a cluster through a series of faults.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use hansa_consistency::unstable::availability::Feature;
+use hansa_jepsen_check::random::Random;
 use tokio::runtime::Builder;
 
 use crate::features::Options;
+use crate::features::bad_day::Selection;
+use crate::features::bad_day::case::{Case, Conditions, REPLICAS};
+use crate::features::bad_day::table::FEATURES;
 use crate::features::sites::SitesPlan;
 use crate::features::transactions::Restores;
 
@@ -76,12 +82,60 @@ pub struct TransactionsArgs {
     restores: u16,
 }
 
+/// Options of `bad-day`.
+#[doc(hidden)]
+#[derive(Args, Debug)]
+pub struct BadDayArgs {
+    /// Run only these cases: a condition such as node-down, or a pair such as region-cut+lost-disk@2, where @2 is the second region.
+    #[arg(long, value_delimiter = ',', value_parser = Conditions::parse)]
+    conditions: Vec<Conditions>,
+    /// Use only this number of replicas in each region (default: both).
+    #[arg(long, value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|it| it.parse::<usize>()))]
+    replicas: Option<usize>,
+    /// Use only this feature instead of all workloads, to replay one cell.
+    #[arg(long, value_parser = PossibleValuesParser::new(FEATURES.map(|it| it.1)).try_map(feature))]
+    feature: Option<Feature>,
+    /// Number of random pairs of conditions for each number of replicas.
+    #[arg(long, default_value_t = 2, conflicts_with = "conditions", value_parser = clap::value_parser!(u8).range(..=100))]
+    pairs: u8,
+    /// Seed for the pairs and the requests.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Path of the `hansa-sink` binary (default: the binary in the same directory as this program, if there is one).
+    #[arg(long)]
+    sink_bin: Option<PathBuf>,
+    /// Output directory for the logs, and for the data of failed cases (default: jepsen-bad-day).
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// Delete the previous results of these cases in the output directory first.
+    #[arg(long)]
+    replace: bool,
+}
+
+fn feature(name: String) -> Result<Feature, &'static str> {
+    let found = FEATURES.iter().find(|it| it.1 == name);
+    found.map(|it| it.0).ok_or("unknown feature")
+}
+
+fn sink_program(path: &Path) -> anyhow::Result<PathBuf> {
+    let program = path.canonicalize().ok().filter(|it| it.is_file());
+    program.with_context(|| {
+        format!(
+            "{} is not a file: pass the path of hansa-sink to --sink-bin",
+            path.display()
+        )
+    })
+}
+
 /// Executes a feature run and returns whether it passed.
 ///
 /// # Errors
 /// Fails if the output directory cannot be used, the first cluster does not start, or the run is interrupted.
 pub fn features(args: FeaturesArgs) -> anyhow::Result<bool> {
-    execute(args, "jepsen-features", crate::features::run)
+    execute(args, "jepsen-features", crate::features::streams::run)
 }
 
 /// Executes an SDK run and returns whether it passed.
@@ -129,15 +183,8 @@ pub fn sites(args: SitesArgs) -> anyhow::Result<bool> {
 pub fn transactions(args: TransactionsArgs) -> anyhow::Result<bool> {
     let mut restores = None;
     if let Some(path) = &args.sink_bin {
-        let program = path.canonicalize().ok().filter(|it| it.is_file());
-        let problem = || {
-            format!(
-                "{} is not a file: pass the path of hansa-sink to --sink-bin",
-                path.display()
-            )
-        };
         restores = Some(Restores {
-            program: program.with_context(problem)?,
+            program: sink_program(path)?,
             count: args.restores.into(),
         });
     }
@@ -174,6 +221,57 @@ pub fn dynamodb(args: FeaturesArgs) -> anyhow::Result<bool> {
 #[doc(hidden)]
 pub fn alarms(args: FeaturesArgs) -> anyhow::Result<bool> {
     execute(args, "jepsen-alarms", crate::features::alarms::run)
+}
+
+/// Executes the bad-day test and returns whether its results agree with the expected failures.
+///
+/// # Errors
+/// Fails like [`features`], and also if a cluster cannot be set up, or wrong clocks need `libfaketime` and it is not installed.
+#[doc(hidden)]
+pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
+    let sink = match &args.sink_bin {
+        Some(path) => Some(sink_program(path)?),
+        None => sink_program(&std::env::current_exe()?.with_file_name("hansa-sink")).ok(),
+    };
+    let needs_sink = matches!(
+        args.feature,
+        Some(Feature::Sink | Feature::ContinuousBackup)
+    );
+    if needs_sink && sink.is_none() {
+        bail!("this feature needs hansa-sink: pass its path with --sink-bin");
+    }
+    let (mut random, mut cases) = (Random::new(args.seed), Vec::new());
+    for replicas in REPLICAS {
+        let mut all = Conditions::all(&mut random, args.pairs.into());
+        if !args.conditions.is_empty() {
+            all.clone_from(&args.conditions);
+        }
+        for conditions in all {
+            let case = Case {
+                replicas,
+                conditions,
+            };
+            if args.replicas.is_none_or(|it| it == replicas) && !cases.contains(&case) {
+                cases.push(case);
+            }
+        }
+    }
+    let selection = Selection {
+        cases,
+        feature: args.feature,
+        sink,
+    };
+    let common = FeaturesArgs {
+        random_steps: 0,
+        seed: Some(args.seed),
+        bin: args.bin,
+        mutant: None,
+        out: args.out,
+        replace: args.replace,
+    };
+    execute(common, "jepsen-bad-day", async |options: &Options| {
+        crate::features::bad_day::run(options, selection).await
+    })
 }
 
 fn execute(

@@ -1,20 +1,18 @@
 //! The alarm run: the self-check must stay silent during faults, and must report a broken rule quickly.
 
-use std::fs;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use hansa_client::Certs;
 use tokio::time::sleep;
+use tonic::async_trait;
 
-use super::cli::{Cli, retry};
-use super::faults::{self, Step};
-use super::plan::{CLUSTER, Fault, LAYOUT};
-use super::{Options, finish};
-use crate::cluster::{Cluster, Spec};
+use super::runner::step::random_steps;
+use super::runner::{self, Control, Op, Plan, Stage, Step, Workload};
+use super::{CLUSTER, Options};
 use crate::self_check::results::Results;
 use crate::self_check::{self, Token};
-use crate::target::hansa::HansaTarget;
 
 const KEYSPACE: &str = "[[keyspaces]]\nname = \"self_check\"\ntype = \"map\"\nttl = \"5m\"\nreplicas = 1\nshards = 4\n";
 
@@ -24,12 +22,10 @@ roles.checker = [{ may = ["get", "put", "update"], keyspace = "self_check" }, { 
 users.checker = { roles = ["checker"] }
 "#;
 
-const FIXED_STEPS: [Step; 4] = [
-    Step::Fault(Fault::Cut(0)),
-    Step::LoseDisk(2),
-    Step::Pause(5),
-    Step::KillAll,
-];
+/// The step of a run with a mutant.
+const AWAIT_ALARM: &str = "the self-check reported the mutant";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A fault outlasts the deadline of a request.
 const FAULT_TIME: Duration = Duration::from_secs(7);
@@ -40,111 +36,109 @@ const ALARM_WITHIN: Duration = Duration::from_secs(60);
 /// The requests per second during faults. More probes have more chances to raise a false alarm.
 const FAULT_RATE: u32 = 25;
 
-/// Returns whether the run passed. With a mutant, that requires an alarm.
-///
-/// # Errors
-/// Fails if the output directory cannot be used or the cluster does not start.
+/// Runs all steps, as [`runner::run`] describes. With a mutant, the run passes only if the self-check raises an alarm.
 pub(crate) async fn run(options: &Options) -> Result<bool> {
-    options.prepare_folder()?;
-    let spec = Spec {
-        clocks: options.random_steps > 0,
-        ..options.spec(CLUSTER, LAYOUT)
+    let mut plan = Plan::new(options, KEYSPACE);
+    plan.spec = plan.spec.with_round_trip(Duration::from_millis(90));
+    plan.spec.clocks = options.random_steps > 0;
+    plan.rules = ACCESS_RULES.to_owned();
+    let fixed = [Op::Cut(0), Op::LoseDisk(2), Op::Pause(5), Op::KillAll].map(|it| Step::of([it]));
+    let faults = fixed
+        .into_iter()
+        .chain(random_steps(options.seed, options.random_steps));
+    let steps = match options.mutant {
+        Some(_) => vec![Step::own(AWAIT_ALARM)],
+        None => faults.map(|it| it.lasting(FAULT_TIME)).collect(),
     };
-    let spec = spec.with_round_trip(Duration::from_millis(90));
-    let mut target = HansaTarget::attach(Cluster::start_with(spec, Some(KEYSPACE)).await?).await?;
-    let played = play(options, &mut target).await;
-    Ok(finish(options, target, played).await)
+    runner::run(options, plan, steps, Alarms::set_up).await
 }
 
-async fn play(options: &Options, target: &mut HansaTarget) -> Result<()> {
-    let cli = Cli::new(target.cluster(), &options.folder)?;
-    fs::write(options.folder.join("access.toml"), ACCESS_RULES)?;
-    cli.succeed("access apply access.toml --yes").await?;
-    let check = self_check::Options {
-        endpoints: vec![target.cluster().url(0)],
-        certs: Some(Certs::new(target.cluster().certs_folder())),
-        token: Some(Token::Text(cli.token("checker").await?.secret)),
-        keyspace: "self_check".to_owned(),
-        rate: if options.mutant.is_some() {
-            self_check::DEFAULT_RATE
-        } else {
-            FAULT_RATE
-        },
-    };
-    let results = Results::new(&options.folder.join(CLUSTER), 100)?;
-    let (began, mut played) = (Instant::now(), Ok(()));
-    let steps = async {
-        played = match options.mutant {
-            Some(_) => await_alarm(&results, began).await,
-            None => inject_faults(options, target, &cli, &results).await,
-        };
-    };
-    self_check::run(&check, &results, steps).await?;
-    println!(
-        "after {} s: {}",
-        began.elapsed().as_secs(),
-        results.summary()
-    );
-    ensure!(
-        options.mutant.is_some() || results.total("violated") == 0,
-        "the self-check raised an alarm"
-    );
-    played
+struct Alarms {
+    check: self_check::Options,
+    results: Arc<Results>,
+    has_mutant: bool,
+    began: Instant,
 }
 
-async fn await_alarm(results: &Results, began: Instant) -> Result<()> {
-    while results.total("violated") == 0 {
-        ensure!(
-            began.elapsed() < ALARM_WITHIN,
-            "the self-check did not report the mutant"
-        );
-        sleep(Duration::from_millis(100)).await;
+impl Alarms {
+    async fn set_up(stage: &Stage) -> Result<Alarms> {
+        let has_mutant = stage.options.mutant.is_some();
+        Ok(Alarms {
+            check: self_check::Options {
+                endpoints: vec![stage.cluster().url(0)],
+                certs: Some(Certs::new(stage.cluster().certs_folder())),
+                token: Some(Token::Text(stage.cli()?.token("checker").await?.secret)),
+                keyspace: "self_check".to_owned(),
+                rate: if has_mutant {
+                    self_check::DEFAULT_RATE
+                } else {
+                    FAULT_RATE
+                },
+            },
+            results: Results::new(&stage.options.folder.join(CLUSTER), 100)?,
+            has_mutant,
+            began: Instant::now(),
+        })
     }
-    println!(
-        "ok {:>6.1} s  the self-check reported the mutant",
-        began.elapsed().as_secs_f64()
-    );
-    Ok(())
-}
 
-async fn inject_faults(
-    options: &Options,
-    target: &mut HansaTarget,
-    cli: &Cli,
-    results: &Results,
-) -> Result<()> {
-    await_progress(results).await.context("Setup")?;
-    for step in faults::with_random_steps(&FIXED_STEPS, options.seed, options.random_steps) {
-        let began = Instant::now();
-        let played = async {
-            let hold = async {
-                sleep(FAULT_TIME).await;
-                Ok(())
-            };
-            faults::execute(target, cli, step, hold).await?;
-            faults::await_recovery(target, step).await?;
-            await_progress(results).await
-        };
-        played.await.with_context(|| format!("{step:?}"))?;
-        println!("ok {:>6.1} s  {step:?}", began.elapsed().as_secs_f64());
+    /// Reports progress whenever a probe of every kind has passed, so that silence does not come from a check that has stopped.
+    async fn follow_probes(&self, control: &Control) {
+        let activity = control.activity("the probes of every kind", None, None);
+        let mut before = self.results.counts("passed");
+        while control.sleep(POLL_INTERVAL).await {
+            let now = self.results.counts("passed");
+            activity.fail(format!("the passed probes went from {before:?} to {now:?}"));
+            if now.iter().zip(&before).all(|(now, before)| now > before) {
+                activity.succeed();
+                before = now;
+            }
+        }
     }
-    ensure!(
-        results.total("unavailable") > 0,
-        "the self-check did not notice any outage"
-    );
-    Ok(())
 }
 
-/// Waits until another probe of every kind has passed, so that silence does not come from a check that has stopped.
-async fn await_progress(results: &Results) -> Result<()> {
-    let before = results.counts("passed");
-    retry(async || {
-        let now = results.counts("passed");
+#[async_trait(?Send)]
+impl Workload for Alarms {
+    fn name(&self) -> &'static str {
+        "alarms"
+    }
+
+    async fn load(&self, control: &Control) -> Result<()> {
+        let stop = async {
+            match self.has_mutant {
+                true => control.stopped().await,
+                false => self.follow_probes(control).await,
+            }
+        };
+        self_check::run(&self.check, &self.results, stop).await
+    }
+
+    async fn act(&self, _: &mut Stage, _: &str) -> Result<String> {
+        while self.results.total("violated") == 0 {
+            ensure!(
+                self.began.elapsed() < ALARM_WITHIN,
+                "the self-check did not report the mutant"
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(String::new())
+    }
+
+    async fn check(&self, _: &Stage, _: &Step) -> Result<String> {
+        let is_silent = self.results.total("violated") == 0;
         ensure!(
-            now.iter().zip(&before).all(|(now, before)| now > before),
-            "the passed probes went from {before:?} to {now:?}"
+            self.has_mutant || is_silent,
+            "the self-check raised an alarm: {}",
+            self.results.summary()
         );
-        Ok(())
-    })
-    .await
+        Ok(String::new())
+    }
+
+    async fn finish(&self, _: &Stage) -> Result<String> {
+        let has_noticed = self.results.total("unavailable") > 0;
+        ensure!(
+            self.has_mutant || has_noticed,
+            "the self-check did not notice any outage"
+        );
+        Ok(self.results.summary())
+    }
 }

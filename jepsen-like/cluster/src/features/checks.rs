@@ -1,4 +1,4 @@
-//! The properties that a feature run checks. Each check is a pure function of what the clients recorded.
+//! The record of writes, and the properties of readers and stores. Each check is a pure function of what the clients recorded.
 //!
 //! Every write has its own key, so a key identifies a change.
 
@@ -13,6 +13,8 @@ const NO_PHANTOM_CHANGE: &str = "no_phantom_change";
 const READERS_ADVANCE: &str = "readers_advance";
 /// A restored backup has every write that all replicas had before the backup began.
 const BACKUP_IS_COMPLETE: &str = "backup_is_complete";
+/// The stored rows agree with every reply: an acknowledged write exists, and a write that was not applied does not.
+const OUTCOMES_ARE_TRUE: &str = "outcomes_are_true";
 /// A token can be revoked, and no node accepts it afterward.
 pub(super) const TOKEN_STAYS_REVOKED: &str = "token_stays_revoked";
 /// Restricted data is not stored or served outside its regions.
@@ -101,6 +103,21 @@ pub(super) enum Answer {
 }
 
 impl Record {
+    /// Records a write before it is sent, because a reader can receive it before the reply arrives. Returns its index.
+    pub(super) fn begin(&mut self, keyspace: &'static str, key: &str, strong: bool) -> usize {
+        self.writes.push(Write {
+            keyspace,
+            key: key.to_owned(),
+            strong,
+            outcome: Outcome::Unknown,
+        });
+        self.writes.len() - 1
+    }
+
+    pub(super) fn listing(&self) -> String {
+        self.writes.iter().map(|it| format!("{it:?}\n")).collect()
+    }
+
     /// Returns whether a write was acknowledged and its receipt does not allow it to be lost with a destroyed disk.
     fn must_survive(&self, index: usize, write: &Write) -> bool {
         let Outcome::Stored(regions) = &write.outcome else {
@@ -197,9 +214,30 @@ pub(super) fn backup(
     keys: &BTreeSet<String>,
 ) -> Result<(), Violation> {
     let name = format!("the restored keyspace {}", scope.keyspace);
-    no_phantom(record, &name, scope.keyspace, keys)?;
+    has_writes(BACKUP_IS_COMPLETE, &name, record, scope, keys)
+}
+
+/// Checks the keys that a region stores.
+pub(super) fn stored(
+    record: &Record,
+    region: &str,
+    scope: &Scope,
+    keys: &BTreeSet<String>,
+) -> Result<(), Violation> {
+    let name = format!("{} in {region}", scope.keyspace);
+    has_writes(OUTCOMES_ARE_TRUE, &name, record, scope, keys)
+}
+
+fn has_writes(
+    property: &'static str,
+    name: &str,
+    record: &Record,
+    scope: &Scope,
+    keys: &BTreeSet<String>,
+) -> Result<(), Violation> {
+    no_phantom(record, name, scope.keyspace, keys)?;
     match missing(&record.required(scope), keys) {
-        Some(missing) => violated(BACKUP_IS_COMPLETE, format!("{name} {missing}")),
+        Some(missing) => violated(property, format!("{name} {missing}")),
         None => Ok(()),
     }
 }

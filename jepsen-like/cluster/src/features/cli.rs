@@ -5,10 +5,12 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
+use crate::dynamodb::AccessKey;
 
 /// The time allowed for anything that the run waits for. It is generous, because only a failing run waits this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
@@ -28,7 +30,7 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Res
     }
 }
 
-/// The command line, connected to a cluster's first running node as `root`.
+/// The command line, connected to one node as `root`.
 #[derive(Debug)]
 pub(super) struct Cli {
     program: PathBuf,
@@ -41,11 +43,16 @@ pub(super) struct Cli {
 }
 
 impl Cli {
+    /// Connects to the first running node.
     pub(super) fn new(cluster: &Cluster, folder: &Path) -> Result<Cli> {
         let node = (0..cluster.layout().nodes()).find(|it| cluster.is_running(*it));
+        Cli::at(cluster, node.context("no node is running")?, folder)
+    }
+
+    pub(super) fn at(cluster: &Cluster, node: NodeIndex, folder: &Path) -> Result<Cli> {
         Ok(Cli {
             program: cluster.spec().binary()?,
-            url: cluster.url(node.context("no node is running")?),
+            url: cluster.url(node),
             certs: cluster.spec().secure.then(|| cluster.certs_folder()),
             folder: folder.to_owned(),
             timeout: "20s",
@@ -90,6 +97,12 @@ impl Cli {
             .succeed(&format!("access token {user} -o json"))
             .await?;
         serde_json::from_str(&json).context("cannot parse the output of `hansa access token`")
+    }
+
+    /// Creates a key for the DynamoDB endpoint.
+    pub(super) async fn access_key(&self, user: &str) -> Result<AccessKey> {
+        let json = self.succeed(&format!("access key {user} -o json")).await?;
+        serde_json::from_str(&json).context("cannot parse the output of `hansa access key`")
     }
 }
 

@@ -9,23 +9,22 @@
 //! | [`races`] | The clients that compete for unique values |
 //! | [`queries`] | Compares the queries of every region with a scan |
 
-use std::fmt::Display;
+use std::cell::RefCell;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use hansa_client::Consistency;
+use tonic::async_trait;
 
 use super::cli::Cli;
 use super::clients::connect_apps;
-use super::faults::{self, Step};
-use super::plan::{BACKUP, CLUSTER, LAYOUT};
-use super::{Options, check_restore, finish};
-use crate::cluster::{Cluster, Spec};
+use super::runner::{self, Control, Plan, Restore, Stage, Step, Workload};
+use super::{BACKUP, Options, REGIONS};
 use crate::target::hansa::HansaTarget;
 
 mod checks;
 mod load;
-mod plan;
+pub(super) mod plan;
 mod queries;
 mod races;
 mod ranges;
@@ -35,95 +34,102 @@ use load::{Load, persist};
 use plan::{BY_COLOR, BY_NAME, INDEXES, KEYSPACES, USERS};
 
 /// The state of the first cluster at the time of its backup.
-#[derive(Default)]
 struct Saved {
     /// The rows for each of [`INDEXES`].
     rows: Vec<Rows>,
     claims: Vec<Claim>,
 }
 
-/// Runs all steps and prints a line for each. Stops at the first failure. Returns whether the run passed.
-///
-/// # Errors
-/// Fails if the output directory cannot be used, the first cluster does not start, or random steps lack `libfaketime`.
+/// Runs all steps, as [`runner::run`] describes.
 pub(crate) async fn run(options: &Options) -> Result<bool> {
-    options.prepare_folder()?;
-    let spec = Spec {
-        clocks: options.random_steps > 0,
-        ..options.spec(CLUSTER, LAYOUT)
-    };
-    let cluster = Cluster::start_with(spec, Some(KEYSPACES)).await?;
-    let mut target = HansaTarget::attach(cluster).await?;
-    let mut saved = Saved::default();
-    let played = play(options, &mut target).await.map(|it| saved = it);
-    if !finish(options, target, played).await {
-        return Ok(false);
-    }
-    let began = Instant::now();
-    let check = async |target: &HansaTarget| restore(options, target, &saved).await;
-    let passed = check_restore(options, KEYSPACES, check).await;
-    if passed {
-        let rows: usize = saved.rows.iter().map(Rows::len).sum();
-        print_step(began, format!("{rows} rows"), "Restore");
-    }
-    Ok(passed)
+    let mut plan = Plan::new(options, KEYSPACES);
+    plan.spec.clocks = options.random_steps > 0;
+    let steps = plan::steps(options.seed, options.random_steps);
+    runner::run(options, plan, steps, Indexes::set_up).await
 }
 
-async fn play(options: &Options, target: &mut HansaTarget) -> Result<Saved> {
-    let cli = Cli::new(target.cluster(), &options.folder)?;
-    let load = set_up(options, target, &cli).await.context("Setup")?;
-    let began = Instant::now();
-    let created = async {
-        load.during(queries::create(target, &BY_COLOR)).await?;
-        queries::check_all(target).await
-    };
-    created.await.context("CreateIndex")?;
-    print_step(began, load.take_counts(), "CreateIndex");
-    for step in plan::steps(options.seed, options.random_steps) {
-        let (name, began) = (format!("{step:?}"), Instant::now());
-        let played = play_step(target, &cli, &load, step).await;
-        played.context(name.clone())?;
-        print_step(began, load.take_counts(), &name);
+pub(super) struct Indexes {
+    load: Load,
+    /// The requests of the latest step.
+    summary: RefCell<String>,
+    saved: RefCell<Option<Saved>>,
+}
+
+impl Indexes {
+    /// Creates the unique index and the items. [`Indexes::create_item_index`] must precede the first check.
+    pub(super) async fn set_up(stage: &Stage) -> Result<Indexes> {
+        // The index is ready sooner if the keyspace has had no writes. The restore covers existing rows.
+        queries::create(&stage.target, &BY_NAME).await?;
+        let (direct, apps) = (
+            stage.target.clients().cloned(),
+            connect_apps(stage, USERS).await?,
+        );
+        let load = Load::new(stage.layout(), direct.collect(), apps, stage.options.seed);
+        load.put_all_items().await?;
+        Ok(Indexes {
+            load,
+            summary: RefCell::default(),
+            saved: RefCell::default(),
+        })
     }
-    let began = Instant::now();
-    let saved = back_up(target, &cli, load.into_claims()).await;
-    let saved = saved.context("Finish")?;
-    print_step(began, format!("{} claims", saved.claims.len()), "Finish");
-    Ok(saved)
-}
 
-async fn set_up(options: &Options, target: &HansaTarget, cli: &Cli) -> Result<Load> {
-    // The index is ready sooner if the keyspace has had no writes. The restore covers existing rows.
-    queries::create(target, &BY_NAME).await?;
-    let apps = connect_apps(target.cluster(), cli, &options.folder, USERS).await?;
-    let load = Load::new(target.clients().cloned().collect(), apps, options.seed);
-    load.put_all_items().await?;
-    Ok(load)
-}
-
-async fn play_step(target: &mut HansaTarget, cli: &Cli, load: &Load, step: Step) -> Result<()> {
-    load.during(faults::execute(target, cli, step, load.hold_fault()))
-        .await?;
-    faults::await_recovery(target, step).await?;
-    queries::check_all(target).await.map(drop)
-}
-
-/// Creates the backup, and checks the final state of the unique index.
-async fn back_up(target: &HansaTarget, cli: &Cli, claims: Vec<Claim>) -> Result<Saved> {
-    checks::claims_are_contested(&claims)?;
-    let client = target.clients().next().context("no node")?;
-    let mut rows = Vec::new();
-    for index in INDEXES {
-        let scan = async || queries::scan(client, index, Consistency::Strong).await;
-        rows.push(persist(scan).await?);
+    pub(super) async fn create_item_index(stage: &Stage) -> Result<()> {
+        queries::create(&stage.target, &BY_COLOR).await
     }
-    cli.succeed(&format!("backup create {BACKUP}")).await?;
-    races::check_names(client, &claims).await?;
-    Ok(Saved { rows, claims })
+}
+
+#[async_trait(?Send)]
+impl Workload for Indexes {
+    fn name(&self) -> &'static str {
+        "indexes"
+    }
+
+    async fn load(&self, control: &Control) -> Result<()> {
+        self.summary.replace(self.load.run(control).await?);
+        Ok(())
+    }
+
+    async fn act(&self, stage: &mut Stage, _: &str) -> Result<String> {
+        Indexes::create_item_index(stage).await?;
+        Ok(String::new())
+    }
+
+    async fn check(&self, stage: &Stage, _: &Step) -> Result<String> {
+        queries::check_all(&stage.target).await?;
+        Ok(self.summary.take())
+    }
+
+    /// Creates the backup, and checks the final state of the unique index.
+    async fn finish(&self, stage: &Stage) -> Result<String> {
+        let claims = self.load.claims.take();
+        checks::claims_are_contested(&claims)?;
+        let client = stage.target.clients().next().context("no node")?;
+        let mut rows = Vec::new();
+        for index in INDEXES {
+            let scan = async || queries::scan(client, index, Consistency::Strong).await;
+            rows.push(persist(scan).await?);
+        }
+        stage
+            .cli()?
+            .succeed(&format!("backup create {BACKUP}"))
+            .await?;
+        races::check_names(client, &claims).await?;
+        let summary = format!("{} claims", claims.len());
+        self.saved.replace(Some(Saved { rows, claims }));
+        Ok(summary)
+    }
+
+    fn into_restore(self: Box<Self>, options: Options) -> Option<Restore> {
+        let saved = self.saved.take()?;
+        Some(Box::pin(async move {
+            let check = async |target: &HansaTarget| restore(&options, target, &saved).await;
+            runner::check_restore(&options, REGIONS, KEYSPACES, check).await
+        }))
+    }
 }
 
 async fn restore(options: &Options, target: &HansaTarget, saved: &Saved) -> Result<()> {
-    let mut cli = Cli::new(target.cluster(), &options.folder)?;
+    let (mut cli, began) = (Cli::new(target.cluster(), &options.folder)?, Instant::now());
     // The unique index is not checked until the deadlines of the restore's writes have passed.
     cli.timeout = "5s";
     cli.succeed(&format!("backup restore {BACKUP}")).await?;
@@ -139,10 +145,8 @@ async fn restore(options: &Options, target: &HansaTarget, saved: &Saved) -> Resu
         );
     }
     let client = target.clients().last().context("no node")?;
-    races::check_names(client, &saved.claims).await
-}
-
-fn print_step(began: Instant, counts: impl Display, name: &str) {
-    let seconds = began.elapsed().as_secs_f64();
-    println!("ok {seconds:>6.1} s  {counts}  {name}");
+    races::check_names(client, &saved.claims).await?;
+    let rows: usize = saved.rows.iter().map(Rows::len).sum();
+    runner::print_step(began, &format!("{rows} rows  Restore"));
+    Ok(())
 }

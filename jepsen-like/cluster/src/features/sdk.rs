@@ -4,19 +4,17 @@
 //! | --- | --- |
 //! | [`plan`] | The steps and the requests that a seed selects |
 //! | [`load`] | The clients, which run in the background and record every call |
-//! | [`scenario`] | Executes a step, and then checks the calls that began during it |
+//! | [`scenario`] | The workload, which checks the calls that began during each step |
 //! | [`checks`] | The properties, as pure functions |
 
 use std::fs;
 use std::sync::Arc;
-use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use tokio::runtime::Handle;
 
-use super::plan::{CLUSTER, LAYOUT};
-use super::{Options, finish};
-use crate::target::hansa::HansaTarget;
+use super::Options;
+use super::runner::{self, Plan, Stage};
 
 mod checks;
 mod load;
@@ -29,52 +27,24 @@ use scenario::Scenario;
 /// The file that lists every call, fault and stall.
 const CALLS: &str = "calls.txt";
 
-/// Runs all steps and prints a line for each. Returns whether the run passed.
-///
-/// Nothing else may use `client_runtime`, because the run counts its tasks.
-///
-/// # Errors
-/// Fails if the output directory cannot be used or the cluster does not start.
-pub(crate) async fn run(options: &Options, client_runtime: &Handle) -> Result<bool> {
-    options.prepare_folder()?;
-    let started = options.start_cluster(CLUSTER, LAYOUT, plan::KEYSPACES);
-    let mut target = started.await?;
-    let log = Arc::new(Log::new());
-    let played = play(options, &mut target, client_runtime, &log).await;
-    let passed = finish(options, target, played).await;
-    fs::write(options.folder.join(CALLS), log.listing())?;
-    Ok(passed)
-}
+/// The run reads the metrics without credentials.
+const ACCESS_RULES: &str = r#"
+roles.monitor = [{ may = ["metrics"] }]
+users.anonymous = { roles = ["monitor"] }
+"#;
 
-/// Continues after a violation, so that one run reports all of them. Stops if a step cannot be executed.
-async fn play(
-    options: &Options,
-    target: &mut HansaTarget,
-    client_runtime: &Handle,
-    log: &Arc<Log>,
-) -> Result<()> {
-    let scenario = Scenario::set_up(target, options, client_runtime, Arc::clone(log)).await;
-    let mut scenario = scenario.context("Setup")?;
-    let mut failed = Vec::new();
-    for step in plan::steps(options.seed, options.random_steps) {
-        let (began, since) = (Instant::now(), log.now());
-        let played = scenario.play(step).await;
-        let (seconds, summary) = (began.elapsed().as_secs_f64(), log.summary(since));
-        let passed = played.as_ref().is_ok_and(Vec::is_empty);
-        let verdict = if passed { "ok" } else { "FAILED" };
-        println!("{verdict} {seconds:>6.1} s  {summary}  {step:?}");
-        if !passed {
-            println!("{}{}", log.events(since), scenario.endpoints());
-            failed.push(format!("{step:?}"));
-        }
-        for violation in played.with_context(|| format!("{step:?}"))? {
-            println!("{violation}");
-        }
+/// Runs all steps, as [`runner::run`] describes. Nothing else may use `client_runtime`, because the run counts its tasks.
+pub(crate) async fn run(options: &Options, client_runtime: &Handle) -> Result<bool> {
+    let mut plan = Plan::new(options, plan::KEYSPACES);
+    plan.rules = ACCESS_RULES.to_owned();
+    let steps = plan::steps(options.seed, options.random_steps);
+    let log = Arc::new(Log::new());
+    let set_up = async |stage: &Stage| Scenario::set_up(stage, client_runtime, &log).await;
+    let passed = runner::run(options, plan, steps, set_up).await?;
+    // The list also explains a failed setup, after which the runner has no workload to save.
+    fs::write(options.folder.join(CALLS), log.listing())?;
+    if !passed {
+        println!("{CALLS} lists all calls");
     }
-    ensure!(
-        failed.is_empty(),
-        "{}; {CALLS} lists all calls",
-        failed.join(", ")
-    );
-    Ok(())
+    Ok(passed)
 }

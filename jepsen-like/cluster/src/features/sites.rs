@@ -3,29 +3,24 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | [`fleet`] | The hub and its sites, which the benchmark also uses |
-//! | [`scenario`] | The steps of the run |
+//! | [`scenario`] | The workload, and its steps |
 //! | [`load`] | Writers and readers that run in the background |
 //! | [`checks`] | The properties, as pure functions |
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
-use hansa_jepsen_check::nemesis::Layout;
-use tokio::time::timeout;
+use anyhow::Result;
 
-use super::plan::CLUSTER;
-use super::{Options, ROUND_TRIP, finish};
-use crate::cluster::{Spec, data};
+use super::runner::{self, Plan, Stage};
+use super::{CLUSTER, Options};
+use crate::cluster::data;
 
 mod checks;
 pub(crate) mod fleet;
 mod load;
 mod scenario;
 
-use fleet::Fleet;
-
-/// The time limit of all steps together. Each wait also has its own limit.
-const RUN_WITHIN: Duration = Duration::from_secs(20 * 60);
+use scenario::Scenario;
 
 /// The options that only the site run has.
 #[derive(Clone, Copy, Debug)]
@@ -38,40 +33,21 @@ pub(crate) struct SitesPlan {
     pub(crate) converge_within: Duration,
 }
 
-/// Runs all steps and prints a line for each check. Stops at the first failure. Returns whether the run passed. Only a failed run
-/// keeps its logs and data.
-///
-/// # Errors
-/// Fails if the output directory cannot be used, or the hub or a site does not start.
+/// Runs all steps, as [`runner::run`] describes. Only a failed run keeps its logs and data.
 pub(crate) async fn run(options: &Options, plan: SitesPlan) -> Result<bool> {
-    options.prepare_folder()?;
-    let folder = options.folder.join(CLUSTER);
-    let layout = Layout {
-        regions: 3,
-        nodes_per_region: if plan.rebalance { 2 } else { 1 },
+    let mut hub = Plan {
+        extras: fleet::extras(),
+        rules: fleet::rules(plan.sites),
+        ..Plan::new(options, "")
     };
-    let spec = Spec {
-        program: options.program.clone(),
-        folder: Some(folder.clone()),
-        clocks: true,
-        ..Spec::new(layout).with_round_trip(ROUND_TRIP)
-    };
-    let mut fleet = Fleet::start(spec, plan.sites).await?;
-    let played = timeout(RUN_WITHIN, scenario::play(&mut fleet, plan, options.seed)).await;
-    let played = played.unwrap_or_else(|_| Err(anyhow!("the run took more than {RUN_WITHIN:?}")));
-    let played = played.map_err(|error| anyhow!("{error:#}; logs in {}", folder.display()));
-    if played.is_err() {
-        for site in &fleet.sites {
-            println!("{}: {:?}", site.name, site.status().await);
-        }
+    hub.spec.clocks = true;
+    if !plan.rebalance {
+        hub.spec.layout.nodes_per_region = 1;
     }
-    let problems = fleet.stop_sites().await;
-    for problem in &problems {
-        println!("FAILED {problem}");
-    }
-    let passed = finish(options, fleet.target, played).await && problems.is_empty();
+    let set_up = async |stage: &Stage| Scenario::set_up(stage, plan).await;
+    let passed = runner::run(options, hub, scenario::steps(plan), set_up).await?;
     if passed {
-        data::wipe(&folder)?;
+        data::wipe(&options.folder.join(CLUSTER))?;
     }
     Ok(passed)
 }

@@ -20,13 +20,13 @@ use hansa_jepsen_check::history::Record;
 use hansa_jepsen_check::nemesis::{Action, Effect, Layout, NodeIndex, Refused};
 
 use super::{RunClock, Target, Usage};
-use crate::cluster::{Cluster, Spec, process};
+use crate::cluster::{Cluster, Extras, Spec, process};
 
 pub(crate) mod ask;
 mod client;
 mod finals;
 mod operator;
-mod probes;
+pub(crate) mod probes;
 mod remote;
 mod state;
 
@@ -69,11 +69,12 @@ impl HansaTarget {
     /// # Errors
     /// Fails like [`Cluster::start`], or if a node exits during startup or is not ready within 60 s.
     pub async fn start(spec: Spec) -> Result<HansaTarget> {
-        HansaTarget::attach(Cluster::start(spec).await?).await
+        HansaTarget::start_with(spec, &Extras::default()).await
     }
 
-    /// Like [`HansaTarget::start`], for a cluster whose processes have just been started.
-    pub(crate) async fn attach(cluster: Cluster) -> Result<HansaTarget> {
+    /// Like [`HansaTarget::start`], with further settings.
+    pub(crate) async fn start_with(spec: Spec, extras: &Extras) -> Result<HansaTarget> {
+        let cluster = Cluster::start_with(spec, extras).await?;
         let layout = cluster.layout();
         let seats = match seats(&cluster).await {
             Ok(seats) => seats,
@@ -155,6 +156,7 @@ impl HansaTarget {
         let expected = Expected {
             names: self.seats.iter().map(|seat| seat.name.as_str()).collect(),
             harmed: self.cluster.harmed(),
+            spares: self.cluster.spares(),
             layout: self.cluster.layout(),
         };
         let urls = urls(&self.cluster);

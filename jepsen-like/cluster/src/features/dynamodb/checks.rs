@@ -1,25 +1,20 @@
 //! The properties that a DynamoDB run checks. Items are in DynamoDB's JSON, and a missing item is null.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use hansa_jepsen_check::checker::{self, Verdict};
 use hansa_jepsen_check::history::{History, Status};
-use hansa_jepsen_check::nemesis::NodeIndex;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::features::plan::LAYOUT;
 
 #[cfg(test)]
 mod tests;
 
 pub(super) const OPENING_BALANCE: i64 = 100;
 
-/// The successes that each of [`OPERATIONS`] needs on each table, both during and after each fault.
-const SUCCESSES_MIN: usize = 2;
-const OPERATIONS: [&str; 5] = [
+/// The operations that must keep succeeding.
+pub(super) const OPERATIONS: [&str; 5] = [
     "GetItem",
     "PutItem",
     "UpdateItem",
@@ -33,8 +28,8 @@ pub(super) struct Log {
     /// The operations on the registers.
     #[serde(skip)]
     pub(super) history: History,
-    #[serde(skip)]
-    pub(super) successes: Vec<Success>,
+    /// The number of successful requests of each operation.
+    pub(super) successes: BTreeMap<&'static str, usize>,
     /// The number of times that each error occurred.
     pub(super) failures: BTreeMap<String, usize>,
     pub(super) transfers: Vec<Transfer>,
@@ -43,12 +38,6 @@ pub(super) struct Log {
     pub(super) unknown_additions: usize,
     /// The stream records of each shard, in the order of their arrival.
     pub(super) shards: Vec<Vec<Value>>,
-}
-
-pub(super) struct Success {
-    pub(super) operation: &'static str,
-    pub(super) node: NodeIndex,
-    pub(super) began: Instant,
 }
 
 /// A transfer. It also adds 1 to the attribute `tN` of its source account, where N is its position in the log.
@@ -63,12 +52,7 @@ pub(super) struct Transfer {
 
 impl Log {
     pub(super) fn summary(&self) -> String {
-        let count = |name| {
-            self.successes
-                .iter()
-                .filter(|it| it.operation == name)
-                .count()
-        };
+        let count = |name| self.successes.get(name).unwrap_or(&0);
         format!(
             "{}, {} failures, {} repeated tokens, {} stream records",
             OPERATIONS
@@ -90,25 +74,6 @@ pub(super) fn number(item: &Value, name: &str) -> i64 {
         .as_str()
         .and_then(|it| it.parse().ok())
         .unwrap_or(0)
-}
-
-/// Every operation keeps succeeding. Without a fault, every node also serves requests.
-pub(super) fn progress(log: &Log, since: Instant, has_fault: bool) -> Result<()> {
-    let recent = || log.successes.iter().filter(|it| it.began >= since);
-    for operation in OPERATIONS {
-        let count = recent().filter(|it| it.operation == operation).count();
-        ensure!(
-            count >= SUCCESSES_MIN,
-            "VIOLATED requests_succeed: only {count} {operation} requests succeeded"
-        );
-    }
-    for node in 0..LAYOUT.nodes() {
-        ensure!(
-            has_fault || recent().any(|it| it.node == node && OPERATIONS.contains(&it.operation)),
-            "VIOLATED requests_succeed: node {node} did not serve a request"
-        );
-    }
-    Ok(())
 }
 
 pub(super) fn linearizable(history: &History) -> Result<()> {

@@ -2,25 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
+use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::history::{
     CONDITION_FAILED, Datum, Expect, Level, Op, Record, Status, Swap,
 };
 use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::random::Random;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
-use super::checks::{self, Log, OPENING_BALANCE, Success, Transfer, number};
-use crate::dynamodb::{Connection, Failure, TIMEOUT};
-use crate::features::cli::{RETRY_PAUSE, retry};
+use super::checks::{self, Log, OPENING_BALANCE, OPERATIONS, Transfer, number};
+use crate::dynamodb::{AccessKey, Connection, Failure, TIMEOUT};
+use crate::features::REGIONS;
+use crate::features::cli::retry;
 use crate::features::clients::lock;
-use crate::features::plan::{LAYOUT, node};
+use crate::features::runner::{Activity, Control};
 
 /// There are few items, so that concurrent requests often conflict.
 const REGISTERS: [&str; 3] = ["register-0", "register-1", "register-2"];
@@ -37,6 +38,8 @@ const HOT: &str = "hot";
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause between a client's requests. The pauses keep six unoptimized nodes from saturating the machine.
 const PAUSE_MAX_MS: u64 = 400;
+/// The longest pause between two requests of a stream reader.
+const POLL_PAUSE_MAX_MS: u64 = 400;
 
 #[derive(Clone, Copy)]
 enum Workload {
@@ -67,9 +70,11 @@ pub(super) struct Table {
     pub(super) name: &'static str,
     pub(super) log: Mutex<Log>,
     nodes: Vec<SocketAddr>,
+    key: AccessKey,
     stream_arn: Value,
+    /// The IDs of the stream's shards.
+    shards: Vec<Value>,
     created: Instant,
-    stops: AtomicBool,
 }
 
 impl Table {
@@ -78,9 +83,24 @@ impl Table {
         name: &'static str,
         has_stream: bool,
         nodes: &[SocketAddr],
+        key: &AccessKey,
     ) -> Result<Table> {
-        let mut connection = Connection::new(nodes[0]);
-        let description = connection.create_table(name, has_stream, None).await?;
+        let mut connection = Connection::signed(nodes[0], key);
+        // A node rejects the key until it has received it.
+        for &node in nodes {
+            retry(async || {
+                Ok(Connection::signed(node, key)
+                    .call("ListTables", &json!({}))
+                    .await?)
+            })
+            .await?;
+        }
+        let stream_arn =
+            connection.create_table(name, has_stream, None).await?["LatestStreamArn"].take();
+        let shards = match has_stream {
+            true => connection.stream_shards(&stream_arn).await?,
+            false => Vec::new(),
+        };
         for key in ACCOUNTS {
             // The condition keeps a late attempt from resetting the balance.
             let request = json!({
@@ -96,53 +116,76 @@ impl Table {
         }
         Ok(Table {
             name,
-            log: Mutex::default(),
+            log: Mutex::new(Log {
+                shards: vec![Vec::new(); shards.len()],
+                ..Log::default()
+            }),
             nodes: nodes.to_vec(),
-            stream_arn: description["LatestStreamArn"].clone(),
+            key: key.clone(),
+            stream_arn,
+            shards,
             created: Instant::now(),
-            stops: AtomicBool::new(false),
         })
     }
 
-    /// Runs the clients until [`Table::stop_clients`] is called.
-    pub(super) async fn run_clients(&self, seed: u64) -> Result<()> {
+    /// Runs the clients and the stream readers of a step.
+    pub(super) async fn run(&self, control: &Control) -> Result<()> {
+        let name = self.name;
+        let operation =
+            |it| control.activity(format!("{it} on {name}"), Some(Feature::TableWrite), None);
+        let activities = Activities::from(OPERATIONS.map(|it| (it, operation(it))));
+        let client = |id| self.client(id, control.below(u64::MAX), &activities);
         let mut clients = Vec::new();
         for (workload, count) in CLIENTS {
-            for at in 0..count * LAYOUT.regions {
-                clients.push(
-                    self.client(clients.len(), seed)
-                        .run(workload, at % LAYOUT.regions),
-                );
+            for at in 0..count * REGIONS {
+                clients.push(client(clients.len()).run(control, workload, at % REGIONS));
             }
         }
-        try_join_all(clients).await.map(drop).context(self.name)
+        let readers = (0..self.shards.len()).map(async |shard| {
+            let (mut reader, mut iterator) = (client(shard), Value::Null);
+            while control.pause(POLL_PAUSE_MAX_MS).await {
+                reader.read_page(&mut iterator).await?;
+            }
+            Ok(())
+        });
+        let ended = tokio::try_join!(try_join_all(clients), try_join_all(readers));
+        ended.map(drop).context(name)
     }
 
-    pub(super) fn stop_clients(&self) {
-        self.stops.store(true, Ordering::Relaxed);
-    }
-
-    /// Reads all shards of the stream. Returns only if a reader fails.
-    pub(super) async fn follow_stream(&self, seed: u64) -> Result<()> {
-        let request = json!({"StreamArn": self.stream_arn});
-        let reply = Connection::new(self.nodes[0])
-            .call("DescribeStream", &request)
+    /// Checks that each of these nodes serves requests, checks the history, and compares the items and the stream with the log.
+    pub(super) async fn check(&self, seed: u64, members: &[NodeIndex]) -> Result<()> {
+        let get = self.request(HOT, json!({"ConsistentRead": true}));
+        for &node in members {
+            let mut connection = Connection::signed(self.nodes[node], &self.key);
+            let served = retry(async || Ok(connection.call("GetItem", &get).await?)).await;
+            served.with_context(|| {
+                format!("VIOLATED progress: node {node} does not serve requests")
+            })?;
+        }
+        checks::linearizable(&lock(&self.log).history)?;
+        let activities = Activities::default();
+        let reader = |shard: usize| {
+            (
+                self.client(shard, seed ^ shard as u64, &activities),
+                Value::Null,
+            )
+        };
+        let mut readers = Vec::from_iter((0..self.shards.len()).map(reader));
+        // The stream lags, and a request that timed out may still be in progress.
+        retry(async || {
+            try_join_all(
+                readers
+                    .iter_mut()
+                    .map(|(reader, iterator)| reader.read_page(iterator)),
+            )
             .await?;
-        let shards = reply["StreamDescription"]["Shards"].as_array();
-        let shards = shards
-            .filter(|it| !it.is_empty())
-            .context("the stream does not have shards")?;
-        lock(&self.log).shards.resize(shards.len(), Vec::new());
-        let readers = shards
-            .iter()
-            .enumerate()
-            .map(|(at, it)| self.client(at, seed).follow(&it["ShardId"]));
-        try_join_all(readers).await.map(drop)
+            self.check_items().await
+        })
+        .await
     }
 
-    /// Reads all items, and compares them with the log.
-    pub(super) async fn check_final_items(&self) -> Result<()> {
-        let mut connection = Connection::new(self.nodes[0]);
+    async fn check_items(&self) -> Result<()> {
+        let mut connection = Connection::signed(self.nodes[0], &self.key);
         let mut items = BTreeMap::new();
         for key in REGISTERS.into_iter().chain(ACCOUNTS).chain([HOT]) {
             let request = self.request(key, json!({"ConsistentRead": true}));
@@ -162,12 +205,17 @@ impl Table {
         Ok(())
     }
 
-    fn client(&self, id: usize, seed: u64) -> Client<'_> {
+    fn client<'a>(&'a self, id: usize, seed: u64, activities: &'a Activities) -> Client<'a> {
         Client {
             table: self,
+            activities,
             id,
-            random: Random::new(seed.wrapping_add(id as u64)),
-            connections: self.nodes.iter().copied().map(Connection::new).collect(),
+            random: Random::new(seed),
+            connections: self
+                .nodes
+                .iter()
+                .map(|it| Connection::signed(*it, &self.key))
+                .collect(),
             node: 0,
             timeout: SHORT_TIMEOUT,
         }
@@ -185,8 +233,12 @@ impl Table {
     }
 }
 
+/// The progress of each operation.
+type Activities = BTreeMap<&'static str, Rc<Activity>>;
+
 struct Client<'a> {
     table: &'a Table,
+    activities: &'a Activities,
     /// The process number in the history, or the index of a reader's shard.
     id: usize,
     random: Random,
@@ -197,10 +249,14 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    async fn run(mut self, workload: Workload, region: usize) -> Result<()> {
-        while !self.table.stops.load(Ordering::Relaxed) {
-            let offset = self.random.first_or_any(LAYOUT.nodes_per_region);
-            self.node = region * LAYOUT.nodes_per_region + offset.unwrap_or(0);
+    fn nodes_per_region(&self) -> usize {
+        self.connections.len() / REGIONS
+    }
+
+    async fn run(mut self, control: &Control, workload: Workload, region: usize) -> Result<()> {
+        while control.pause(PAUSE_MAX_MS).await {
+            let offset = self.random.first_or_any(self.nodes_per_region());
+            self.node = region * self.nodes_per_region() + offset.unwrap_or(0);
             self.timeout = if self.random.chance(500) {
                 TIMEOUT
             } else {
@@ -212,27 +268,27 @@ impl Client<'_> {
                 Workload::Bank if self.random.chance(600) => self.transfer().await?,
                 Workload::Bank => self.check_snapshot().await?,
             }
-            sleep(Duration::from_millis(self.random.below(PAUSE_MAX_MS))).await;
         }
         Ok(())
     }
 
     /// Sends a request and counts its outcome. Fails if neither a fault nor contention explains an error.
     async fn call(&mut self, operation: &'static str, request: &Value) -> Result<Reply> {
-        let (node, began) = (self.node, Instant::now());
+        let node = self.node;
         self.connections[node].timeout = self.timeout;
         let reply = self.connections[node].call(operation, request).await;
         let mut log = lock(&self.table.log);
+        let activities = self.activities.get(operation).into_iter();
         match &reply {
-            Ok(_) => log.successes.push(Success {
-                operation,
-                node,
-                began,
-            }),
+            Ok(_) => {
+                *log.successes.entry(operation).or_default() += 1;
+                activities.for_each(|it| it.succeed());
+            }
             Err(failure) => {
+                activities.for_each(|it| it.fail(failure));
                 ensure!(
                     failure.is_expected(),
-                    "{operation} {request} at node {node}: {failure}"
+                    "VIOLATED replies_are_expected: {operation} {request} at node {node}: {failure}"
                 );
                 *log.failures
                     .entry(format!("{operation}: {failure}"))
@@ -357,7 +413,7 @@ impl Client<'_> {
             ],
         });
         let mut is_unknown = false;
-        for _ in 0..LAYOUT.regions {
+        for _ in 0..REGIONS {
             let status = status(&self.call("TransactWriteItems", &request).await?);
             lock(&table.log).transfers[id].attempts.push(status);
             is_unknown = status == Status::Info || (is_unknown && status == Status::Fail);
@@ -365,7 +421,7 @@ impl Client<'_> {
             if !is_unknown && self.random.chance(850) {
                 break;
             }
-            self.node = (self.node + LAYOUT.nodes_per_region) % LAYOUT.nodes();
+            self.node = (self.node + self.nodes_per_region()) % self.connections.len();
             self.timeout = SHORT_TIMEOUT;
         }
         Ok(())
@@ -383,38 +439,37 @@ impl Client<'_> {
         checks::total(&accounts.collect::<Vec<_>>())
     }
 
-    /// Reads a shard. After a failure, and at random, continues on any node from its iterator or its last sequence number.
-    async fn follow(mut self, shard: &Value) -> Result<()> {
-        let mut start = json!({"StreamArn": self.table.stream_arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"});
-        let mut iterator = Value::Null;
-        loop {
-            if iterator.is_null() {
-                let reply = self.call("GetShardIterator", &start).await?;
-                iterator = reply.unwrap_or_default()["ShardIterator"].clone();
+    /// Reads the next page of a shard. After a failure, and at random, continues on any node from its iterator or its last sequence number.
+    async fn read_page(&mut self, iterator: &mut Value) -> Result<()> {
+        let (table, shard) = (self.table, &self.table.shards[self.id]);
+        if iterator.is_null() {
+            let mut start = json!({"StreamArn": table.stream_arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"});
+            if let Some(last) = lock(&table.log).shards[self.id].last() {
+                start["ShardIteratorType"] = json!("AFTER_SEQUENCE_NUMBER");
+                start["SequenceNumber"] = last["dynamodb"]["SequenceNumber"].clone();
             }
-            // A small page can end among the records of one combined write.
-            let limit = if self.random.chance(500) { 2 } else { 1000 };
-            let request = json!({"ShardIterator": iterator, "Limit": limit});
-            let page = match iterator.is_null() {
-                true => None,
-                false => self.call("GetRecords", &request).await?.ok(),
-            };
-            if let Some(page) = &page {
-                iterator = page["NextShardIterator"].clone();
-                ensure!(iterator.is_string(), "the open shard {shard} has ended");
-                for record in page["Records"].as_array().into_iter().flatten() {
-                    start["ShardIteratorType"] = json!("AFTER_SEQUENCE_NUMBER");
-                    start["SequenceNumber"] = record["dynamodb"]["SequenceNumber"].clone();
-                    lock(&self.table.log).shards[self.id].push(record.clone());
-                }
-            }
-            if page.is_none() || self.random.chance(200) {
-                self.node = node(&mut self.random);
-                if self.random.chance(500) {
-                    iterator = Value::Null;
-                }
-            }
-            sleep(RETRY_PAUSE).await;
+            let reply = self.call("GetShardIterator", &start).await?;
+            *iterator = reply.unwrap_or_default()["ShardIterator"].clone();
         }
+        // A small page can end among the records of one combined write.
+        let limit = if self.random.chance(500) { 2 } else { 1000 };
+        let request = json!({"ShardIterator": iterator, "Limit": limit});
+        let page = match iterator.is_null() {
+            true => None,
+            false => self.call("GetRecords", &request).await?.ok(),
+        };
+        if let Some(page) = &page {
+            *iterator = page["NextShardIterator"].clone();
+            ensure!(iterator.is_string(), "the open shard {shard} has ended");
+            let records = page["Records"].as_array().into_iter().flatten();
+            lock(&table.log).shards[self.id].extend(records.cloned());
+        }
+        if page.is_none() || self.random.chance(200) {
+            self.node = self.random.below(self.connections.len() as u64) as usize;
+            if self.random.chance(500) {
+                *iterator = Value::Null;
+            }
+        }
+        Ok(())
     }
 }

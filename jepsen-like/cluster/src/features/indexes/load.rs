@@ -1,25 +1,23 @@
-//! Runs the clients of all regions during a step, and writes the items. The clients are futures of the step's own task, so a violation
-//! ends the step at once.
+//! Runs the clients of all regions during a step, and writes the items.
 
 use std::cell::{Cell, RefCell};
-use std::fmt;
-use std::time::Duration;
+use std::rc::Rc;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency, Error, Key};
+use hansa_consistency::unstable::availability::Feature;
+use hansa_jepsen_check::nemesis::Layout;
 use hansa_jepsen_check::random::Random;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 
 use super::checks::Claim;
 use super::plan::{BY_COLOR, ITEMS};
 use super::ranges::FirstRead;
+use crate::features::REGIONS;
 use crate::features::cli::retry;
 use crate::features::clients::is_expected;
-use crate::features::faults::FAULT_TIME;
-use crate::features::plan::LAYOUT;
+use crate::features::runner::{Activity, Control};
 
 pub(super) const NOT_UNIQUE: &str = "NOT_UNIQUE";
 
@@ -58,81 +56,60 @@ pub(super) struct Load {
     apps: Vec<Client>,
     random: RefCell<Random>,
     serial: Cell<u64>,
-    stops: watch::Sender<bool>,
-    pub(super) counts: RefCell<Counts>,
+    layout: Layout,
     pub(super) claims: RefCell<Vec<Claim>>,
 }
 
 impl Load {
-    pub(super) fn new(direct: Vec<Client>, apps: Vec<Client>, seed: u64) -> Load {
+    pub(super) fn new(layout: Layout, direct: Vec<Client>, apps: Vec<Client>, seed: u64) -> Load {
         Load {
             direct,
             apps,
             random: RefCell::new(Random::new(seed)),
             serial: Cell::default(),
-            stops: watch::Sender::new(false),
-            counts: RefCell::default(),
+            layout,
             claims: RefCell::default(),
         }
     }
 
-    /// Runs the clients from before a step until after it. Returns when their last calls have ended.
-    pub(super) async fn during(&self, step: impl Future<Output = Result<()>>) -> Result<()> {
-        self.stops.send_replace(false);
-        let stepped = async {
-            let before = self.await_progress(Duration::ZERO).await;
-            before.context("before the step")?;
-            step.await?;
-            let after = self.await_progress(Duration::ZERO).await;
-            self.stops.send_replace(true);
-            after.context("after the step")
+    /// Runs the clients of a step. Returns the numbers of their successful requests.
+    pub(super) async fn run(&self, control: &Control) -> Result<String> {
+        let counter = |name, feature| Counter {
+            activity: control.activity(name, Some(feature), None),
+            count: Cell::default(),
         };
-        let regions = (0..LAYOUT.regions).map(async |region| {
-            let writers = try_join_all(LEVELS.map(|it| self.keep_writing(region, it)));
-            let readers = try_join_all(FirstRead::ALL.map(|it| self.keep_reading(region, it)));
-            let all = tokio::try_join!(writers, readers, self.keep_racing(region));
+        let step = &StepLoad {
+            control,
+            items: counter("the writes of items", Feature::EventualWrite),
+            ranges: counter("the strong range checks", Feature::Strong),
+            users: counter("the races for unique names", Feature::UniqueWrite),
+            snapshots: counter("the snapshots of users", Feature::Transaction),
+            not_unique: Cell::default(),
+        };
+        let regions = (0..REGIONS).map(async |region| {
+            let writers = try_join_all(LEVELS.map(|it| self.keep_writing(step, region, it)));
+            let readers =
+                try_join_all(FirstRead::ALL.map(|it| self.keep_reading(step, region, it)));
+            let all = tokio::try_join!(writers, readers, self.keep_racing(step, region));
             all.with_context(|| format!("a client in region {region}"))
         });
-        tokio::try_join!(stepped, try_join_all(regions), self.keep_claiming()).map(drop)
-    }
-
-    /// Waits for the shortest time of a fault, and until requests of every kind have succeeded during the fault.
-    pub(super) async fn hold_fault(&self) -> Result<()> {
-        let held = self.await_progress(FAULT_TIME).await;
-        held.context("during the fault")
-    }
-
-    async fn await_progress(&self, at_least: Duration) -> Result<()> {
-        let before = *self.counts.borrow();
-        sleep(at_least).await;
-        retry(async || {
-            let now = *self.counts.borrow();
-            ensure!(
-                now.has_advanced(&before),
-                "VIOLATED requests_continue: the counts went from {before} to {now}"
-            );
-            Ok(())
-        })
-        .await
-    }
-
-    /// Returns the counts since the previous call.
-    pub(super) fn take_counts(&self) -> Counts {
-        self.counts.take()
-    }
-
-    pub(super) fn into_claims(self) -> Vec<Claim> {
-        self.claims.into_inner()
+        tokio::try_join!(try_join_all(regions), self.keep_claiming(control))?;
+        let [items, ranges, users, snapshots] =
+            [&step.items, &step.ranges, &step.users, &step.snapshots].map(|it| it.count.get());
+        let not_unique = step.not_unique.get();
+        Ok(format!(
+            "{items:>3} items {ranges:>3} ranges {users:>3} users {not_unique:>3} not unique {snapshots:>3} snapshots"
+        ))
     }
 
     /// Returns a client of the region's first node, which is never removed. The client does not fail over.
     pub(super) fn local_client(&self, region: usize) -> &Client {
-        &self.direct[LAYOUT.nodes_of(region).start]
+        &self.direct[self.layout.nodes_of(region).start]
     }
 
     /// Returns one of the region's clients that fail over.
     pub(super) fn app_client(&self, region: usize) -> &Client {
-        self.pick(&Vec::from_iter(&self.apps[LAYOUT.nodes_of(region)]))
+        self.pick(&Vec::from_iter(&self.apps[self.layout.nodes_of(region)]))
     }
 
     pub(super) fn below(&self, bound: u64) -> u64 {
@@ -148,27 +125,25 @@ impl Load {
         self.serial.replace(self.serial.get() + 1)
     }
 
-    /// Waits for a random time. Returns false as soon as the clients must stop.
-    pub(super) async fn pause(&self, max_ms: u64) -> bool {
-        let time = Duration::from_millis(self.below(max_ms));
-        let mut stops = self.stops.subscribe();
-        timeout(time, stops.wait_for(|it| *it)).await.is_err()
-    }
-
     /// Writes the rows on which the index is created.
     pub(super) async fn put_all_items(&self) -> Result<()> {
         let puts = (0..ITEM_COUNT).map(|number| {
-            let client = self.local_client(number as usize % LAYOUT.regions);
+            let client = self.local_client(number as usize % REGIONS);
             persist(async move || Ok(client.put(ITEMS, item_key(number), self.item()).await?))
         });
         try_join_all(puts).await.map(drop)
     }
 
     /// Puts and deletes items. The client stays in its region, so a region that is cut off diverges from the others.
-    async fn keep_writing(&self, region: usize, level: Consistency) -> Result<()> {
+    async fn keep_writing(
+        &self,
+        step: &StepLoad<'_>,
+        region: usize,
+        level: Consistency,
+    ) -> Result<()> {
         let client = self.local_client(region);
         let session = client.session();
-        while self.pause(WRITE_PAUSE_MAX_MS).await {
+        while step.control.pause(WRITE_PAUSE_MAX_MS).await {
             let key = item_key(self.below(ITEM_COUNT));
             let write = match (level == Consistency::Session, self.below(6) == 0) {
                 (true, true) => session.delete(ITEMS, key),
@@ -177,7 +152,7 @@ impl Load {
                 (false, false) => client.put(ITEMS, key, self.item()),
             };
             let written = tolerate(write.level(level).await.map_err(Into::into))?;
-            self.counts.borrow_mut().items += usize::from(written.is_some());
+            step.items.add(written.is_some());
         }
         Ok(())
     }
@@ -233,31 +208,28 @@ fn is_tolerated(error: &anyhow::Error) -> bool {
     })
 }
 
-/// The numbers of successful requests by kind, and of the racers' writes that failed with `NOT_UNIQUE`.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Counts {
-    items: usize,
-    pub(super) ranges: usize,
-    pub(super) users: usize,
-    pub(super) not_unique: usize,
-    pub(super) snapshots: usize,
+/// The state of the clients during one step.
+pub(super) struct StepLoad<'a> {
+    pub(super) control: &'a Control,
+    items: Counter,
+    pub(super) ranges: Counter,
+    pub(super) users: Counter,
+    pub(super) snapshots: Counter,
+    /// The number of the racers' writes that failed with `NOT_UNIQUE`.
+    pub(super) not_unique: Cell<usize>,
 }
 
-impl Counts {
-    fn has_advanced(&self, before: &Counts) -> bool {
-        self.items > before.items
-            && self.ranges > before.ranges
-            && self.users > before.users
-            && self.snapshots > before.snapshots
-    }
+/// Counts the successful requests of one kind.
+pub(super) struct Counter {
+    activity: Rc<Activity>,
+    count: Cell<usize>,
 }
 
-impl fmt::Display for Counts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:>3} items {:>3} ranges {:>3} users {:>3} not unique {:>3} snapshots",
-            self.items, self.ranges, self.users, self.not_unique, self.snapshots
-        )
+impl Counter {
+    pub(super) fn add(&self, has_succeeded: bool) {
+        if has_succeeded {
+            self.activity.succeed();
+            self.count.update(|it| it + 1);
+        }
     }
 }

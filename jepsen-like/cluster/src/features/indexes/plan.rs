@@ -2,14 +2,14 @@
 
 use hansa_client::{IndexSpec, IndexType};
 
-use crate::features::faults::{self, Step};
-use crate::features::plan::Fault;
+use crate::features::runner::step::{random_steps, scaling};
+use crate::features::runner::{Op, Step};
 
 pub(super) const ITEMS: &str = "items";
 pub(super) const USERS: &str = "users";
 
 /// The keyspaces of the topology file. They have few shards, which keeps a move short.
-pub(super) const KEYSPACES: &str = r#"
+pub(in crate::features) const KEYSPACES: &str = r#"
 [[keyspaces]]
 name = "items"
 type = "register"
@@ -68,14 +68,11 @@ impl Index {
     }
 }
 
-/// Returns the fixed steps, followed by `random_steps` random steps.
-pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
-    let fixed = [
-        Step::Fault(Fault::Cut(2)),
-        Step::Fault(Fault::Kill(1)),
-        Step::LoseDisk(4),
-        Step::ScaleIn(Fault::Kill(2)),
-        Step::ScaleOut(Fault::Cut(1)),
-    ];
-    faults::with_random_steps(&fixed, seed, random_steps)
+/// Returns the fixed steps, followed by `count` random steps.
+pub(super) fn steps(seed: u64, count: usize) -> Vec<Step> {
+    let mut steps = vec![Step::own("CreateIndex")];
+    steps.extend([Op::Cut(2), Op::Kill(1), Op::LoseDisk(4)].map(|it| Step::of([it])));
+    steps.extend(scaling(Op::Kill(2), Op::Cut(1)));
+    steps.extend(random_steps(seed, count));
+    steps
 }

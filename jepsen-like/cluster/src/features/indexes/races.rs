@@ -3,6 +3,7 @@
 //! A *racer* takes, releases and swaps a few names in rows that all regions share. A *claim* takes a new name in a row of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -12,9 +13,10 @@ use hansa_client::{Applied, Client, Error, Expect, Item, Key};
 use serde_json::json;
 
 use super::checks::{self, Claim, Outcome, Rows};
-use super::load::{Load, NOT_UNIQUE, persist, tolerate};
+use super::load::{Load, NOT_UNIQUE, StepLoad, persist, tolerate};
 use super::plan::{BY_NAME, USERS};
-use crate::features::plan::LAYOUT;
+use crate::features::REGIONS;
+use crate::features::runner::Control;
 
 /// The rows of the racers. There are more names than rows, so a name is always free.
 const SHARED_ROWS: [&str; 4] = ["user-0", "user-1", "user-2", "user-3"];
@@ -38,20 +40,20 @@ const CLAIM_PAUSE_MAX_MS: u64 = 3000;
 const HELD_NAMES_TRIED: usize = 8;
 
 impl Load {
-    pub(super) async fn keep_racing(&self, region: usize) -> Result<()> {
+    pub(super) async fn keep_racing(&self, step: &StepLoad<'_>, region: usize) -> Result<()> {
         // The regions take their snapshots at different times.
-        let mut turn = region * SNAPSHOT_EVERY / LAYOUT.regions;
-        while self.pause(RACE_PAUSE_MAX_MS).await {
+        let mut turn = region * SNAPSHOT_EVERY / REGIONS;
+        while step.control.pause(RACE_PAUSE_MAX_MS).await {
             let client = self.any_client(region);
             if turn.is_multiple_of(SNAPSHOT_EVERY) {
                 let rows = all_rows(&self.claims.borrow());
                 let holders = tolerate(snapshot(client, &rows).await)?;
-                self.counts.borrow_mut().snapshots += usize::from(holders.is_some());
+                step.snapshots.add(holders.is_some());
             } else {
                 let written = self.race(client).await;
-                let mut counts = self.counts.borrow_mut();
-                counts.not_unique += usize::from(is_not_unique(&written));
-                counts.users += usize::from(tolerate(written)?.is_some());
+                step.not_unique
+                    .update(|it| it + usize::from(is_not_unique(&written)));
+                step.users.add(tolerate(written)?.is_some());
             }
             turn += 1;
         }
@@ -97,12 +99,14 @@ impl Load {
     }
 
     /// Lets all regions claim a new name at once, until the keyspace is full.
-    pub(super) async fn keep_claiming(&self) -> Result<()> {
-        while self.pause(CLAIM_PAUSE_MAX_MS).await
-            && all_rows(&self.claims.borrow()).len() + LAYOUT.regions <= ROWS_MAX
+    pub(super) async fn keep_claiming(&self, control: &Control) -> Result<()> {
+        while control
+            .sleep(Duration::from_millis(self.below(CLAIM_PAUSE_MAX_MS)))
+            .await
+            && all_rows(&self.claims.borrow()).len() + REGIONS <= ROWS_MAX
         {
             let name = format!("new-{}", self.next_serial());
-            try_join_all((0..LAYOUT.regions).map(|it| self.claim(it, &name))).await?;
+            try_join_all((0..REGIONS).map(|it| self.claim(it, &name))).await?;
             checks::one_claim_wins(&self.claims.borrow())?;
         }
         Ok(())

@@ -11,10 +11,10 @@ use hansa_client::{Client, IndexQuery, Key};
 use serde_json::json;
 
 use super::checks::{self, Rows};
-use super::load::{Load, persist, tolerate};
+use super::load::{Load, StepLoad, persist, tolerate};
 use super::plan::{BY_COLOR, ITEMS};
 use super::queries::read_pages;
-use crate::features::plan::LAYOUT;
+use crate::features::REGIONS;
 
 /// The longest pause between two rounds. It is shorter than a fault, so every reader starts a round during each fault.
 const PAUSE_MAX_MS: u64 = 2500;
@@ -32,14 +32,19 @@ impl FirstRead {
 }
 
 impl Load {
-    pub(super) async fn keep_reading(&self, region: usize, first: FirstRead) -> Result<()> {
-        while self.pause(PAUSE_MAX_MS).await {
+    pub(super) async fn keep_reading(
+        &self,
+        step: &StepLoad<'_>,
+        region: usize,
+        first: FirstRead,
+    ) -> Result<()> {
+        while step.control.pause(PAUSE_MAX_MS).await {
             let partition = format!("range-{}", self.next_serial());
-            let writer = self.app_client((region + 1) % LAYOUT.regions);
+            let writer = self.app_client((region + 1) % REGIONS);
             let written = write(writer, &partition).await?;
             let checked = check(self.local_client(region), &partition, &written, first).await;
             checked.with_context(|| format!("{first:?} of {partition}"))?;
-            self.counts.borrow_mut().ranges += usize::from(!written.is_empty());
+            step.ranges.add(!written.is_empty());
         }
         Ok(())
     }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::random::Random;
 
-use crate::features::plan::LAYOUT;
+use crate::features::LAYOUT;
+use crate::features::runner::{Op, Step};
 
 /// The keyspace of the puts, streams and pulls.
 pub(super) const ORDERS: &str = "orders";
@@ -36,63 +38,43 @@ const SHORT_DEADLINES_MS: [u64; 5] = [50, 200, 500, 750, 1000];
 /// The share of calls that are dropped unless they finish first.
 const DROPPED_PERMILLE: u64 = 250;
 
-/// An operation on the cluster. After [`Step::ScaleIn`], each region has one node, so a region identifies a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// Removes the second node of every region. The removed nodes become the spares for replacements.
-    ScaleIn,
-    /// Pauses a region's node with SIGSTOP, and later resumes it.
-    Pause(usize),
-    /// Kills a region's node, and later restarts it.
-    Kill(usize),
-    /// Stops a region's node with SIGTERM, and restarts it.
-    Restart(usize),
-    /// Replaces a region's node.
-    Replace(usize),
-    /// Replaces all nodes of the cluster in one change.
-    ReplaceAll,
-    /// Stops the load, and checks the stored writes and the idle clients.
-    Finish,
-}
-
-/// Returns the fixed steps, then `random_steps` random steps, and finally [`Step::Finish`].
+/// Returns the fixed steps, and then `random_steps` random steps. After the first step, each region has one member and one spare.
 pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
+    let replace_all = Op::Replace((0..LAYOUT.regions).collect());
     // Most clients are in region 0. The kill hits the home node of the client that started during the move.
-    let mut steps = vec![
-        Step::ScaleIn,
-        Step::Pause(0),
-        Step::Restart(0),
-        Step::ReplaceAll,
-        Step::Kill(0),
-        Step::Replace(0),
+    let mut ops = vec![
+        Op::ScaleIn,
+        Op::Pause(0),
+        Op::Restart(0),
+        replace_all.clone(),
     ];
+    ops.extend([Op::Kill(member(&ops, 0)), Op::Replace(vec![0])]);
     let random = &mut Random::new(seed);
     for _ in 0..random_steps {
         let region = random.below(LAYOUT.regions as u64) as usize;
+        let node = member(&ops, region);
         let choices = [
-            Step::Pause(region),
-            Step::Kill(region),
-            Step::Restart(region),
-            Step::Replace(region),
-            Step::ReplaceAll,
+            Op::Pause(node),
+            Op::Kill(node),
+            Op::Restart(node),
+            Op::Replace(vec![region]),
+            replace_all.clone(),
         ];
-        steps.push(pick(random, &choices));
+        ops.push(pick(random, &choices));
     }
-    steps.push(Step::Finish);
-    steps
+    // The workload holds a fault for as long as its calls need.
+    let step = |op: Op| Step::of([op]).lasting(Duration::ZERO);
+    ops.into_iter().map(step).collect()
 }
 
-fn pick<T: Copy>(random: &mut Random, items: &[T]) -> T {
-    items[random.below(items.len() as u64) as usize]
+/// Returns the member of a region after these operations. Each replacement swaps the member and the spare.
+fn member(ops: &[Op], region: usize) -> NodeIndex {
+    let is_swap = |op: &&Op| matches!(op, Op::Replace(regions) if regions.contains(&region));
+    LAYOUT.nodes_of(region).start + ops.iter().filter(is_swap).count() % 2
 }
 
-/// Returns a topology file of the harness without the nodes that are not in `members`.
-pub(super) fn topology(file: &str, members: &[String]) -> String {
-    let is_kept = |table: &&str| {
-        let is_named = |name: &String| table.contains(&format!("name = \"{name}\""));
-        !table.starts_with("[[regions.nodes]]") || members.iter().any(is_named)
-    };
-    file.split_inclusive("\n\n").filter(is_kept).collect()
+fn pick<T: Clone>(random: &mut Random, items: &[T]) -> T {
+    items[random.below(items.len() as u64) as usize].clone()
 }
 
 /// The operation of a call.
@@ -180,13 +162,19 @@ mod tests {
     }
 
     #[test]
-    fn sdk_plan_adds_random_steps_before_the_last_step() {
+    fn sdk_plan_adds_random_steps_after_the_fixed_steps() {
         let (short, long) = (steps(1, 0), steps(1, 40));
         assert_eq!(short, steps(2, 0));
         assert_eq!(long, steps(1, 40));
         assert_ne!(long, steps(2, 40));
-        assert!(long.starts_with(&short[..short.len() - 1]));
-        assert_eq!(long.last(), Some(&Step::Finish));
+        assert!(long.starts_with(&short));
+    }
+
+    #[test]
+    fn sdk_plan_names_the_member_that_the_latest_replacement_added() {
+        let ops = [Op::Replace(vec![0, 1]), Op::Kill(1), Op::Replace(vec![0])];
+        assert_eq!([0, 1, 2].map(|it| member(&ops, it)), [0, 3, 4]);
+        assert_eq!(steps(1, 0)[4].ops, [Op::Kill(1)]);
     }
 
     #[test]
@@ -203,16 +191,5 @@ mod tests {
         }
         let is_short_put = |it: &Request| it.kind == Kind::Put && it.deadline.as_millis() <= 1000;
         assert!(requests(Mix::ShortPuts, 1).iter().all(is_short_put));
-    }
-
-    #[test]
-    fn sdk_plan_keeps_only_members_in_the_topology() {
-        let region = "epoch = 1\n\n[[regions]]\nname = \"a\"\n";
-        let node = |name: &str| format!("\n[[regions.nodes]]\nname = \"{name}\"\n");
-        let file = format!("{region}{}{}{KEYSPACES}", node("a-1"), node("a-2"));
-        for name in ["a-1", "a-2"] {
-            let expected = format!("{region}{}{KEYSPACES}", node(name));
-            assert_eq!(topology(&file, &[name.to_owned()]), expected);
-        }
     }
 }

@@ -8,15 +8,16 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use hansa_client::admin::HubStatus;
 use hansa_client::{Client, Consistency, Value};
-use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_linkproxy::{Cut, Direction};
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::checks::{self, Rows};
 use crate::cluster::site::Site;
-use crate::cluster::{Cluster, Spec};
+use crate::cluster::{Cluster, Extras, Spec};
 use crate::features::cli::{Cli, retry};
+use crate::features::clients::text;
+use crate::features::runner::permanent_nodes;
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
 
@@ -108,11 +109,8 @@ impl Traffic {
 
 /// A hub with TLS and access rules, and its sites. Each site links three keyspaces. Dropping the fleet ends all processes.
 pub struct Fleet {
-    pub(super) target: HansaTarget,
-    pub(super) cli: Cli,
-    pub(super) sites: Vec<Site>,
-    /// The ID of each site's token.
-    pub(super) token_ids: Vec<String>,
+    target: HansaTarget,
+    sites: Vec<Site>,
 }
 
 impl Fleet {
@@ -123,38 +121,13 @@ impl Fleet {
     /// Fails if the hub or a site does not become ready.
     pub async fn start(mut spec: Spec, count: usize) -> Result<Fleet> {
         spec.secure = true;
-        let variables = [("HANSA_HISTORY", HISTORY)];
-        let cluster = Cluster::start_with_variables(spec, Some(KEYSPACES), &variables).await?;
-        let target = HansaTarget::attach(cluster).await?;
+        let target = HansaTarget::start_with(spec, &extras()).await?;
         let hub = target.cluster();
         let cli = Cli::new(hub, hub.folder())?;
-        let names: Vec<String> = (0..count).map(|it| format!("shop-{it:02}")).collect();
-        let mut rules = ROLE.to_owned();
-        for name in &names {
-            rules += &format!("users.{name} = {{ roles = [\"shop\"] }}\n");
-        }
-        fs::write(hub.folder().join("access.toml"), rules)?;
+        fs::write(hub.folder().join("access.toml"), rules(count))?;
         cli.succeed("access apply access.toml --yes").await?;
-        let (mut sites, mut token_ids) = (Vec::new(), Vec::new());
-        let mut nodes = permanent_nodes(hub);
-        for name in names {
-            let token = cli.token(&name).await?;
-            let has_own_clock = hub.spec().clocks && sites.is_empty();
-            sites.push(Site::start(hub, &nodes, name, &token.secret, has_own_clock).await?);
-            token_ids.push(token.id);
-            // Spread the sites over the regions.
-            nodes.rotate_left(1);
-        }
-        for site in &sites {
-            let ready = await_idle(site).await;
-            ready.map_err(|error| anyhow!("{error:#}; its log ends with{}", site.log_end(hub)))?;
-        }
-        Ok(Fleet {
-            target,
-            cli,
-            sites,
-            token_ids,
-        })
+        let (sites, _) = start_sites(hub, &cli, count).await?;
+        Ok(Fleet { target, sites })
     }
 
     /// Returns the process ID of the first site, if it is running.
@@ -163,66 +136,15 @@ impl Fleet {
         self.sites.first()?.process_id()
     }
 
-    /// Returns a client of the hub's first node, which is never stopped.
-    pub(super) fn first_node(&self) -> Result<&Client> {
-        self.target.clients().next().context("the hub has no node")
-    }
-
     /// Cuts off the first site, changes `rows` rows, and counts the link's bytes until the rows have arrived. Nothing else may write
     /// meanwhile.
     ///
     /// # Errors
     /// Fails if a row cannot be written or does not arrive.
     pub async fn measure_short_outage(&self, flow: Flow, rows: usize) -> Result<Traffic> {
-        let site = self
-            .sites
-            .first()
-            .context("the fleet does not have a site")?;
-        let (keyspace, source, destination) = match flow {
-            Flow::Download => (CATALOG, self.first_node()?, &site.client),
-            Flow::Upload => (ORDERS, &site.client, self.first_node()?),
-        };
-        let prefix = format!("{}/bulk-", site.name);
-        let await_rows = async |expected: &Rows| -> Result<()> {
-            retry(async || {
-                let copy = scan(destination, keyspace, &prefix).await?;
-                checks::same_rows(&format!("the {flow:?} of {}", site.name), expected, &copy)
-            })
-            .await?;
-            await_idle(site).await
-        };
-        let mut all = put_random(source, keyspace, &prefix, rows * ROWS_PER_CHANGED_ROW).await?;
-        await_rows(&all).await?;
-
-        site.cut(Cut::Reset);
-        let changed = put_random(source, keyspace, &prefix, rows).await?;
-        let changed_bytes: usize = changed.keys().map(|key| key.len() + VALUE_BYTES).sum();
-        all.extend(changed);
-        let to_hub_before = site.delivered_bytes(Direction::Forward);
-        let to_site_before = site.delivered_bytes(Direction::Backward);
-        site.heal();
-        await_rows(&all).await?;
-        sleep(TRAILING_TIME).await;
-        Ok(Traffic {
-            changed_bytes: changed_bytes as u64,
-            to_hub_bytes: site.delivered_bytes(Direction::Forward) - to_hub_before,
-            to_site_bytes: site.delivered_bytes(Direction::Backward) - to_site_before,
-        })
-    }
-
-    /// Stops the sites. Describes each panic and each incorrect exit.
-    pub(super) async fn stop_sites(&mut self) -> Vec<String> {
-        let hub = self.target.cluster();
-        let mut problems = Vec::new();
-        for site in &mut self.sites {
-            if let Err(error) = site.stop().await {
-                problems.push(format!("{error:#}; its log ends with{}", site.log_end(hub)));
-            }
-            for line in site.panics(hub) {
-                problems.push(format!("{} panicked: {line}", site.name));
-            }
-        }
-        problems
+        let site = self.sites.first();
+        let site = site.context("the fleet does not have a site")?;
+        measure_short_outage(first_node(&self.target)?, site, flow, rows).await
     }
 
     /// Stops all processes.
@@ -230,18 +152,110 @@ impl Fleet {
     /// # Errors
     /// Fails if a process has panicked or exits incorrectly.
     pub async fn stop(mut self) -> Result<()> {
-        let mut problems = self.stop_sites().await;
+        let mut problems = stop_sites(self.target.cluster(), &mut self.sites).await;
         problems.extend(self.target.stop().await);
         ensure!(problems.is_empty(), "{}", problems.join("\n"));
         Ok(())
     }
 }
 
-/// Returns the first node of each region. Scaling never removes these nodes.
-pub(super) fn permanent_nodes(hub: &Cluster) -> Vec<NodeIndex> {
-    let layout = hub.layout();
-    let first = |region| layout.nodes_of(region).start;
-    (0..layout.regions).map(first).collect()
+/// Returns the keyspaces and the settings of a hub.
+pub(super) fn extras() -> Extras {
+    Extras {
+        variables: vec![("HANSA_HISTORY", HISTORY)],
+        ..Extras::with_keyspaces(KEYSPACES)
+    }
+}
+
+fn site_names(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|it| format!("shop-{it:02}"))
+}
+
+/// Returns the access rules of a hub with `count` sites.
+pub(super) fn rules(count: usize) -> String {
+    let users = site_names(count).map(|it| format!("users.{it} = {{ roles = [\"shop\"] }}\n"));
+    format!("{ROLE}{}", String::from_iter(users))
+}
+
+/// Starts the sites of a hub that has the [`rules`], and waits until they are online. Also returns the ID of each site's token.
+pub(super) async fn start_sites(
+    hub: &Cluster,
+    cli: &Cli,
+    count: usize,
+) -> Result<(Vec<Site>, Vec<String>)> {
+    let (mut sites, mut token_ids) = (Vec::new(), Vec::new());
+    let mut nodes = permanent_nodes(hub.layout());
+    for name in site_names(count) {
+        let token = cli.token(&name).await?;
+        let has_own_clock = hub.spec().clocks && sites.is_empty();
+        sites.push(Site::start(hub, &nodes, name, &token.secret, has_own_clock).await?);
+        token_ids.push(token.id);
+        // Spread the sites over the regions.
+        nodes.rotate_left(1);
+    }
+    for site in &sites {
+        let ready = await_idle(site).await;
+        ready.map_err(|error| anyhow!("{error:#}; its log ends with{}", site.log_end(hub)))?;
+    }
+    Ok((sites, token_ids))
+}
+
+/// Stops the sites. Describes each panic and each incorrect exit.
+pub(super) async fn stop_sites(hub: &Cluster, sites: &mut [Site]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for site in sites {
+        if let Err(error) = site.stop().await {
+            problems.push(format!("{error:#}; its log ends with{}", site.log_end(hub)));
+        }
+        for line in site.panics(hub) {
+            problems.push(format!("{} panicked: {line}", site.name));
+        }
+    }
+    problems
+}
+
+/// Returns a client of the hub's first node, which is never stopped.
+pub(super) fn first_node(hub: &HansaTarget) -> Result<&Client> {
+    hub.clients().next().context("the hub has no node")
+}
+
+/// Like [`Fleet::measure_short_outage`], for any site.
+pub(super) async fn measure_short_outage(
+    hub: &Client,
+    site: &Site,
+    flow: Flow,
+    rows: usize,
+) -> Result<Traffic> {
+    let (keyspace, source, destination) = match flow {
+        Flow::Download => (CATALOG, hub, &site.client),
+        Flow::Upload => (ORDERS, &site.client, hub),
+    };
+    let prefix = format!("{}/bulk-", site.name);
+    let await_rows = async |expected: &Rows| -> Result<()> {
+        retry(async || {
+            let copy = scan(destination, keyspace, &prefix).await?;
+            checks::same_rows(&format!("the {flow:?} of {}", site.name), expected, &copy)
+        })
+        .await?;
+        await_idle(site).await
+    };
+    let mut all = put_random(source, keyspace, &prefix, rows * ROWS_PER_CHANGED_ROW).await?;
+    await_rows(&all).await?;
+
+    site.cut(Cut::Reset);
+    let changed = put_random(source, keyspace, &prefix, rows).await?;
+    let changed_bytes: usize = changed.keys().map(|key| key.len() + VALUE_BYTES).sum();
+    all.extend(changed);
+    let to_hub_before = site.delivered_bytes(Direction::Forward);
+    let to_site_before = site.delivered_bytes(Direction::Backward);
+    site.heal();
+    await_rows(&all).await?;
+    sleep(TRAILING_TIME).await;
+    Ok(Traffic {
+        changed_bytes: changed_bytes as u64,
+        to_hub_bytes: site.delivered_bytes(Direction::Forward) - to_hub_before,
+        to_site_bytes: site.delivered_bytes(Direction::Backward) - to_site_before,
+    })
 }
 
 /// Waits until a site's status meets a condition, which `wanted` describes. Fails at once if the site has exited.
@@ -283,8 +297,7 @@ pub(super) async fn scan(client: &Client, keyspace: &str, prefix: &str) -> Resul
     let (mut pages, mut rows) = (call.level(Consistency::Eventual).pages(), Rows::new());
     while let Some(page) = pages.next().await {
         for row in page?.rows {
-            let key = String::from_utf8_lossy(&row.key.partition).into_owned();
-            rows.insert(key, row.value);
+            rows.insert(text(&row.key), row.value);
         }
     }
     Ok(rows)

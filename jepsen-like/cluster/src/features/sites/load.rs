@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use hansa_client::{Applied, ChangeKind, Changes, Client, Consistency, Error, Key, Written};
+use hansa_client::{Applied, ChangeKind, Changes, Client, Consistency, Error, Written};
 use hansa_jepsen_check::random::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::checks::{CatalogHistory, Increment, OrderStream, Outcome, Record, SHARED, live_keys};
 use super::fleet::{CATALOG, ORDERS, STOCK, scan};
 use crate::features::cli::{RETRY_PAUSE, retry};
-use crate::features::clients::{Shared, lock};
+use crate::features::clients::{Shared, lock, spawn, text};
 
 /// Follows the site's name in the keys and values that belong to one site. It has no repeated part, so compression leaves its first
 /// occurrence intact.
@@ -56,10 +56,6 @@ fn outcome(written: &Result<Written, Error>) -> Outcome {
         Err(error) if error.applied() == Applied::No => Outcome::Rejected,
         Err(_) => Outcome::Unknown,
     }
-}
-
-fn text(key: &Key) -> String {
-    String::from_utf8_lossy(&key.partition).into_owned()
 }
 
 impl Writer {
@@ -224,9 +220,7 @@ pub(super) async fn follow_orders(hub: &Client, seen: Shared<OrderStream>) -> Re
     })
     .await
     .context("cannot start the hub's stream of orders")?;
-    let mut tasks = JoinSet::new();
-    tasks.spawn(record_orders(stream, seen));
-    Ok(tasks)
+    Ok(spawn(record_orders(stream, seen)))
 }
 
 async fn record_orders(mut stream: Changes, seen: Shared<OrderStream>) {

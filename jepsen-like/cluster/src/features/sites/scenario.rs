@@ -2,24 +2,31 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency, Value};
-use hansa_jepsen_check::nemesis::{Action, Clock, NodeIndex};
+use hansa_jepsen_check::nemesis::{Action, Clock};
 use hansa_jepsen_check::random::Random;
 use hansa_linkproxy::Cut;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tonic::async_trait;
 
 use super::SitesPlan;
 use super::checks::{self, CatalogHistory, OrderStream, Outcome, Record, Rows, SHARED};
 use super::fleet::{
-    CATALOG, Fleet, Flow, ORDERS, STOCK, Traffic, await_idle, await_status, permanent_nodes, scan,
+    self, CATALOG, Flow, ORDERS, STOCK, Traffic, await_idle, await_status, first_node, scan,
 };
 use super::load::{COUNTERS, Load, ORDER_TTL, PRIVATE, Writer, follow_orders, watch_catalogs};
 use crate::cluster::site::Site;
 use crate::features::cli::retry;
 use crate::features::clients::{Shared, lock};
+use crate::features::runner::{Op, Stage, Step, Workload, permanent_nodes, print_step};
 use crate::target::Target as _;
+
+/// The time limit of all steps together. Each wait also has its own limit.
+const RUN_WITHIN: Duration = Duration::from_secs(20 * 60);
 
 /// How long clients write before the outage and after it.
 const LOAD_TIME: Duration = Duration::from_secs(2);
@@ -51,32 +58,88 @@ const SHORT_OUTAGE_ROWS: usize = 100;
 /// How long a rejected site gets to change the hub.
 const REJECTED_TIME: Duration = Duration::from_secs(2);
 
-/// The command that restores the initial nodes.
-const SCALE_OUT: &str = "topology apply topology.toml";
+/// Returns the steps. Each is named after its check, and [`Scenario::play`] executes it.
+///
+/// The runner waits for the hub's nodes after every step. `copies_converge` only starts its move, so that wait does not count toward
+/// its time limit.
+pub(super) fn steps(plan: SitesPlan) -> Vec<Step> {
+    let mut names = vec![
+        "outage",
+        "hub_stays_healthy",
+        "dropped_replies",
+        "faults",
+        "tombstones_collected",
+        "hub_stays_healthy",
+        "copies_converge",
+        "orders_arrive_once",
+        "rebalanced",
+        "catalog_history",
+        "only_own_keys",
+        "link_traffic",
+        "revoked_token",
+        "rolled_back_site",
+    ];
+    names.retain(|it| plan.rebalance || *it != "rebalanced");
+    names.into_iter().map(Step::own).collect()
+}
 
-struct Scenario<'a> {
-    fleet: &'a mut Fleet,
+/// The sites and their clients. The clients keep running between the steps.
+pub(super) struct Scenario {
     plan: SitesPlan,
+    sites: Vec<Site>,
+    /// The ID of each site's token.
+    token_ids: Vec<String>,
+    random: Random,
     began: Instant,
+    cut_at: Instant,
     /// The number of sites that are cut off.
     offline: usize,
     record: Shared<Record>,
     stream: Shared<OrderStream>,
+    catalogs: Vec<Shared<CatalogHistory>>,
     /// A client that fails over among the hub's regions.
     hub: Writer,
     /// A client of each site.
     shops: Vec<Writer>,
+    load: Option<Load>,
+    /// The task that records `stream`.
+    reader: JoinSet<()>,
+    /// The tasks that record `catalogs`.
+    watchers: JoinSet<()>,
 }
 
-/// Executes all steps, and prints a line for each check that passes.
-pub(super) async fn play(fleet: &mut Fleet, plan: SitesPlan, seed: u64) -> Result<()> {
-    let mut scenario = Scenario::connect(fleet, plan).await?;
-    scenario.seed_rows().await.context("setup")?;
-    scenario.play_long_outage(&mut Random::new(seed)).await?;
-    scenario.check_files().context("only_own_keys")?;
-    scenario.check_traffic().await.context("link_traffic")?;
-    scenario.revoke_token().await.context("revoked_token")?;
-    scenario.roll_back().await.context("rolled_back_site")
+#[async_trait(?Send)]
+impl Workload for Mutex<Scenario> {
+    fn name(&self) -> &'static str {
+        "sites"
+    }
+
+    async fn act(&self, stage: &mut Stage, name: &str) -> Result<String> {
+        let mut it = self.lock().await;
+        let time_left = RUN_WITHIN.saturating_sub(it.began.elapsed());
+        let played = timeout(time_left, it.play(stage, name)).await;
+        let played = played.unwrap_or_else(|_| Err(anyhow!("the run exceeded {RUN_WITHIN:?}")));
+        if played.is_err() {
+            for site in &it.sites {
+                println!("{}: {:?}", site.name, site.status().await);
+            }
+            for problem in it.stop(stage).await {
+                println!("FAILED {problem}");
+            }
+        }
+        played
+    }
+
+    /// Each step has run its own check.
+    async fn check(&self, _: &Stage, _: &Step) -> Result<String> {
+        Ok(String::new())
+    }
+
+    async fn finish(&self, stage: &Stage) -> Result<String> {
+        let problems = self.lock().await.stop(stage).await;
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(String::new())
+    }
 }
 
 /// Returns the key of a site's order that the hub deletes during the outage.
@@ -84,57 +147,90 @@ fn canceled_order(site: &str) -> String {
     format!("{site}{PRIVATE}-canceled")
 }
 
-impl<'a> Scenario<'a> {
-    async fn connect(fleet: &'a mut Fleet, plan: SitesPlan) -> Result<Scenario<'a>> {
-        let cluster = fleet.target.cluster();
-        let spec = cluster.spec();
-        let certs = cluster.certs().context("the hub does not use TLS")?;
-        let mut builder = Client::builder().certs(certs).region(spec.region_name(0));
-        for (region, node) in permanent_nodes(cluster).into_iter().enumerate() {
-            builder = builder.endpoint(spec.region_name(region), cluster.url(node));
-        }
+impl Scenario {
+    /// Starts the sites, and connects the clients.
+    pub(super) async fn set_up(stage: &Stage, plan: SitesPlan) -> Result<Mutex<Scenario>> {
+        let cli = stage.cli()?;
+        let (sites, token_ids) = fleet::start_sites(stage.cluster(), &cli, plan.sites).await?;
         let record = Shared::<Record>::default();
         let writer = |name: &str, client: Client| Writer {
             name: name.to_owned(),
             client,
             record: record.clone(),
         };
-        let hub = writer("hub", builder.build().await?);
-        let sites = fleet.sites.iter();
-        let shops: Vec<Writer> = sites
-            .map(|it| writer(&it.name, it.client.clone()))
-            .collect();
-        Ok(Scenario {
-            fleet,
+        let hub = stage.connect(0, permanent_nodes(stage.layout())).await?;
+        let hub = writer("hub", hub);
+        let shops = Vec::from_iter(sites.iter().map(|it| writer(&it.name, it.client.clone())));
+        Ok(Mutex::new(Scenario {
             plan,
+            sites,
+            token_ids,
+            random: Random::new(stage.options.seed),
             began: Instant::now(),
+            cut_at: Instant::now(),
             offline: plan.sites / 2,
             record,
             stream: Shared::default(),
+            catalogs: Vec::new(),
             hub,
             shops,
-        })
+            load: None,
+            reader: JoinSet::new(),
+            watchers: JoinSet::new(),
+        }))
     }
 
-    fn report(&self, check: &str, evidence: &str) {
-        let seconds = self.began.elapsed().as_secs_f64();
-        println!("ok {seconds:>6.1} s  {check:<20} {evidence}");
+    /// Executes a step, and returns the evidence of its check.
+    async fn play(&mut self, stage: &mut Stage, name: &str) -> Result<String> {
+        match name {
+            "outage" => self.cut_off(stage).await,
+            "hub_stays_healthy" => self.check_hub(stage).await,
+            "dropped_replies" => self.drop_replies().await,
+            "faults" => self.kill_processes(stage).await,
+            "tombstones_collected" => self.collect_tombstones(stage).await,
+            "copies_converge" => self.catch_up(stage).await,
+            "orders_arrive_once" => self.check_orders().await,
+            "rebalanced" => {
+                stage.finish_move().await?;
+                retry(async || self.compare_copies(stage).await).await?;
+                Ok("the hub has its initial nodes again".to_owned())
+            }
+            "catalog_history" => self.check_catalogs().await,
+            "only_own_keys" => self.check_files(),
+            "link_traffic" => self.check_traffic(stage).await,
+            "revoked_token" => self.revoke_token(stage).await,
+            "rolled_back_site" => self.roll_back(stage).await,
+            _ => bail!("the site run does not have a step {name}"),
+        }
+    }
+
+    /// Starts the hub's stream of orders, and then the writers.
+    async fn start_load(&mut self) -> Result<()> {
+        self.reader = follow_orders(&self.hub.client, self.stream.clone()).await?;
+        self.load = Some(Load::start(&self.hub, &self.shops, &mut self.random));
+        Ok(())
+    }
+
+    async fn stop_load(&mut self) {
+        if let Some(load) = self.load.take() {
+            load.stop().await;
+        }
+    }
+
+    /// Stops the writers and the sites. Describes each panic and each incorrect exit.
+    async fn stop(&mut self, stage: &Stage) -> Vec<String> {
+        self.load = None;
+        // A stopping site waits for open streams.
+        self.watchers.shutdown().await;
+        fleet::stop_sites(stage.cluster(), &mut self.sites).await
     }
 
     fn online_sites(&self) -> &[Site] {
-        &self.fleet.sites[self.offline..]
-    }
-
-    /// Returns the nodes that scaling removes and adds again.
-    fn removable_nodes(&self) -> Vec<NodeIndex> {
-        let cluster = self.fleet.target.cluster();
-        let permanent = permanent_nodes(cluster);
-        let nodes = 0..cluster.layout().nodes();
-        nodes.filter(|it| !permanent.contains(it)).collect()
+        &self.sites[self.offline..]
     }
 
     /// Writes the initial rows, and waits until the hub and all sites have them.
-    async fn seed_rows(&self) -> Result<()> {
+    async fn seed_rows(&self, stage: &Stage) -> Result<()> {
         let private = self.shops.iter().map(|it| format!("{}{PRIVATE}", it.name));
         let shared = checks::live_keys().chain(checks::discontinued_keys());
         for key in shared.chain(private) {
@@ -151,7 +247,7 @@ impl<'a> Scenario<'a> {
             })
             .await?;
         }
-        for site in &self.fleet.sites {
+        for site in &self.sites {
             let key = canceled_order(&site.name);
             retry(async || {
                 let uploaded = scan(&self.hub.client, ORDERS, &key).await?;
@@ -161,48 +257,17 @@ impl<'a> Scenario<'a> {
             .await?;
             await_idle(site).await?;
         }
-        retry(async || self.compare_copies().await).await?;
+        retry(async || self.compare_copies(stage).await).await?;
         Ok(())
     }
 
-    async fn play_long_outage(&mut self, random: &mut Random) -> Result<()> {
-        let (catalogs, _watchers) = watch_catalogs(&self.shops);
-        let reader = follow_orders(&self.hub.client, self.stream.clone()).await?;
-        let load = Load::start(&self.hub, &self.shops, random);
+    /// Starts the load and then the outage, and deletes rows that the offline sites hold.
+    async fn cut_off(&mut self, stage: &Stage) -> Result<String> {
+        self.seed_rows(stage).await.context("setup")?;
+        (self.catalogs, self.watchers) = watch_catalogs(&self.shops);
+        self.start_load().await?;
         sleep(LOAD_TIME).await;
-        self.cut_off().await.context("outage")?;
-        let cut_at = Instant::now();
-        self.check_hub().await.context("hub_stays_healthy")?;
-        self.drop_replies().await.context("dropped_replies")?;
-        self.kill_processes().await.context("faults")?;
-
-        // The jump of the clocks empties the hub's history. No order may be uploaded meanwhile, because the reader would miss it.
-        load.stop().await;
-        self.await_online_orders().await.context("online_sites")?;
-        drop(reader);
-        let collected = self.collect_tombstones().await;
-        collected.context("tombstones_collected")?;
-        let _reader = follow_orders(&self.hub.client, self.stream.clone()).await?;
-        let load = Load::start(&self.hub, &self.shops, random);
-        self.check_hub().await.context("hub_stays_healthy")?;
-        // The first orders of the outage must expire before they are uploaded.
-        sleep(ORDER_TTL.saturating_sub(cut_at.elapsed())).await;
-
-        self.catch_up(load).await.context("copies_converge")?;
-        self.check_orders().await.context("orders_arrive_once")?;
-        if self.plan.rebalance {
-            let command = format!("{SCALE_OUT} --wait 60s");
-            self.fleet.cli.succeed(&command).await?;
-            let compared = retry(async || self.compare_copies().await).await;
-            compared.context("rebalanced")?;
-            self.report("rebalanced", "the hub has its initial nodes again");
-        }
-        self.check_catalogs(&catalogs).context("catalog_history")
-    }
-
-    /// Starts the outage, and deletes rows that the offline sites hold.
-    async fn cut_off(&self) -> Result<()> {
-        let offline = self.fleet.sites[..self.offline].iter();
+        let offline = self.sites[..self.offline].iter();
         for (site, cut) in offline.zip([Cut::Blackhole, Cut::Reset].into_iter().cycle()) {
             site.cut(cut);
         }
@@ -216,14 +281,15 @@ impl<'a> Scenario<'a> {
             let key = canceled_order(&shop.name);
             retry(async || self.hub.delete(ORDERS, &key).await).await?;
         }
+        self.cut_at = Instant::now();
         let (offline, all) = (self.offline, self.plan.sites);
-        let evidence = format!("{offline} of {all} sites are cut off, and accept writes");
-        self.report("outage", &evidence);
-        Ok(())
+        Ok(format!(
+            "{offline} of {all} sites are cut off, and accept writes"
+        ))
     }
 
     /// Checks that the hub does not wait for its offline sites.
-    async fn check_hub(&self) -> Result<()> {
+    async fn check_hub(&self, stage: &Stage) -> Result<String> {
         let stable = retry(async || {
             let streams = [CATALOG, ORDERS].map(|it| self.time_stable_stream(it));
             let delivered = timeout(STABLE_WITHIN, try_join_all(streams)).await;
@@ -231,9 +297,9 @@ impl<'a> Scenario<'a> {
         })
         .await?;
         let stable = stable.into_iter().max().unwrap_or_default();
-        let cluster = self.fleet.target.cluster();
+        let cluster = stage.cluster();
         let mut command = "check".to_owned();
-        for (node, client) in self.fleet.target.clients().enumerate() {
+        for (node, client) in stage.target.clients().enumerate() {
             if !cluster.is_running(node) {
                 continue;
             }
@@ -251,11 +317,11 @@ impl<'a> Scenario<'a> {
                 command += &format!(" --endpoint {}", cluster.url(node));
             }
         }
-        let output = self.fleet.cli.succeed(&command).await?;
+        let output = stage.cli()?.succeed(&command).await?;
         let verdict = output.split(['|', '\n']).next().unwrap_or_default().trim();
-        let evidence = format!("stable after {stable:.1?}; bounded reads succeed; {verdict}");
-        self.report("hub_stays_healthy", &evidence);
-        Ok(())
+        Ok(format!(
+            "stable after {stable:.1?}; bounded reads succeed; {verdict}"
+        ))
     }
 
     /// Returns the time in which a stable stream delivers a new write to a keyspace of registers.
@@ -277,7 +343,7 @@ impl<'a> Scenario<'a> {
     }
 
     /// Drops the hub's replies while the online sites upload an order, so that they must repeat pages that the hub has applied.
-    async fn drop_replies(&self) -> Result<()> {
+    async fn drop_replies(&self) -> Result<String> {
         let (sites, shops) = (self.online_sites(), &self.shops[self.offline..]);
         let mut applied = 0;
         for delay in REPLY_DELAYS_MS.map(Duration::from_millis) {
@@ -296,9 +362,9 @@ impl<'a> Scenario<'a> {
             applied > 0,
             "the hub's reads were too slow to drop the reply to any upload"
         );
-        let evidence = format!("{applied} orders reached the hub, and their replies were dropped");
-        self.report("dropped_replies", &evidence);
-        Ok(())
+        Ok(format!(
+            "{applied} orders reached the hub, and their replies were dropped"
+        ))
     }
 
     /// Writes an order, and waits until the hub has it. Returns a time at which the hub had not answered its upload yet.
@@ -332,56 +398,37 @@ impl<'a> Scenario<'a> {
     }
 
     /// Sets a site's clock ahead, and kills an offline site, an online site and a hub node. Scales the hub in meanwhile, if planned.
-    async fn kill_processes(&mut self) -> Result<()> {
-        self.fleet.sites[0].set_clock(Clock::Offset(SITE_JUMP_MS))?;
-        let layout = self.fleet.target.layout();
-        let mut scale_in = "topology apply".to_owned();
-        for region in 0..layout.regions {
-            let region = self.fleet.target.region_name(region);
-            scale_in += &format!(" --set regions.{region}.nodes=1");
-        }
+    async fn kill_processes(&mut self, stage: &mut Stage) -> Result<String> {
+        self.sites[0].set_clock(Clock::Offset(SITE_JUMP_MS))?;
         if self.plan.rebalance {
-            self.fleet.cli.succeed(&scale_in).await?;
+            stage.begin(&Op::ScaleIn).await?;
         }
-        let (node, victims) = (layout.nodes_of(1).start, [self.offline - 1, self.offline]);
-        self.fleet.target.act(Action::Kill(node)).await?;
+        let node = stage.layout().nodes_of(1).start;
+        let victims = [self.offline - 1, self.offline];
+        stage.begin(&Op::Kill(node)).await?;
         for site in victims {
-            self.fleet.sites[site].kill().await?;
+            self.sites[site].kill().await?;
         }
         sleep(DOWN_TIME).await;
-        self.fleet.target.act(Action::Start(node)).await?;
+        stage.target.act(Action::Start(node)).await?;
         for site in victims {
-            self.fleet.sites[site].spawn()?;
+            self.sites[site].spawn()?;
         }
         for site in [0, victims[0], victims[1]] {
             self.shops[site].sell().await?;
         }
         let mut evidence = format!(
             "killed {}, {} and {}; the clock of {} is a day ahead",
-            self.fleet.target.node_name(node),
+            stage.target.node_name(node),
             self.shops[victims[0]].name,
             self.shops[victims[1]].name,
             self.shops[0].name
         );
         if self.plan.rebalance {
-            let command = format!("{scale_in} --wait 60s");
-            self.fleet.cli.succeed(&command).await?;
-            for node in self.removable_nodes() {
-                self.fleet.target.act(Action::Stop(node)).await?;
-            }
+            stage.finish_move().await?;
             evidence += "; removed a node from each region";
         }
-        self.report("faults", &evidence);
-        Ok(())
-    }
-
-    /// Waits until the hub's stream has all orders of the online sites.
-    async fn await_online_orders(&self) -> Result<()> {
-        for site in self.online_sites() {
-            await_idle(site).await?;
-            self.await_stream(&format!("{}/", site.name)).await?;
-        }
-        Ok(())
+        Ok(evidence)
     }
 
     async fn await_stream(&self, prefix: &str) -> Result<()> {
@@ -390,16 +437,23 @@ impl<'a> Scenario<'a> {
     }
 
     /// Moves all clocks of the hub forward, and waits until every region has removed the tombstones of all deletes so far.
-    async fn collect_tombstones(&mut self) -> Result<()> {
-        let before = retry(async || self.count_collected().await).await?;
-        for node in 0..self.fleet.target.layout().nodes() {
+    async fn collect_tombstones(&mut self, stage: &mut Stage) -> Result<String> {
+        // The jump of the clocks empties the hub's history. No order may be uploaded meanwhile, because the reader would miss it.
+        self.stop_load().await;
+        for site in self.online_sites() {
+            await_idle(site).await?;
+            self.await_stream(&format!("{}/", site.name)).await?;
+        }
+        self.reader.shutdown().await;
+        let before = retry(async || count_collected(stage).await).await?;
+        for node in 0..stage.layout().nodes() {
             let jump = Action::Clock(node, Clock::Offset(HUB_JUMP_MS));
-            self.fleet.target.act(jump).await?;
+            stage.target.act(jump).await?;
         }
         let deleted = lock(&self.record).deleted.len();
-        let expected = (deleted * self.fleet.target.layout().regions) as f64;
+        let expected = (deleted * stage.layout().regions) as f64;
         let collected = retry(async || {
-            let collected = self.count_collected().await? - before;
+            let collected = count_collected(stage).await? - before;
             ensure!(
                 collected >= expected,
                 "the hub's nodes have removed {collected} of {expected} tombstones"
@@ -407,60 +461,46 @@ impl<'a> Scenario<'a> {
             Ok(collected)
         })
         .await?;
-        let evidence = format!("the regions removed {collected} tombstones of {deleted} rows");
-        self.report("tombstones_collected", &evidence);
-        Ok(())
-    }
-
-    /// Returns the number of tombstones that the permanent nodes have removed since they started.
-    async fn count_collected(&self) -> Result<f64> {
-        let (target, mut sum) = (&self.fleet.target, 0.0);
-        let labels = ["note=\"deletion_forgotten\""];
-        for node in permanent_nodes(target.cluster()) {
-            let count = target.metric(node, "hansa_notes_total", &labels).await;
-            sum += count.context("a hub node does not serve its metrics")?;
-        }
-        Ok(sum)
+        self.start_load().await?;
+        Ok(format!(
+            "the regions removed {collected} tombstones of {deleted} rows"
+        ))
     }
 
     /// Heals the links, and waits until all copies equal the hub. Scales the hub out meanwhile, if planned.
-    async fn catch_up(&mut self, load: Load) -> Result<()> {
+    async fn catch_up(&mut self, stage: &mut Stage) -> Result<String> {
+        // The first orders of the outage must expire before they are uploaded.
+        sleep(ORDER_TTL.saturating_sub(self.cut_at.elapsed())).await;
         if self.plan.rebalance {
-            self.fleet.target.cluster_mut().join_from_now_on();
-            for node in self.removable_nodes() {
-                self.fleet.target.cluster_mut().begin_anew(node).await?;
-                self.fleet.target.act(Action::Start(node)).await?;
-            }
-            self.fleet.cli.succeed(SCALE_OUT).await?;
+            stage.begin(&Op::ScaleOut).await?;
         }
-        for site in &self.fleet.sites {
+        for site in &self.sites {
             site.heal();
         }
         let healed_at = Instant::now();
         sleep(LOAD_TIME).await;
-        load.stop().await;
-        let rows = retry(async || self.compare_copies().await).await?;
+        self.stop_load().await;
+        let rows = retry(async || self.compare_copies(stage).await).await?;
         let (took, limit) = (healed_at.elapsed(), self.plan.converge_within);
         ensure!(
             took <= limit,
             "the copies equal the hub only after {took:.1?}, but the limit is {limit:?}"
         );
-        let sites = self.plan.sites;
-        let evidence =
-            format!("{sites} sites equal the hub's {rows} catalog rows after {took:.1?}");
-        self.report("copies_converge", &evidence);
+        // The comparison includes these two checks.
         let record = lock(&self.record);
-        let outcomes = record.increments.iter().map(|it| it.outcome);
-        self.report("counters_add_up", &summarize("increments", outcomes));
-        let deleted = record.deleted.len();
-        let evidence = format!("none of {deleted} deleted rows has returned");
-        self.report("rows_stay_deleted", &evidence);
-        Ok(())
+        let increments = summarize("increments", record.increments.iter().map(|it| it.outcome));
+        print_step(healed_at, &format!("{increments}  counters_add_up"));
+        let deleted = format!("none of {} deleted rows has returned", record.deleted.len());
+        print_step(healed_at, &format!("{deleted}  rows_stay_deleted"));
+        let sites = self.plan.sites;
+        Ok(format!(
+            "{sites} sites equal the hub's {rows} catalog rows after {took:.1?}"
+        ))
     }
 
     /// Compares all regions and sites with the hub's first node, and that node with the record. Returns the size of the catalog.
-    async fn compare_copies(&self) -> Result<usize> {
-        let first = self.fleet.first_node()?;
+    async fn compare_copies(&self, stage: &Stage) -> Result<usize> {
+        let first = first_node(&stage.target)?;
         let catalog = scan(first, CATALOG, "").await?;
         let stock = scan(first, STOCK, "").await?;
         let orders = scan(first, ORDERS, "").await?;
@@ -471,8 +511,8 @@ impl<'a> Scenario<'a> {
             checks::stay_deleted("the hub", &record, &catalog)?;
             checks::stay_deleted("the hub", &record, &orders)?;
         }
-        let target = &self.fleet.target;
-        for node in permanent_nodes(target.cluster()).into_iter().skip(1) {
+        let target = &stage.target;
+        for node in permanent_nodes(stage.layout()).into_iter().skip(1) {
             let client = target.clients().nth(node).context("no such node")?;
             for (keyspace, rows) in [(CATALOG, &catalog), (STOCK, &stock), (ORDERS, &orders)] {
                 compare(&target.node_name(node), client, keyspace, rows).await?;
@@ -486,78 +526,65 @@ impl<'a> Scenario<'a> {
         Ok(catalog.len())
     }
 
-    async fn check_orders(&self) -> Result<()> {
+    async fn check_orders(&self) -> Result<String> {
         // A site that still has an unacknowledged page could yet create a second version.
-        for site in &self.fleet.sites {
+        for site in &self.sites {
             await_idle(site).await?;
         }
         sleep(LOAD_TIME).await;
         self.await_stream("").await?;
-        let evidence = summarize("orders", lock(&self.record).orders.values().copied());
-        self.report("orders_arrive_once", &evidence);
-        Ok(())
+        let record = lock(&self.record);
+        Ok(summarize("orders", record.orders.values().copied()))
     }
 
-    fn check_catalogs(&self, catalogs: &[Shared<CatalogHistory>]) -> Result<()> {
+    async fn check_catalogs(&mut self) -> Result<String> {
+        // The later steps restart a site, which would wait for the open streams.
+        self.watchers.shutdown().await;
+        self.reader.shutdown().await;
         let mut scans = 0;
-        for (shop, history) in self.shops.iter().zip(catalogs) {
+        for (shop, history) in self.shops.iter().zip(&self.catalogs) {
             let history = lock(history);
             history.check(&shop.name)?;
             scans += history.scans;
         }
-        let evidence = format!("in {scans} scans, no live row was missing and no row returned");
-        self.report("catalog_history", &evidence);
-        Ok(())
+        Ok(format!(
+            "in {scans} scans, no live row was missing and no row returned"
+        ))
     }
 
-    fn check_files(&self) -> Result<()> {
+    fn check_files(&self) -> Result<String> {
         let names: Vec<String> = self.shops.iter().map(|it| it.name.clone()).collect();
-        for site in &self.fleet.sites {
+        for site in &self.sites {
             checks::only_own_keys(&site.name, &site.stored_names(&names, PRIVATE)?)?;
         }
-        let evidence = format!("the files of {} sites have only their keys", names.len());
-        self.report("only_own_keys", &evidence);
-        Ok(())
+        let count = names.len();
+        Ok(format!("the files of {count} sites have only their keys"))
     }
 
-    async fn check_traffic(&self) -> Result<()> {
+    async fn check_traffic(&self, stage: &Stage) -> Result<String> {
+        let (hub, site) = (first_node(&stage.target)?, &self.sites[0]);
+        let mut flows = Vec::new();
         for flow in [Flow::Download, Flow::Upload] {
-            let measurement = self.fleet.measure_short_outage(flow, SHORT_OUTAGE_ROWS);
-            let traffic = measurement.await?;
+            let traffic = fleet::measure_short_outage(hub, site, flow, SHORT_OUTAGE_ROWS).await?;
+            let (ratio, limit) = (traffic.ratio(), Traffic::RATIO_MAX);
             let evidence = format!(
-                "{flow:?} of {}: {:.2} bytes for each of {} changed bytes",
-                self.shops[0].name,
-                traffic.ratio(),
-                traffic.changed_bytes
+                "{flow:?} of {}: {ratio:.2} bytes for each of {} changed bytes",
+                site.name, traffic.changed_bytes
             );
-            ensure!(
-                traffic.ratio() <= Traffic::RATIO_MAX,
-                "{evidence}, but the limit is {}",
-                Traffic::RATIO_MAX
-            );
-            self.report("link_traffic", &evidence);
+            ensure!(ratio <= limit, "{evidence}, but the limit is {limit}");
+            flows.push(evidence);
         }
-        Ok(())
-    }
-
-    /// Returns all rows at the hub that sites can write. Orders and counters have different keys.
-    async fn uploaded_rows(&self) -> Result<Rows> {
-        retry(async || {
-            let mut rows = scan(self.fleet.first_node()?, ORDERS, "").await?;
-            rows.extend(scan(self.fleet.first_node()?, STOCK, "").await?);
-            Ok(rows)
-        })
-        .await
+        Ok(flows.join("; "))
     }
 
     /// Revokes the first site's token, and checks that the site can neither upload nor download.
-    async fn revoke_token(&self) -> Result<()> {
-        let (site, witness) = (&self.fleet.sites[0], &self.fleet.sites[1]);
-        let before = self.uploaded_rows().await?;
-        let (name, id) = (&site.name, &self.fleet.token_ids[0]);
+    async fn revoke_token(&self, stage: &Stage) -> Result<String> {
+        let (site, witness) = (&self.sites[0], &self.sites[1]);
+        let before = uploaded_rows(stage).await?;
+        let (name, id) = (&site.name, &self.token_ids[0]);
         let command = format!("access token {name} --revoke {id}");
         // The site's state decides, because the command also fails if an earlier attempt took effect.
-        let output = self.fleet.cli.run(&command).await;
+        let output = stage.cli()?.run(&command).await;
         let revoked_at = Instant::now();
         let rejected = await_status(site, "rejected", |it| it.state == "rejected").await;
         rejected.with_context(|| format!("`hansa {command}` returned {output:?}"))?;
@@ -581,28 +608,28 @@ impl<'a> Scenario<'a> {
             &scan(&site.client, CATALOG, &key).await?,
         )?;
         let place = format!("after writes at {name}, the hub");
-        checks::same_rows(&place, &before, &self.uploaded_rows().await?)?;
-        let evidence = format!("{name} is rejected after {took:.1?}, and exchanges no more rows");
-        self.report("revoked_token", &evidence);
-        Ok(())
+        checks::same_rows(&place, &before, &uploaded_rows(stage).await?)?;
+        Ok(format!(
+            "{name} is rejected after {took:.1?}, and exchanges no more rows"
+        ))
     }
 
     /// Restarts the second site on an old copy of its data, and checks that its writes do not reach the hub.
-    async fn roll_back(&mut self) -> Result<()> {
+    async fn roll_back(&mut self, stage: &Stage) -> Result<String> {
         let shop = self.shops[1].clone();
-        let site = &mut self.fleet.sites[1];
+        let site = &mut self.sites[1];
         site.stop().await?;
         site.save_data()?;
         site.spawn()?;
         let key = retry(async || Ok(shop.order().await?)).await?;
         let before = retry(async || {
-            let rows = self.uploaded_rows().await?;
+            let rows = uploaded_rows(stage).await?;
             ensure!(rows.contains_key(&key), "the hub lacks the order {key}");
             Ok(rows)
         })
         .await?;
 
-        let site = &mut self.fleet.sites[1];
+        let site = &mut self.sites[1];
         site.stop().await?;
         site.restore_data()?;
         // While it is offline, the site cannot know that it was rolled back, so it accepts writes.
@@ -619,11 +646,33 @@ impl<'a> Scenario<'a> {
         );
         sleep(REJECTED_TIME).await;
         let place = format!("after writes at {name}, the hub");
-        checks::same_rows(&place, &before, &self.uploaded_rows().await?)?;
-        let evidence = format!("{name} reports SITE_DIVERGED, and the hub is unchanged");
-        self.report("rolled_back_site", &evidence);
-        Ok(())
+        checks::same_rows(&place, &before, &uploaded_rows(stage).await?)?;
+        Ok(format!(
+            "{name} reports SITE_DIVERGED, and the hub is unchanged"
+        ))
     }
+}
+
+/// Returns the number of tombstones that the permanent nodes have removed since they started.
+async fn count_collected(stage: &Stage) -> Result<f64> {
+    let (target, mut sum) = (&stage.target, 0.0);
+    let labels = ["note=\"deletion_forgotten\""];
+    for node in permanent_nodes(stage.layout()) {
+        let count = target.metric(node, "hansa_notes_total", &labels).await;
+        sum += count.context("a hub node does not serve its metrics")?;
+    }
+    Ok(sum)
+}
+
+/// Returns all rows at the hub that sites can write. Orders and counters have different keys.
+async fn uploaded_rows(stage: &Stage) -> Result<Rows> {
+    let hub = first_node(&stage.target)?;
+    retry(async || {
+        let mut rows = scan(hub, ORDERS, "").await?;
+        rows.extend(scan(hub, STOCK, "").await?);
+        Ok(rows)
+    })
+    .await
 }
 
 /// Checks that the keyspace at `place` has exactly the expected rows.

@@ -1,14 +1,13 @@
 //! Runs a continuous backup during a transaction run, and afterward checks the bank at restored times.
 
-use std::fs;
 use std::process::{Output, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_jepsen_check::nemesis::Layout;
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::{Body, Outcome};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -16,17 +15,13 @@ use super::Restores;
 use super::ledger::Ledger;
 use super::log::Log;
 use super::plan::KEYSPACES;
-use crate::cluster::process::{Process, mortal};
-use crate::cluster::{Cluster, data};
+use crate::cluster::Cluster;
+use crate::cluster::process::Process;
 use crate::features::cli::{PATIENCE, retry};
 use crate::features::clients::lock;
-use crate::features::plan::{BACKUP, LAYOUT};
-use crate::features::{Options, RESTORED, finish};
+use crate::features::runner::{Stage, check_restore, print_step};
+use crate::features::{BACKUP, Options, sink};
 use crate::target::hansa::HansaTarget;
-
-/// The configuration and the log of the backup, inside the output directory.
-const CONFIGURATION: &str = "sinks.toml";
-const SINK_LOG: &str = "sink.log";
 
 /// The number of times that are restored into one cluster. Each needs two of a cluster's 256 keyspaces.
 const TIMES_PER_CLUSTER: usize = 50;
@@ -40,10 +35,10 @@ const NEAR_LOSS: Duration = Duration::from_secs(70);
 /// The largest difference between a node's time and the true time.
 const CLOCK_ERROR: Duration = Duration::from_secs(1);
 
-pub(super) struct Backup<'a> {
-    options: &'a Options,
-    restores: &'a Restores,
-    log: &'a Log,
+pub(super) struct Backup {
+    options: Options,
+    restores: Restores,
+    log: Arc<Log>,
 }
 
 /// The numbers of times that were restored and rejected.
@@ -54,41 +49,21 @@ struct Progress {
     rejected_in_a_row: usize,
 }
 
-impl<'a> Backup<'a> {
-    pub(super) fn new(options: &'a Options, restores: &'a Restores, log: &'a Log) -> Backup<'a> {
-        Backup {
-            options,
-            restores,
-            log,
-        }
-    }
-
+impl Backup {
     /// Starts the backup, and waits until the present is restorable.
-    pub(super) async fn start(&self, cluster: &Cluster) -> Result<Process> {
-        let folder = self.options.folder.canonicalize()?;
-        let mut text = format!(
-            "format = 1\nuser = \"root\"\ncerts = {}\n",
-            json!(cluster.certs_folder())
-        );
-        for region in 0..LAYOUT.regions {
-            let url = cluster.url(LAYOUT.nodes_of(region).start);
-            text += &format!(
-                "endpoints.{} = \"{url}\"\n",
-                cluster.spec().region_name(region)
-            );
-        }
-        let to = json!(format!("file://{}", folder.join(BACKUP).display()));
-        text += &format!(
-            "[[backup]]\nname = \"bank\"\nto = {to}\nkeep = \"7d\"\nevery = \"2s\"\nfull_every = \"30s\"\n"
-        );
-        fs::write(folder.join(CONFIGURATION), text)?;
-        fs::write(folder.join(SINK_LOG), "")?;
-        let process = Process::start(
-            self.command(&["run", CONFIGURATION]),
-            &folder.join(SINK_LOG),
-        )?;
-        self.catch_up().await?;
-        Ok(process)
+    pub(super) async fn start(
+        stage: &Stage,
+        restores: &Restores,
+        log: &Arc<Log>,
+    ) -> Result<(Backup, Process)> {
+        let process = sink::start(&restores.program, stage, "", "full_every = \"30s\"\n")?;
+        let backup = Backup {
+            options: stage.options.clone(),
+            restores: restores.clone(),
+            log: Arc::clone(log),
+        };
+        backup.catch_up().await?;
+        Ok((backup, process))
     }
 
     /// Waits until the backup has the writes of all regions up to now.
@@ -111,18 +86,17 @@ impl<'a> Backup<'a> {
             Ok(())
         });
         caught_up.await.with_context(|| {
-            format!("the backup has not reached {now_ms} without a gap; see {SINK_LOG}")
+            format!(
+                "the backup has not reached {now_ms} without a gap; see {}",
+                sink::LOG
+            )
         })
     }
 
     /// Restores random times into new clusters of one node. Returns whether the bank was correct at all of them.
     pub(super) async fn check_restores(&self) -> Result<bool> {
-        let (options, began) = (self.options, Instant::now());
+        let (options, began) = (&self.options, Instant::now());
         let (mut random, mut progress) = (Random::new(options.seed), Progress::default());
-        let layout = Layout {
-            regions: 1,
-            nodes_per_region: 1,
-        };
         let mut keyspaces = String::new();
         for name in (0..TIMES_PER_CLUSTER).flat_map(target_keyspaces) {
             keyspaces += &format!(
@@ -130,18 +104,18 @@ impl<'a> Backup<'a> {
             );
         }
         while progress.restored < self.restores.count {
-            data::wipe(&options.folder.join(RESTORED))?;
-            let target = options.start_cluster(RESTORED, layout, &keyspaces).await?;
-            let checked = self.fill(&target, &mut random, &mut progress).await;
-            if !finish(options, target, checked).await {
+            let check =
+                async |target: &HansaTarget| self.fill(target, &mut random, &mut progress).await;
+            if !check_restore(options, 1, &keyspaces, check).await? {
                 return Ok(false);
             }
         }
-        println!(
-            "ok {:>6.1} s  {} times restored, {} rejected near a lost disk  Restore",
-            began.elapsed().as_secs_f64(),
-            progress.restored,
-            progress.rejected
+        let Progress {
+            restored, rejected, ..
+        } = progress;
+        print_step(
+            began,
+            &format!("{restored} times restored, {rejected} rejected near a lost disk  Restore"),
         );
         Ok(true)
     }
@@ -245,12 +219,7 @@ impl<'a> Backup<'a> {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = mortal(&self.restores.program);
-        command
-            .args(arguments)
-            .current_dir(&self.options.folder)
-            .env_clear();
-        command
+        sink::command(&self.restores.program, &self.options.folder, arguments)
     }
 }
 

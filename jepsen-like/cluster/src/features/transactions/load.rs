@@ -1,7 +1,7 @@
 //! The clients of a transaction run. They turn the workloads' transactions into SDK calls, and record the outcomes.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -11,12 +11,12 @@ use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::{
     Access, BankWorkload, Body, ListWorkload, Outcome, decode_list, encode_list,
 };
-use tokio::time::sleep;
 
 use super::ledger::parse_number;
-use super::log::{Log, REPLAYED};
+use super::log::{Kind, Log, REPLAYED};
 use super::plan::{ACCOUNTS, Row};
-use crate::features::clients::{Shared, is_expected, lock};
+use crate::features::clients::{is_expected, lock};
+use crate::features::runner::{Activity, Control};
 
 /// The deadline of most calls. It outlasts the recovery of an abandoned transaction.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -34,7 +34,6 @@ pub(super) enum Method {
 }
 
 /// The client of one node.
-#[derive(Clone)]
 pub(super) struct App {
     pub(super) number: u64,
     pub(super) client: Client,
@@ -44,33 +43,40 @@ pub(super) struct App {
 }
 
 impl App {
-    /// Sends the transactions of both workloads, one at a time.
+    /// Sends the transactions of both workloads, one at a time. `commits` has an activity for each of [`Kind::CHECKED`].
     pub(super) async fn keep_sending(
-        self,
-        lists: Shared<ListWorkload>,
-        seed: u64,
-        stops: Arc<AtomicBool>,
-    ) {
+        &self,
+        control: &Control,
+        lists: &Mutex<ListWorkload>,
+        commits: &[Rc<Activity>],
+    ) -> Result<()> {
+        let seed = control.below(u64::MAX);
         let (mut random, mut bank) = (Random::new(seed), BankWorkload::new(!seed, ACCOUNTS));
-        while !stops.load(Ordering::Relaxed) {
+        while control.pause(PAUSE_MAX_MS).await {
             // A short deadline ends a call in the middle of the protocol.
             let transact = Method::Transact(match random.chance(150) {
                 true => Duration::from_millis(random.between(10, 150)),
                 false => DEADLINE,
             });
             let (body, method) = match random.below(8) {
-                0 => (Body::Lists(vec![lock(&lists).single()]), Method::Plain),
-                1..4 => (Body::Lists(lock(&lists).transaction()), transact),
+                0 => (Body::Lists(vec![lock(lists).single()]), Method::Plain),
+                1..4 => (Body::Lists(lock(lists).transaction()), transact),
                 _ => (bank.transaction(), transact),
             };
-            if let Err(error) = self.execute(body, method).await
-                && !error.downcast_ref().is_some_and(is_expected)
-            {
-                self.log
-                    .report_unexpected(format!("client {}: {error:#}", self.number));
+            let activity = commits.get(Kind::of(&body) as usize);
+            match (self.execute(body, method).await, activity) {
+                (Err(error), _) if !error.downcast_ref().is_some_and(is_expected) => {
+                    return Err(error.context(format!(
+                        "VIOLATED replies_are_expected: client {}",
+                        self.number
+                    )));
+                }
+                (Ok(()), Some(activity)) => activity.succeed(),
+                (Err(error), Some(activity)) => activity.fail(error),
+                (_, None) => {}
             }
-            sleep(Duration::from_millis(random.below(PAUSE_MAX_MS))).await;
         }
+        Ok(())
     }
 
     /// Reads all accounts, and records the snapshot.

@@ -1,6 +1,5 @@
 //! The record of a transaction run, which all clients share.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
@@ -17,8 +16,6 @@ pub(super) struct Log {
     began: Instant,
     pub(super) began_at: SystemTime,
     history: Mutex<History>,
-    /// The first reply that no fault explains.
-    unexpected: Mutex<Option<String>>,
     /// The periods from the loss of a disk until its node had caught up.
     pub(super) disk_losses: Mutex<Vec<Range<Duration>>>,
 }
@@ -29,7 +26,6 @@ impl Log {
             began: Instant::now(),
             began_at: SystemTime::now(),
             history: Mutex::default(),
-            unexpected: Mutex::default(),
             disk_losses: Mutex::default(),
         }
     }
@@ -68,122 +64,58 @@ impl Log {
         (transaction.outcome, transaction.body, transaction.note) = (outcome, body, note);
     }
 
-    pub(super) fn report_unexpected(&self, evidence: String) {
-        lock(&self.unexpected).get_or_insert(evidence);
-    }
-
-    /// Fails if the history has an anomaly, or a client has received an unexpected reply.
+    /// Fails if the history has an anomaly.
     pub(super) fn check(&self) -> Result<()> {
         let history = self.history();
-        let mut found: Vec<String> = history
-            .check()
-            .iter()
-            .map(|it| it.render(&history))
-            .collect();
-        found.extend(
-            lock(&self.unexpected)
-                .iter()
-                .map(|it| format!("replies_are_expected: {it}")),
-        );
+        let found = Vec::from_iter(history.check().iter().map(|it| it.render(&history)));
         ensure!(found.is_empty(), "VIOLATED {}", found.join("\nVIOLATED "));
         Ok(())
     }
 
-    /// Counts the completed transactions from this position on.
-    pub(super) fn counts(&self, first: usize) -> Counts {
-        let mut counts = Counts::default();
-        for it in &self.history().transactions[first..] {
-            let appends = it.accesses().iter().any(|it| it.append.is_some());
-            counts.replayed += usize::from(it.note == REPLAYED);
-            match (it.outcome, &it.body) {
-                (Outcome::Unknown, _) => {
-                    counts.unknown += usize::from(it.complete_ns > it.invoke_ns)
-                }
-                (Outcome::Fail, _) => counts.failed += 1,
-                (_, Body::Lists(keys)) if appends && keys.len() > 1 => counts.appends += 1,
-                (_, Body::Transfer(_)) => counts.transfers += 1,
-                (_, Body::Snapshot { balances, .. }) if !balances.is_empty() => {
-                    counts.snapshots += 1
-                }
-                _ => counts.others += 1,
-            }
-        }
-        counts
-    }
-}
-
-/// The numbers of commits by kind, and of other outcomes.
-#[derive(Default)]
-pub(super) struct Counts {
-    /// Transactions that append and have several keys.
-    appends: usize,
-    transfers: usize,
-    snapshots: usize,
-    others: usize,
-    replayed: usize,
-    failed: usize,
-    unknown: usize,
-}
-
-impl Counts {
-    /// Returns the number of commits of the rarest kind.
-    pub(super) fn fewest_commits(&self) -> usize {
-        self.appends.min(self.transfers).min(self.snapshots)
-    }
-}
-
-impl fmt::Display for Counts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
+    /// Counts the transactions from this position on.
+    pub(super) fn summary(&self, first: usize) -> String {
+        let history = self.history();
+        let count = |is_counted: &dyn Fn(&Transaction) -> bool| {
+            history.transactions[first..]
+                .iter()
+                .filter(|it| is_counted(it))
+                .count()
+        };
+        let commits = |kind| count(&|it| it.outcome == Outcome::Ok && Kind::of(&it.body) == kind);
+        format!(
             "{:>3} appends {:>3} transfers {:>3} snapshots {:>3} others ({:>2} replayed) {:>3} failed {:>2} unknown",
-            self.appends,
-            self.transfers,
-            self.snapshots,
-            self.others,
-            self.replayed,
-            self.failed,
-            self.unknown
+            commits(Kind::Append),
+            commits(Kind::Transfer),
+            commits(Kind::Snapshot),
+            commits(Kind::Other),
+            count(&|it| it.note == REPLAYED),
+            count(&|it| it.outcome == Outcome::Fail),
+            count(&|it| it.outcome == Outcome::Unknown)
         )
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use hansa_jepsen_check::transactions::{Access, BankWorkload};
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A transaction that appends and has several keys.
+    Append,
+    Transfer,
+    Snapshot,
+    Other,
+}
 
-    use super::*;
+impl Kind {
+    /// The kinds that must keep committing, in order of their numbers.
+    pub(super) const CHECKED: [Kind; 3] = [Kind::Append, Kind::Transfer, Kind::Snapshot];
 
-    #[test]
-    fn log_counts_progress_only_if_every_kind_has_committed_since_a_position() {
-        let log = Log::new();
-        let record = |outcome, body: &Body| {
-            log.complete(
-                log.begin(0, body.clone()),
-                outcome,
-                body.clone(),
-                String::new(),
-            );
-        };
-        let append = |key| Access {
-            key,
-            append: Some(1),
-            read: None,
-        };
-        record(Outcome::Ok, &Body::Lists(vec![append(0), append(1)]));
-        record(
-            Outcome::Ok,
-            &Body::Snapshot {
-                total: 1,
-                balances: vec![1],
-            },
-        );
-        let transfer = Body::Transfer(BankWorkload::new(1, 2).transfer());
-        record(Outcome::Fail, &transfer);
-        record(Outcome::Unknown, &transfer);
-        assert_eq!(log.counts(0).fewest_commits(), 0);
-        record(Outcome::Ok, &transfer);
-        assert_eq!(log.counts(0).fewest_commits(), 1);
-        assert_eq!(log.counts(1).fewest_commits(), 0);
+    pub(super) fn of(body: &Body) -> Kind {
+        match body {
+            Body::Lists(keys) if keys.len() > 1 && keys.iter().any(|it| it.append.is_some()) => {
+                Kind::Append
+            }
+            Body::Lists(_) => Kind::Other,
+            Body::Transfer(_) => Kind::Transfer,
+            Body::Snapshot { .. } => Kind::Snapshot,
+        }
     }
 }

@@ -2,14 +2,14 @@
 
 use hansa_client::Item;
 
-use crate::features::faults::{self, Step};
-use crate::features::plan::Fault;
+use crate::features::runner::step::{random_steps, scaling};
+use crate::features::runner::{Op, Step};
 
 /// Each kind of row alternates between these keyspaces.
 pub(super) const KEYSPACES: [&str; 2] = ["even", "odd"];
 
 /// The keyspaces of the topology file. They have few shards, which keeps a move short.
-pub(super) const TOPOLOGY_KEYSPACES: &str = r#"
+pub(in crate::features) const TOPOLOGY_KEYSPACES: &str = r#"
 [[keyspaces]]
 name = "even"
 type = "register"
@@ -55,22 +55,17 @@ impl Row {
     }
 }
 
-/// Returns the fixed steps, then `random_steps` random steps, and finally [`Step::Finish`].
-pub(super) fn steps(seed: u64, random_steps: usize) -> Vec<Step> {
+/// Returns the fixed steps, followed by `count` random steps.
+pub(super) fn steps(seed: u64, count: usize) -> Vec<Step> {
+    let clocks = Op::Clocks {
+        region: 0,
+        offset_ms: -400,
+    };
     // The disk is lost first, because a restore rejects the minute before a loss.
-    let fixed = [
-        Step::LoseDisk(4),
-        Step::Fault(Fault::Kill(1)),
-        Step::Pause(2),
-        Step::Clocks {
-            region: 0,
-            offset_ms: -400,
-        },
-        Step::ScaleIn(Fault::Kill(2)),
-        Step::ScaleOut(Fault::Cut(2)),
-        Step::KillAll,
-    ];
-    let mut steps = faults::with_random_steps(&fixed, seed, random_steps);
-    steps.push(Step::Finish);
+    let first = [Op::LoseDisk(4), Op::Kill(1), Op::Pause(2), clocks];
+    let mut steps = Vec::from(first.map(|it| Step::of([it])));
+    steps.extend(scaling(Op::Kill(2), Op::Cut(2)));
+    steps.push(Step::of([Op::KillAll]));
+    steps.extend(random_steps(seed, count));
     steps
 }

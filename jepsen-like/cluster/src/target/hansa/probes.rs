@@ -80,7 +80,7 @@ async fn read(page: SocketAddr) -> std::io::Result<String> {
 
 /// Sums a node's series that have this name and all these labels, each written like `direction="sent"`. Returns `None` if
 /// the node does not respond.
-pub(super) async fn sum(page: SocketAddr, name: &str, labels: &[&str]) -> Option<f64> {
+pub(crate) async fn sum(page: SocketAddr, name: &str, labels: &[&str]) -> Option<f64> {
     let text = timeout(PAGE_WITHIN, read(page)).await.ok()?.ok()?;
     Some(sum_of(&text, name, labels))
 }

@@ -155,6 +155,7 @@ impl Target for RemoteTarget {
         let expected = Expected {
             names: seats.iter().map(|seat| seat.name.as_str()).collect(),
             harmed: BTreeSet::new(),
+            spares: BTreeSet::new(),
             layout: *layout,
         };
         let patience = PollDeadline::new(within);

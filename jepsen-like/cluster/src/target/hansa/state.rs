@@ -23,6 +23,8 @@ pub(super) struct Expected<'a> {
     pub(super) names: Vec<&'a str>,
     /// The nodes whose data was changed by a fault, and which may have lost it.
     pub(super) harmed: BTreeSet<NodeIndex>,
+    /// The nodes outside the topology.
+    pub(super) spares: BTreeSet<NodeIndex>,
     /// The assignment of nodes to regions.
     pub(super) layout: Layout,
 }
@@ -72,7 +74,8 @@ impl Admins {
         let lost = |status: &Result<StatusReply, String>| status.as_ref().is_ok_and(is_lost);
         let lost: Vec<bool> = statuses.iter().map(lost).collect();
         let for_good = too_many(expected.layout, &lost);
-        for (node, status) in statuses.into_iter().enumerate() {
+        let statuses = statuses.into_iter().enumerate();
+        for (node, status) in statuses.filter(|it| !expected.spares.contains(&it.0)) {
             let missing =
                 status.map_or_else(Some, |status| expected.missing(node, &status, for_good));
             if let Some(missing) = missing {
@@ -197,6 +200,9 @@ impl Expected<'_> {
     fn missing_peer(&self, status: &StatusReply, for_good: bool) -> Option<String> {
         status.peers.iter().find_map(|peer| {
             let known = self.names.iter().position(|name| *name == peer.node);
+            if known.is_some_and(|node| self.spares.contains(&node)) {
+                return None;
+            }
             let harmed = known.is_some_and(|node| self.harmed.contains(&node));
             let what = peer_fault(peer, harmed && for_good)?;
             Some(format!("{} {what}", peer.node))
@@ -263,6 +269,7 @@ mod tests {
         let expected = Expected {
             names: vec!["a", "b", "c"],
             harmed: harmed.iter().copied().collect(),
+            spares: BTreeSet::new(),
             layout: ALONE,
         };
         let mut status = status();

@@ -110,18 +110,3 @@ fn stream_detects_repeated_missing_merged_and_rejected_changes() {
     assert_violated(check(&all, &[(Op::Put, "3", Status::Ok)]), "0 records");
     assert_violated(check(&all, &[(Op::Put, "2", Fail)]), "1 records");
 }
-
-#[test]
-fn progress_detects_a_starved_operation_and_a_silent_node() {
-    let (mut log, began) = (Log::default(), Instant::now());
-    for operation in OPERATIONS.repeat(SUCCESSES_MIN) {
-        assert_violated(progress(&log, began, true), "only");
-        log.successes.push(Success {
-            operation,
-            node: 0,
-            began,
-        });
-    }
-    progress(&log, began, true).unwrap();
-    assert_violated(progress(&log, began, false), "node 1");
-}

@@ -1,0 +1,398 @@
+//! A workload that uses every feature on every shard, from two regions, and checks that the stored rows agree with each reply.
+//!
+//! A *probe* works in rounds. In a round, it repeats one task for each shard until that task succeeds, as an application would. So one
+//! unavailable shard stops the probe, although most requests could succeed. Every write has its own key.
+//!
+//! | Module | Probes |
+//! | --- | --- |
+//! | [`requests`] | Requests of the SDK and of the HTTP API |
+//! | [`readers`] | Streams, consumers, a sink and a continuous backup |
+//! | [`tables`] | The DynamoDB endpoint |
+//! | [`site`] | An edge site |
+
+use std::cell::Cell;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result};
+use futures_util::future::{join_all, try_join_all};
+use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Written};
+use hansa_consistency::key::{KeyspaceId, shard_of};
+use hansa_consistency::unstable::availability::Feature;
+use hansa_jepsen_check::nemesis::NodeIndex;
+use tonic::async_trait;
+
+use super::Selection;
+use crate::dynamodb::AccessKey;
+use crate::features::checks::{self, Outcome, Record, Scope};
+use crate::features::cli::retry;
+use crate::features::clients::{Shared, lock, outcome, record_losses, scan};
+use crate::features::runner::{Control, Stage, Step, Workload, permanent_nodes};
+
+mod readers;
+mod requests;
+mod site;
+mod tables;
+
+use readers::{Readers, Sink};
+use site::Shop;
+use tables::Tables;
+
+pub(super) use site::RULES;
+
+/// The shards of each keyspace. There are few, to keep the load low, but each node of a region holds some.
+pub(super) const SHARDS: u16 = 4;
+
+/// The regions of the clients. A single condition strikes the first.
+const PLACES: [usize; 2] = [0, 1];
+
+/// The pause between two rounds is between this time and twice this time.
+const ROUND_PAUSE_MS: u64 = 1500;
+
+/// The pause between two attempts of a task.
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
+
+/// The number of rejected writes that a check reads at once.
+const CONCURRENT_READS: usize = 32;
+
+const REGISTERS: &str = "registers";
+const LEDGER: &str = "ledger";
+const PLANS: &str = "plans";
+const NAMES: &str = "names";
+const LOCKS: &str = "locks";
+const STRONG_ONLY: &str = "mixing = \"strong_only\"\n";
+
+/// The keyspaces whose writes are recorded, with their types and further settings.
+const RECORDED: [(&str, &str, &str); 12] = [
+    (REGISTERS, "register", ""),
+    (LEDGER, "register", STRONG_ONLY),
+    (NAMES, "register", STRONG_ONLY),
+    (PLANS, "register", "quorum = \"region\"\n"),
+    (site::UPLOADS, "register", ""),
+    ("counters", "counter", ""),
+    ("sets", "set", ""),
+    ("maps", "map", ""),
+    ("bundles", "bundle", ""),
+    ("quotas", "quota", ""),
+    ("siblings", "multi", ""),
+    ("distincts", "distinct", ""),
+];
+
+/// The index of [`REGISTERS`], and the unique index of [`NAMES`].
+const INDEX: &str = "by-key";
+
+/// Returns the keyspaces as topology file text.
+pub(super) fn keyspaces() -> String {
+    let others = [
+        (LOCKS, "register", STRONG_ONLY),
+        (site::DOWNLOADS, "register", ""),
+        (Stage::NEIGHBOR_KEYSPACE, "register", STRONG_ONLY),
+    ];
+    let section = |(name, kind, more)| {
+        format!(
+            "\n[[keyspaces]]\nname = \"{name}\"\ntype = \"{kind}\"\nshards = {SHARDS}\nreplicas = 1\n{more}"
+        )
+    };
+    RECORDED.into_iter().chain(others).map(section).collect()
+}
+
+/// The clients in one region.
+struct Place {
+    region: usize,
+    /// Uses only the region's nodes.
+    local: Client,
+    /// Fails over to the other regions.
+    roaming: Client,
+}
+
+/// One attempt of a probe's task.
+#[derive(Clone, Copy)]
+struct Task<'a> {
+    control: &'a Control,
+    place: &'a Place,
+    /// The task's number within its round. For most probes, this is a shard.
+    slot: u16,
+    round: u16,
+    /// The number of recorded writes, and the time, at the start of the round.
+    first_write: usize,
+    began_at: SystemTime,
+}
+
+impl Task<'_> {
+    /// The clients of a region that is cut off cannot reach the other regions.
+    fn client(&self) -> &Client {
+        match self.control.situation().is_cut(self.place.region) {
+            true => &self.place.local,
+            false => &self.place.roaming,
+        }
+    }
+
+    /// Chooses a node, as a load balancer would.
+    fn server(&self) -> Result<NodeIndex> {
+        let nodes = self.control.situation().servers(self.place.region);
+        let chosen = self.control.below(nodes.len().max(1) as u64) as usize;
+        nodes.get(chosen).copied().context("no node is reachable")
+    }
+
+    /// Returns a shard that changes with each round, for probes that do not use all shards in one round.
+    fn rotating_shard(&self) -> u16 {
+        self.slot.wrapping_add(self.round) % SHARDS
+    }
+}
+
+/// A probe's feature, its name, and the number of tasks in a round.
+type Probe = (Feature, &'static str, u16);
+
+pub(super) struct Probes {
+    feature: Option<Feature>,
+    record: Shared<Record>,
+    /// The number of writes before the current step, all of which are replicated.
+    first_write: Cell<usize>,
+    places: Vec<Place>,
+    /// The address of each node's HTTP API, and the token for it.
+    http: (Vec<SocketAddr>, String),
+    readers: Vec<Readers>,
+    sink: Option<Sink>,
+    tables: Tables,
+    shop: Shop,
+}
+
+impl Probes {
+    pub(super) async fn set_up(
+        stage: &Stage,
+        key: &AccessKey,
+        selection: &Selection,
+    ) -> Result<Probes> {
+        let (layout, mut places) = (stage.layout(), Vec::new());
+        for region in PLACES {
+            places.push(Place {
+                region,
+                local: stage.connect(region, layout.nodes_of(region)).await?,
+                roaming: stage.connect(region, 0..layout.nodes()).await?,
+            });
+        }
+        let root = stage.target.clients().next().context("no node")?;
+        let by_key = IndexSpec::new().match_field("/key", IndexType::String);
+        let index = async |keyspace, spec: &IndexSpec| {
+            retry(async || Ok(root.create_index(keyspace, INDEX, spec).await?)).await
+        };
+        index(REGISTERS, &by_key).await?;
+        index(NAMES, &by_key.unique()).await?;
+        let sink = async {
+            match &selection.sink {
+                Some(program) => Sink::start(stage, program).await.map(Some),
+                None => Ok(None),
+            }
+        };
+        let readers = try_join_all(places.iter().map(|it| Readers::start(stage, it)));
+        let (readers, sink, tables, shop) = tokio::try_join!(
+            readers,
+            sink,
+            Tables::create(stage, key),
+            Shop::start(stage)
+        )?;
+        let addresses = (0..layout.nodes()).map(|it| stage.cluster().addresses(it).metrics);
+        Ok(Probes {
+            feature: selection.feature,
+            record: Shared::default(),
+            first_write: Cell::default(),
+            places,
+            http: (addresses.collect(), stage.token.clone()),
+            readers,
+            sink,
+            tables,
+            shop,
+        })
+    }
+
+    /// Runs one probe in one place.
+    async fn probe(
+        &self,
+        control: &Control,
+        place: &Place,
+        (feature, name, tasks): Probe,
+        attempt: impl AsyncFn(Task<'_>) -> Result<()>,
+    ) {
+        let is_needed_by = |selected| match feature {
+            // Readers wait for these writes.
+            Feature::EventualWrite => true,
+            Feature::TableWrite if selected == Feature::TableStream => true,
+            _ => selected == feature,
+        };
+        if !self.feature.is_none_or(is_needed_by) {
+            return;
+        }
+        let region = place.region;
+        let activity = control.activity(
+            format!("{name} in region {}", region + 1),
+            Some(feature),
+            Some(region),
+        );
+        let (mut round, mut pause_ms) = (0_u16, 0);
+        while control
+            .sleep(Duration::from_millis(
+                pause_ms + control.below(ROUND_PAUSE_MS),
+            ))
+            .await
+        {
+            activity.begin();
+            let (first_write, began_at) = (lock(&self.record).writes.len(), SystemTime::now());
+            let tasks = (0..tasks).map(async |slot| {
+                let task = Task {
+                    control,
+                    place,
+                    slot,
+                    round,
+                    first_write,
+                    began_at,
+                };
+                while let Err(error) = attempt(task).await {
+                    activity.fail(error);
+                    if !control.sleep(ATTEMPT_PAUSE).await {
+                        break;
+                    }
+                }
+            });
+            join_all(tasks).await;
+            activity.succeed();
+            (round, pause_ms) = (round.wrapping_add(1), ROUND_PAUSE_MS);
+        }
+    }
+
+    /// Records a write to a new key in a shard. Returns its index and its key, which is `PREFIX-INDEX-SALT`.
+    fn begin_write(
+        &self,
+        keyspace: &'static str,
+        prefix: &str,
+        shard: u16,
+        is_strong: bool,
+    ) -> (usize, String) {
+        let mut record = lock(&self.record);
+        let mut key = format!("{prefix}-{}-", record.writes.len());
+        while shard_of_key(&key) != shard {
+            key.push('x');
+        }
+        (record.begin(keyspace, &key, is_strong), key)
+    }
+
+    fn end_write(&self, index: usize, outcome: Outcome) {
+        lock(&self.record).writes[index].outcome = outcome;
+    }
+
+    /// Sends the write that `call` returns for a new key, and records its outcome. Returns the key.
+    async fn write(
+        &self,
+        task: Task<'_>,
+        (keyspace, shard): (&'static str, u16),
+        level: Consistency,
+        call: impl FnOnce(&str) -> Call<Written>,
+    ) -> Result<String> {
+        let prefix = task.place.region.to_string();
+        let (index, key) = self.begin_write(keyspace, &prefix, shard, level == Consistency::Strong);
+        let written = call(&key).level(level).await;
+        self.end_write(index, outcome(written.as_ref().map(|it| &it.receipt)));
+        written?;
+        Ok(key)
+    }
+
+    /// A strong read completes a write that only a minority has accepted, which a scan would miss.
+    async fn read_rejected_writes(&self, client: &Client) -> Result<()> {
+        let mut writes = lock(&self.record).writes[self.first_write.get()..].to_vec();
+        writes.retain(|it| {
+            it.strong
+                && matches!(it.outcome, Outcome::Rejected(_))
+                && [LEDGER, NAMES].contains(&it.keyspace)
+        });
+        for chunk in writes.chunks(CONCURRENT_READS) {
+            let reads = chunk.iter().map(|it| {
+                let get = client
+                    .get(it.keyspace, it.key.as_str())
+                    .level(Consistency::Strong);
+                retry(async move || Ok(get.clone().await?))
+            });
+            try_join_all(reads).await?;
+        }
+        Ok(())
+    }
+}
+
+fn shard_of_key(key: &str) -> u16 {
+    shard_of(KeyspaceId(0), SHARDS, key.as_bytes()).index
+}
+
+/// Returns the value of a register, which both indexes cover.
+fn value(key: &str) -> String {
+    serde_json::json!({ "key": key }).to_string()
+}
+
+#[async_trait(?Send)]
+impl Workload for Probes {
+    fn name(&self) -> &'static str {
+        "outcomes"
+    }
+
+    async fn load(&self, control: &Control) -> Result<()> {
+        self.first_write.set(lock(&self.record).writes.len());
+        let places = self
+            .places
+            .iter()
+            .zip(&self.readers)
+            .map(async |(place, readers)| {
+                tokio::join!(
+                    self.probe_requests(control, place),
+                    self.probe_readers(control, place, readers),
+                    self.probe_tables(control, place)
+                )
+            });
+        // These programs prefer the first region, and must deliver the writes of the second.
+        let elsewhere = &self.places[1];
+        tokio::join!(
+            join_all(places),
+            self.probe_sink(control, elsewhere),
+            self.probe_site(control, elsewhere)
+        );
+        Ok(())
+    }
+
+    async fn during(&self, stage: &Stage, step: &Step) -> Result<()> {
+        record_losses(&mut lock(&self.record), stage, step, self.first_write.get());
+        Ok(())
+    }
+
+    async fn check(&self, stage: &Stage, _: &Step) -> Result<String> {
+        let clients = Vec::from_iter(stage.target.clients());
+        self.read_rejected_writes(clients[0]).await?;
+        let record = lock(&self.record).clone();
+        for (region, node) in permanent_nodes(stage.layout()).into_iter().enumerate() {
+            let region = stage.cluster().spec().region_name(region);
+            let checks = RECORDED.map(async |(keyspace, ..)| {
+                let scope = Scope {
+                    keyspace,
+                    strong_only: false,
+                    writes: 0..record.writes.len(),
+                };
+                retry(async || {
+                    Ok(checks::stored(
+                        &record,
+                        &region,
+                        &scope,
+                        &scan(clients[node], keyspace).await?,
+                    )?)
+                })
+                .await
+            });
+            try_join_all(checks).await?;
+        }
+        self.shop.check(stage)?;
+        Ok(String::new())
+    }
+
+    fn save(&self, folder: &Path) -> Result<()> {
+        Ok(fs::write(
+            folder.join("probes.txt"),
+            lock(&self.record).listing(),
+        )?)
+    }
+}

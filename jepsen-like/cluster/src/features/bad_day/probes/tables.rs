@@ -1,0 +1,179 @@
+//! The probes of the DynamoDB endpoint. The DynamoDB workload checks the outcomes of writes.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
+use hansa_consistency::unstable::availability::Feature;
+use serde_json::{Value, json};
+
+use super::{PLACES, Place, Probes, SHARDS, Task};
+use crate::dynamodb::{AccessKey, Connection};
+use crate::features::cli::retry;
+use crate::features::runner::{Control, Stage};
+
+/// The table has a stream and a time to live.
+const TABLE: &str = "probes";
+
+/// The items of each region. Their shards are unknown, so the rounds take turns.
+const ITEMS: u16 = 12;
+
+/// The timeout of a request, after which the load balancer may choose another node.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Tables {
+    nodes: Vec<SocketAddr>,
+    key: AccessKey,
+    readers: Vec<Reader>,
+}
+
+/// The stream reader in one region.
+struct Reader {
+    iterators: RefCell<Vec<Value>>,
+    /// The start of the newest round whose item has arrived, in Unix milliseconds.
+    newest_ms: Cell<u64>,
+}
+
+fn round_ms(task: Task<'_>) -> u64 {
+    task.began_at
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis() as u64
+}
+
+fn item_key(task: Task<'_>) -> Value {
+    let number = task.round.wrapping_mul(SHARDS).wrapping_add(task.slot) % ITEMS;
+    json!({"S": format!("{}-{number}", task.place.region)})
+}
+
+impl Tables {
+    pub(super) async fn create(stage: &Stage, key: &AccessKey) -> Result<Tables> {
+        let nodes = stage.cluster().dynamodb_addresses();
+        let mut connection = Connection::signed(nodes[0], key);
+        // A node rejects the key until it has received it.
+        retry(async || Ok(connection.call("ListTables", &json!({})).await?)).await?;
+        let arn = connection.create_table(TABLE, true, None).await?["LatestStreamArn"].take();
+        let expiry = json!({"TableName": TABLE, "TimeToLiveSpecification": {"Enabled": true, "AttributeName": "expires"}});
+        connection.call("UpdateTimeToLive", &expiry).await?;
+        let mut iterators = Vec::new();
+        for shard in connection.stream_shards(&arn).await? {
+            let start =
+                json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"});
+            iterators
+                .push(connection.call("GetShardIterator", &start).await?["ShardIterator"].take());
+        }
+        let reader = |_| Reader {
+            iterators: RefCell::new(iterators.clone()),
+            newest_ms: Cell::default(),
+        };
+        Ok(Tables {
+            nodes,
+            key: key.clone(),
+            readers: PLACES.map(reader).into(),
+        })
+    }
+
+    async fn call(&self, task: Task<'_>, operation: &str, request: Value) -> Result<Value> {
+        let mut connection = Connection::signed(self.nodes[task.server()?], &self.key);
+        connection.timeout = TIMEOUT;
+        Ok(connection.call(operation, &request).await?)
+    }
+
+    async fn get(&self, task: Task<'_>, key: Value) -> Result<Value> {
+        let request = json!({"TableName": TABLE, "Key": {"pk": key}});
+        Ok(self.call(task, "GetItem", request).await?["Item"].take())
+    }
+
+    async fn put(&self, task: Task<'_>) -> Result<()> {
+        let item = json!({"pk": item_key(task), "round": {"N": round_ms(task).to_string()}, "region": {"N": task.place.region.to_string()}});
+        self.call(task, "PutItem", json!({"TableName": TABLE, "Item": item}))
+            .await
+            .map(drop)
+    }
+
+    /// Reads each shard once. Succeeds if a write has arrived that the task's region began after the start of this round.
+    async fn read_stream(&self, task: Task<'_>) -> Result<()> {
+        let (reader, region) = (
+            &self.readers[task.place.region],
+            task.place.region.to_string(),
+        );
+        let iterators = reader.iterators.borrow().clone();
+        let reads = iterators
+            .into_iter()
+            .enumerate()
+            .map(async |(shard, iterator)| {
+                let mut page = self
+                    .call(task, "GetRecords", json!({"ShardIterator": iterator}))
+                    .await?;
+                for record in page["Records"].as_array().into_iter().flatten() {
+                    let item = &record["dynamodb"]["NewImage"];
+                    if let Some(round) = item["round"]["N"]
+                        .as_str()
+                        .filter(|_| item["region"]["N"] == *region)
+                    {
+                        reader
+                            .newest_ms
+                            .set(reader.newest_ms.get().max(round.parse()?));
+                    }
+                }
+                reader.iterators.borrow_mut()[shard] = page["NextShardIterator"].take();
+                anyhow::Ok(())
+            });
+        try_join_all(reads).await?;
+        ensure!(
+            reader.newest_ms.get() >= round_ms(task),
+            "the pages have no new record"
+        );
+        Ok(())
+    }
+
+    /// Creates an item that has already expired, once in each round. Succeeds when the item is gone.
+    async fn await_expiry(&self, task: Task<'_>, seen_in_round: &Cell<u64>) -> Result<()> {
+        let (round, key) = (
+            round_ms(task),
+            json!({"S": format!("expiring-{}", round_ms(task))}),
+        );
+        if seen_in_round.get() != round {
+            let item = json!({"pk": key, "expires": {"N": (round / 1000 - 1).to_string()}});
+            self.call(task, "PutItem", json!({"TableName": TABLE, "Item": item}))
+                .await?;
+            seen_in_round.set(round);
+        }
+        let request = json!({"TableName": TABLE, "Key": {"pk": key}, "ConsistentRead": true});
+        ensure!(
+            self.call(task, "GetItem", request).await?["Item"].is_null(),
+            "the expired item still exists"
+        );
+        Ok(())
+    }
+}
+
+impl Probes {
+    pub(super) async fn probe_tables(&self, control: &Control, place: &Place) {
+        let (tables, written) = (&self.tables, &Cell::default());
+        let get = async |it: Task<'_>| tables.get(it, item_key(it)).await.map(drop);
+        tokio::join!(
+            self.probe(control, place, (Feature::TableRead, "GetItem", SHARDS), get),
+            self.probe(
+                control,
+                place,
+                (Feature::TableWrite, "PutItem", 2),
+                async |it| tables.put(it).await
+            ),
+            self.probe(
+                control,
+                place,
+                (Feature::TableStream, "GetRecords", 1),
+                async |it| tables.read_stream(it).await
+            ),
+            self.probe(
+                control,
+                place,
+                (Feature::TableExpiry, "the time to live", 1),
+                async |it| tables.await_expiry(it, written).await
+            ),
+        );
+    }
+}

@@ -1,0 +1,202 @@
+//! Paces and stops the clients of a step, and checks their progress.
+
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use hansa_consistency::unstable::availability::Feature;
+use hansa_jepsen_check::random::Random;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Situation;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Work that clients repeat, and whose progress is checked until it is dropped.
+pub(in crate::features) struct Activity {
+    name: String,
+    feature: Option<Feature>,
+    region: Option<usize>,
+    /// The start of the unfinished work.
+    began: Cell<Instant>,
+    /// The start of the work that was finished last.
+    finished_from: Cell<Option<Instant>>,
+    last_error: RefCell<String>,
+}
+
+impl Activity {
+    /// Ends a pause, which does not count as a lack of progress.
+    pub(in crate::features) fn begin(&self) {
+        self.began.set(Instant::now());
+    }
+
+    pub(in crate::features) fn succeed(&self) {
+        let began = self.began.replace(Instant::now());
+        self.finished_from.set(Some(began));
+    }
+
+    pub(in crate::features) fn fail(&self, error: impl Display) {
+        self.last_error
+            .replace(format!("; its last error: {error:#}"));
+    }
+}
+
+pub(in crate::features) struct Control {
+    situation: RefCell<Situation>,
+    slowdown: u32,
+    random: RefCell<Random>,
+    stops: watch::Sender<bool>,
+    activities: RefCell<Vec<Weak<Activity>>>,
+}
+
+impl Control {
+    pub(super) fn new(situation: Situation, slowdown: u32, seed: u64) -> Control {
+        Control {
+            situation: RefCell::new(situation),
+            slowdown,
+            random: RefCell::new(Random::new(seed)),
+            stops: watch::Sender::new(false),
+            activities: RefCell::default(),
+        }
+    }
+
+    pub(super) fn resume(&self) {
+        self.activities.take();
+        self.stops.send_replace(false);
+    }
+
+    pub(super) fn stop(&self) {
+        self.stops.send_replace(true);
+    }
+
+    pub(super) fn set_situation(&self, situation: Situation) {
+        self.situation.replace(situation);
+    }
+
+    pub(in crate::features) fn situation(&self) -> Situation {
+        self.situation.borrow().clone()
+    }
+
+    pub(in crate::features) fn below(&self, bound: u64) -> u64 {
+        self.random.borrow_mut().below(bound)
+    }
+
+    /// Waits until the clients must stop.
+    pub(in crate::features) async fn stopped(&self) {
+        // The sender lives as long as `self`, so waiting cannot fail.
+        let _ = self.stops.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Waits for this time. Returns false as soon as the clients must stop.
+    pub(in crate::features) async fn sleep(&self, time: Duration) -> bool {
+        timeout(time, self.stopped()).await.is_err()
+    }
+
+    /// Like [`Control::sleep`], for a random time. Its bound is `max_ms` if the workload runs alone.
+    pub(in crate::features) async fn pause(&self, max_ms: u64) -> bool {
+        let time = Duration::from_millis(self.below(max_ms));
+        self.sleep(time * self.slowdown).await
+    }
+
+    /// Starts to check an activity. [`Situation::requires`] defines when it must make progress.
+    pub(in crate::features) fn activity(
+        &self,
+        name: impl Into<String>,
+        feature: Option<Feature>,
+        region: Option<usize>,
+    ) -> Rc<Activity> {
+        let activity = Rc::new(Activity {
+            name: name.into(),
+            feature,
+            region,
+            began: Cell::new(Instant::now()),
+            finished_from: Cell::new(None),
+            last_error: RefCell::default(),
+        });
+        self.activities.borrow_mut().push(Rc::downgrade(&activity));
+        activity
+    }
+
+    fn required(&self) -> Vec<Rc<Activity>> {
+        let (situation, all) = (self.situation.borrow(), self.activities.borrow());
+        let all = all.iter().filter_map(Weak::upgrade);
+        all.filter(|it| situation.requires(it.feature, it.region))
+            .collect()
+    }
+
+    pub(super) fn required_features(&self) -> Vec<Feature> {
+        self.required().iter().filter_map(|it| it.feature).collect()
+    }
+
+    /// Waits for the time `hold`, and until each required activity has then begun and finished some work. Returns the activities that
+    /// instead made no progress for the time `limit`.
+    pub(super) async fn await_progress(
+        &self,
+        hold: Duration,
+        limit: Duration,
+    ) -> Vec<(Option<Feature>, String)> {
+        let (began, mut stalls) = (Instant::now(), Vec::new());
+        let mut waiting = Vec::from_iter(self.required().iter().map(Rc::downgrade));
+        while !waiting.is_empty() || began.elapsed() < hold {
+            sleep(POLL_INTERVAL).await;
+            waiting.retain(|it| {
+                let Some(it) = it.upgrade() else {
+                    return false;
+                };
+                if it.finished_from.get() >= Some(began + hold) {
+                    return false;
+                }
+                let is_stalled = it.began.get().max(began).elapsed() > limit;
+                if is_stalled {
+                    let (name, seconds, error) =
+                        (&it.name, limit.as_secs(), it.last_error.borrow());
+                    stalls.push((
+                        it.feature,
+                        format!("no progress of {name} for {seconds} s{error}"),
+                    ));
+                }
+                !is_stalled
+            });
+        }
+        stalls
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::features::LAYOUT;
+    use crate::features::runner::Op;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns whether a strong client stalls while region 0 is cut off. It succeeds at these seconds.
+    async fn stalls(region: usize, successes: &[u32]) -> bool {
+        let control = Control::new(Situation::new(LAYOUT, 1, &[Op::Cut(0)]), 1, 1);
+        let activity = control.activity("puts", Some(Feature::Strong), Some(region));
+        let began = Instant::now();
+        let client = async {
+            for at in successes {
+                tokio::time::sleep_until(began + SECOND * *at).await;
+                activity.succeed();
+            }
+        };
+        let (stalls, ()) = tokio::join!(control.await_progress(SECOND * 5, SECOND * 15), client);
+        !stalls.is_empty()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_fails_after_a_long_gap_only_while_the_rule_holds() {
+        assert!(!stalls(1, &[14, 28]).await);
+        assert!(stalls(1, &[16, 17]).await);
+        assert!(!stalls(0, &[]).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_does_not_count_work_from_before_the_fault_was_detected() {
+        assert!(stalls(1, &[1, 2, 3, 4, 6]).await);
+        assert!(!stalls(1, &[1, 2, 3, 4, 6, 7]).await);
+    }
+}
