@@ -27,7 +27,9 @@ use crate::write::{Change, Mutation, Queues};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const JOBS_AT_ONCE: usize = 4;
-const RESERVATION_LASTS: Duration = Duration::from_secs(30);
+
+/// The time after which another node takes over a job that has failed, or whose node has failed.
+const RESERVATION_LASTS: Duration = Duration::from_secs(6);
 
 /// The rows that a job reads at once, which also limits its concurrent deletes.
 const PAGE_ROWS: u32 = 128;
@@ -37,6 +39,9 @@ const PAGE_ROWS: u32 = 128;
 const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// The most time that one page adds to the reads of a sweep. A slower page has waited for a failed node or a slow link, which is not load.
+const PAGE_WORK_MAX: Duration = Duration::from_millis(80);
 
 /// The rows of a deleted table are removed again after this time, to catch writes that were in flight or came from an isolated region.
 const PURGE_AGAIN_AFTER: Duration = Duration::from_secs(600);
@@ -177,7 +182,7 @@ impl Maintenance {
         let page = Native::new(&self.node)
             .page(&scan, token, PAGE_ROWS, at(Level::Eventual))
             .await?;
-        let took = began.elapsed();
+        let took = began.elapsed().min(PAGE_WORK_MAX);
         sleep(took).await;
         Ok((page, took))
     }
