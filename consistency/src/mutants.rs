@@ -1065,6 +1065,10 @@ rules! {
     AtomicIgnoresTtl: Simulator;
     /// The session token in the error of a strong operation covers only the new entry, and not the request's token.
     ErrorDropsToken: Simulator;
+    /// A replica stops pulling a shard if a late push has already applied the entries of a reply, although more entries remain.
+    OvertakenReplyEndsPulls: Stories("replication");
+    /// A node does not forward a request to another region while the shard's replicas in its own region are down.
+    ForwardedOnlyWithinRegion: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

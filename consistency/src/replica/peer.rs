@@ -23,7 +23,7 @@ use crate::limits::{
     DELEGATE_MISSES_MAX, DELEGATE_SHUNNED_MS, EXCHANGE_GROUPS, HEARTBEAT_BUSY_MS, PEER_SILENT_MS,
     REPLICA_GONE_MS, REPLICA_SILENT_MS, ROUND_TRIP_UNKNOWN_MS,
 };
-use crate::message::{Echo, Place, Seen};
+use crate::message::{Echo, Place, Prefix, Seen};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
@@ -116,13 +116,15 @@ pub(crate) enum PullPurpose {
 }
 
 /// A pull in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Pull {
     /// The sequence number among the pulls sent to this peer.
     number: u64,
     /// The start of the timeout: the time when this pull was sent, or when an earlier pull was answered.
     since: Duration,
     purpose: PullPurpose,
+    /// The pull requests the entries beyond these positions.
+    have: Vec<Prefix>,
 }
 
 /// The state of one peer.
@@ -637,6 +639,7 @@ impl Peer {
     pub(crate) fn begin_pull(
         &mut self,
         shard: ShardId,
+        have: &[Prefix],
         now: Duration,
         purpose: PullPurpose,
         caps: &Caps,
@@ -649,9 +652,17 @@ impl Peer {
             number: self.pulled,
             since: now,
             purpose,
+            have: have.to_vec(),
         };
         self.pulls.insert(shard, pull);
         true
+    }
+
+    /// Whether a pull in flight requests this entry.
+    pub(crate) fn is_pulling(&self, shard: ShardId, origin: Origin, seq: Seq) -> bool {
+        let covers = |it: &Prefix| it.origin == origin && it.seq >= seq;
+        let pull = self.pulls.get(&shard);
+        pull.is_some_and(|it| !it.have.iter().any(covers))
     }
 
     /// Completes a pull, and returns its purpose. Replies arrive in the order of the requests, so the timeouts of later pulls start again.

@@ -235,12 +235,12 @@ impl Replica {
             return;
         }
         let now = self.pull_clock(turn);
-        let peer = self.peers.get_mut(&from);
-        if !peer.is_some_and(|peer| peer.begin_pull(shard, now, purpose, &self.batches.caps)) {
+        let have = self.prefixes(shard);
+        let (peer, caps) = (self.peers.get_mut(&from), &self.batches.caps);
+        if !peer.is_some_and(|peer| peer.begin_pull(shard, &have, now, purpose, caps)) {
             return;
         }
         turn.note(Note::Pulled);
-        let have = self.prefixes(shard);
         let after = self.page_wanted(turn, shard, from);
         let known = self.shards.get(&shard).map(|held| held.watermarks.retired);
         let pull = Message::Pull {
@@ -328,10 +328,15 @@ impl Replica {
         statements: Vec<Statement>,
         more: bool,
     ) {
-        let pull = match self.peers.get_mut(&from) {
-            Some(peer) => peer.end_pull(shard, turn.now.monotonic),
-            None => return,
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
         };
+        let requested: Vec<(Origin, Seq)> = runs
+            .iter()
+            .filter(|run| !run.entries.is_empty() && peer.is_pulling(shard, run.origin, run.first))
+            .map(|run| (run.origin, run.first))
+            .collect();
+        let pull = peer.end_pull(shard, turn.now.monotonic);
         let bytes = runs.iter().flat_map(|it| &it.entries).map(Bytes::len);
         self.note_copied(turn.now.monotonic, shard, bytes.sum());
         let before = self.applied_in(shard);
@@ -342,9 +347,15 @@ impl Replica {
         }
         let whole = self.adopt_statements(shard, &statements) && !more;
         self.progressed(turn, shard);
-        // Pull again only if the reply made progress. Otherwise, entries that this node rejects would be requested in
-        // an endless loop. The next exchange requests them again.
-        if more && self.applied_in(shard) > before {
+        // Pull again only after progress. Otherwise, entries that this node rejects would be requested in an endless loop. The next
+        // exchange requests them again. A requested entry also counts if a late push has applied it before the reply arrived. A duplicate
+        // of an earlier reply does not count, because the pull in flight has not requested its entries.
+        let held = self.shards.get(&shard);
+        let is_applied =
+            |(origin, seq): &(Origin, Seq)| held.is_some_and(|it| it.applied(*origin) >= *seq);
+        let has_requested =
+            requested.iter().any(is_applied) && !self.rules.broken(Mutant::OvertakenReplyEndsPulls);
+        if more && (self.applied_in(shard) > before || has_requested) {
             self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
             // This node now has all of the peer's data for the shard: the reply answers a pull that this node has sent since it started,

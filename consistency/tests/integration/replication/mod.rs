@@ -2,7 +2,7 @@
 //! sends and the state that it keeps.
 //!
 //! `forwarding.rs` covers forwarded requests, and `large_sets.rs` covers the cost of changing a large set. `costs.rs` counts the work of a
-//! put.
+//! put. `pulls.rs` covers catch-up that takes several pulls.
 //!
 //! A *push* sends new log entries unasked, and a *pull* requests missing entries. A peer's *closed timestamp* is the time up to which this
 //! replica has all of that peer's writes. A *neighbour* is another replica in the same region.
@@ -11,6 +11,7 @@ mod costs;
 mod forwarding;
 mod indexes;
 mod large_sets;
+mod pulls;
 mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,7 @@ const WALL_MS: u64 = 1_700_000_000_000;
 struct Fixture {
     replica: Replica,
     topology: Arc<Topology>,
+    rules: Rules,
     disk: DurableDisk,
     now: Now,
     sent: Vec<(NodeId, Message)>,
@@ -85,6 +87,7 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
 
 fn opened(
     topology: Arc<Topology>,
+    rules: Rules,
     start: u64,
     lost: bool,
     now: Now,
@@ -93,7 +96,7 @@ fn opened(
     let config = Config {
         node: NodeId(0),
         topology,
-        rules: Rules::default(),
+        rules,
         retention: Retention::default(),
     };
     let opened = Opened {
@@ -112,16 +115,21 @@ impl Fixture {
     }
 
     fn of(nodes: u16, topology: Topology) -> Fixture {
+        Fixture::with_rules(nodes, topology, Rules::default())
+    }
+
+    fn with_rules(nodes: u16, topology: Topology, rules: Rules) -> Fixture {
         let disk = DurableDisk::default();
         let now = Now {
             monotonic: Duration::from_secs(10),
             wall_ms: WALL_MS,
         };
         let topology = Arc::new(topology);
-        let replica = opened(topology.clone(), 1, false, now, &disk);
+        let replica = opened(topology.clone(), rules, 1, false, now, &disk);
         let mut bench = Fixture {
             replica,
             topology,
+            rules,
             disk,
             now,
             sent: Vec::new(),
@@ -143,7 +151,7 @@ impl Fixture {
 
     fn restart(&mut self, start: u64, lost: bool) {
         let topology = self.topology.clone();
-        self.replica = opened(topology, start, lost, self.now, &self.disk);
+        self.replica = opened(topology, self.rules, start, lost, self.now, &self.disk);
         self.pinged.clear();
         self.feed(Event::Started);
         inspection::expect_no_answers(&mut self.replica);
