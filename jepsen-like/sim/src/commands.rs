@@ -60,7 +60,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Differences), 15),
     (None, Some(Focus::Lifetimes), 24),
     (None, Some(Focus::Reference), 2),
-    (None, Some(Focus::Outages), 30),
+    (None, Some(Focus::Outages), 10),
     (None, Some(Focus::Backups), 30),
     (None, Some(Focus::Transactions), 2),
     (None, Some(Focus::Indexes), 12),

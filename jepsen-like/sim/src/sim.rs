@@ -28,7 +28,7 @@
 //! - `sim/sdk.rs` and `sim/options.rs`: the behavior that all clients share with the SDKs, and the options of their requests.
 //! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
 //! - `sim/caps.rs`: small caps on queues and tables.
-//! - `sim/outages.rs` and `sim/backup_shapes.rs`: the runs for the stable timestamp and for backups.
+//! - `sim/outages.rs` and `sim/backup_shapes.rs`: the runs with one long fault, and the runs for backups.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
 //!
 //! Checks in addition to the history checkers:
@@ -40,6 +40,8 @@
 //! - `sim/predictions.rs`: a step reads only the records that were predicted for it.
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams and continuous backups.
+//! - `sim/progress.rs`: a feature works whenever its rule of availability holds.
+//! - `sim/rejections.rs`: no replica stores a value whose error said that nothing was applied.
 //! - [`liveness`]: operations succeed after healing.
 //! - [`repair`]: damaged rows are repaired, and replicas that differ in many places end with the merge of their rows.
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
@@ -84,10 +86,13 @@ pub mod options;
 mod outages;
 mod predictions;
 pub mod profile;
+#[doc(hidden)]
+pub mod progress;
 pub mod random_faults;
 pub mod readers;
 #[doc(hidden)]
 pub mod reference;
+mod rejections;
 pub mod repair;
 #[doc(hidden)]
 pub mod replies;
@@ -106,7 +111,7 @@ mod wire;
 pub mod world;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use hansa_consistency::effect::Note;
@@ -165,6 +170,8 @@ pub struct Reports {
     /// The comparisons of tokens and receipts. Runs with the reference model do not return them.
     pub replies: replies::Counts,
     pub coverage: options::Coverage,
+    /// The causes of the expected stalls that have occurred.
+    expected_failures: BTreeSet<&'static str>,
 }
 
 thread_local! {
@@ -222,6 +229,7 @@ pub fn run_with_report(
         None => Setup::from(Profile::of(seed, shape)),
     };
     adjust(&mut setup.profile);
+    setup.profile.readers &= !setup.outage.excludes_readers;
     let mut reports = Reports::default();
     let run = guarded(seed, || {
         let run;
@@ -283,12 +291,13 @@ fn simulate_with_report(
         setup.sizes,
         setup.transactions,
         setup.indexes,
+        &setup.outage,
     );
     if setup.interrupts {
         world.allow_interruptions(seed);
     }
     world.follow(planned);
-    outages::schedule(&mut world, &setup.outage);
+    setup.outage.schedule(&mut world);
     // With planned faults, the checkers judge availability, and would count a cancelled operation as an outage.
     if planned.is_empty() {
         world.allow_cancellations(seed);
@@ -299,8 +308,10 @@ fn simulate_with_report(
     let versions = setup
         .differs
         .then(|| repair::differences::run_load(&mut world));
+    setup.outage.run_probes(&mut world);
     world.run_until(load_us + 4_000_000);
     world.heal();
+    progress::probes::await_recovery(&mut world);
     let limit_us = setup.sizes.time_limit_us(CONVERGED_WITHIN_US);
     let deadline = world.now_us + limit_us;
     world.run_until(world.now_us + 1_000_000);
@@ -339,7 +350,9 @@ fn simulate_with_report(
     }
     // The repair test damages rows at any node, but after rebalancing not every node holds them. It also removes rows without
     // their index entries, so runs with indexes have their own damage.
-    let is_uniform = world.profile.move_us == 0 && setup.indexes.is_none();
+    let replicas = usize::from(world.profile.regions) * usize::from(world.profile.replicas);
+    let is_uniform =
+        world.profile.move_us == 0 && setup.indexes.is_none() && world.nodes.len() == replicas;
     let unrepaired = match converged && is_uniform && !setup.differs {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),
@@ -384,6 +397,10 @@ fn simulate_with_report(
     violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
+    let stalls = world.progress.violations.iter().take(3);
+    violations.extend(stalls.map(|v| named("progress", v)));
+    let applied = world.rejections.violation.iter();
+    violations.extend(applied.map(|v| named("rejections", v)));
     // The `receipts` checker assumes that all regions vote on every key. Runs with rebalancing or indexes check invariant Q1 instead.
     let fits = |(name, _): &(String, String)| is_uniform || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
@@ -418,6 +435,7 @@ fn simulate_with_report(
         transactions: transactions::report(&mut world, &mut violations),
         indexes: indexes::report(&mut world, &mut violations),
         summaries: world.summaries.comparisons(),
+        expected_failures: std::mem::take(&mut world.progress.expected),
     };
     // This check loses data, so it comes last.
     if let Some(versions) = versions.filter(|_| violations.is_empty()) {

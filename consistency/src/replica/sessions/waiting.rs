@@ -450,9 +450,12 @@ impl Replica {
         };
         let (now, own) = (turn.now.monotonic, self.me.region);
         let placement = self.placement_of(shard);
+        let stays_near = self.rules.broken(Mutant::ForwardedOnlyWithinRegion)
+            && placement.servers().regions().contains_key(&own);
         let target = self.role_for(&job.request)(&placement)
             .regions()
             .iter()
+            .filter(|(region, _)| !stays_near || **region == own)
             .flat_map(|(region, nodes)| nodes.iter().map(move |n| (*region != own, *n)))
             .filter_map(|(far, node)| {
                 let round_trip = self.serves_others(now, node)?;

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use hansa_consistency::replica::Retention;
-use hansa_jepsen_check::nemesis::Action;
 use hansa_jepsen_check::random::Random;
 
 use super::backup_shapes;
 use super::caps;
 use super::indexes;
-use super::outages;
+use super::outages::{self, Outage};
 use super::profile::{Profile, Shape};
 use super::reference;
 use super::session_shapes;
@@ -42,7 +41,7 @@ pub enum Focus {
     Differences,
     /// Every type, expiry, clears and paged listings are compared with a model of the documented rules.
     Reference,
-    /// Replicas stay down or cut off for more than 20 seconds, while `stable` change streams must continue or wait.
+    /// One fault lasts for more than 20 seconds, while every feature whose replicas are available must make progress.
     Outages,
     /// Continuous backups meet tombstone collection and lost strong writes, and idle regions are evicted.
     Backups,
@@ -69,7 +68,7 @@ pub struct Setup {
     /// Whether the run ends with the check of `repair/differences.rs`, instead of damage to one node.
     pub(super) differs: bool,
     /// Faults that begin early in the run, and last until everything heals.
-    pub(super) outage: Vec<Action>,
+    pub(super) outage: Outage,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<transactions::Settings>,
     /// `None` if the run has no indexes.
@@ -83,7 +82,7 @@ impl From<Profile> for Setup {
             sizes: Sizes::default(),
             interrupts: false,
             differs: false,
-            outage: Vec::new(),
+            outage: Outage::default(),
             transactions: None,
             indexes: None,
         }
@@ -261,7 +260,7 @@ fn background(mut profile: Profile, random: &mut Random) -> Setup {
         sizes: Sizes::with_small_batches(shards, random),
         interrupts: true,
         differs: false,
-        outage: Vec::new(),
+        outage: Outage::default(),
         transactions: None,
         indexes: None,
     }
@@ -284,7 +283,7 @@ fn many_shards(mut profile: Profile, random: &mut Random) -> Setup {
         sizes,
         interrupts: true,
         differs: false,
-        outage: Vec::new(),
+        outage: Outage::default(),
         transactions: None,
         indexes: None,
     }

@@ -323,6 +323,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::StableWaitsForAll
         | Mutant::ClosedTimestampNotRelayed
         | Mutant::ProgressIgnoresWriters
+        | Mutant::ForwardedOnlyWithinRegion
         | Mutant::ProgressNotByKeyspace => Some(Focus::Outages),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
         Mutant::WriteIgnoresIntent

@@ -15,6 +15,11 @@ const NEAR_US: u64 = 300;
 /// The maximum queueing time on a slow wire, in microseconds. Messages that would wait longer overflow the buffer.
 const WIRE_QUEUE_MAX_US: u64 = 2_000_000;
 
+/// The highest rate of message loss at which a link counts as usable, in permille.
+pub(super) const LOSS_MAX: u64 = 100;
+/// The longest additional delay at which a link counts as usable, in milliseconds.
+pub(super) const DELAY_MS_MAX: u64 = 100;
+
 /// A direction that silently drops every message, while its connections stay open.
 pub const CUT: Wire = Wire::Loss(1000);
 
@@ -101,6 +106,17 @@ impl Network {
     pub fn connects(&self, a: NodeId, b: NodeId) -> bool {
         let shut = |from, to| matches!(self.wire(from, to), Wire::Blackhole | Wire::Reset);
         !shut(a, b) && !shut(b, a)
+    }
+
+    /// Whether one direction is good enough that requests must succeed over it.
+    pub(super) fn is_usable(&self, from: NodeId, to: NodeId) -> bool {
+        let loss = match self.wire(from, to) {
+            Wire::Open | Wire::Duplication(_) => 0,
+            Wire::Delay(ms) | Wire::Jitter(ms) if ms <= DELAY_MS_MAX => 0,
+            Wire::Loss(permille) => permille,
+            _ => return false,
+        };
+        self.weather.loss + loss <= LOSS_MAX
     }
 
     /// Stops the background loss, duplication and reordering.

@@ -1,104 +1,91 @@
-//! Runs with one fault that lasts longer than the stable timestamp waits for a replica. Random faults end sooner.
+//! Runs with one fault that lasts 22 seconds. Random faults end before a stall shows.
 //!
-//! Consecutive seeds cycle through four faults. `stable` change streams must continue during the first two (R14), and must not get ahead
-//! of the affected replicas during the other two (R7).
+//! Two of three seeds cycle through the cases of `conditions.rs`, in which probes and one kind of client must make progress. The other
+//! seeds cycle through the faults of `streams.rs`. The first 210 seeds include every case.
 
+pub(super) mod conditions;
+mod streams;
+
+use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Retention;
-use hansa_jepsen_check::nemesis::{Action, NodeIndex};
+use hansa_consistency::topology::Topology;
+use hansa_jepsen_check::nemesis::Action;
 use hansa_jepsen_check::random::Random;
 
+use self::conditions::Case;
 use super::focus::Setup;
-use super::network::CUT;
 use super::profile::{Faults, Profile};
+use super::progress::probes;
 use super::world::{Scheduled, World};
 
 /// The start of the fault, in microseconds of run time. It leaves time to decide the first configuration, which needs all nodes.
 const BEGINS_US: u64 = 4_000_000;
 
-/// The duration of the load, in microseconds. Faults heal four seconds later, so the fault lasts equally long.
+/// The duration of the load, in microseconds.
 const LOAD_US: u64 = 22_000_000;
+
+/// The time from the end of the load until all faults heal, in microseconds.
+const HEALS_AFTER_US: u64 = 4_000_000;
 
 /// The number of regions, and the number of replicas in a region that has several.
 const SIZE: usize = 3;
 
-/// Sets up a run with a light load, readers, and no random faults.
-pub(super) fn setup(mut profile: Profile, seed: u64, random: &mut Random) -> Setup {
+/// The fault of a run. The default is no fault.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outage {
+    /// The actions, each with its time in microseconds.
+    actions: Vec<(u64, Action)>,
+    /// The number of regions that have one node more than a shard has replicas.
+    sparse_regions: usize,
+    /// The start of the probes in microseconds, if the run has any.
+    probes_from_us: Option<u64>,
+    /// Whether the run must not lose data, except through its actions.
+    limits_loss: bool,
+    /// Whether the run has clients whose writes the checks of change streams do not know.
+    pub(super) excludes_readers: bool,
+}
+
+pub(super) fn setup(profile: Profile, seed: u64, random: &mut Random) -> Setup {
+    match seed % 3 {
+        0 => streams::setup(profile, seed / 3, random),
+        _ => Case::in_turn(seed - seed / 3 - 1).setup(profile, random),
+    }
+}
+
+/// Gives a profile a light load, and no random faults.
+fn adapt(profile: &mut Profile) {
     (profile.regions, profile.processes) = (SIZE as u8, 3);
     (profile.load_us, profile.think_us) = (LOAD_US, 300_000);
     (profile.upgraded_us, profile.stays_connected) = (0, false);
     profile.faults = Faults::default();
     profile.retention = Retention::default();
-    profile.add_readers_with_history(0);
-    let outage = match seed % 4 {
-        0 => failed_minority(&mut profile, random),
-        1 => failed_region(&mut profile),
-        2 => deaf_majority(&mut profile),
-        _ => one_way_cut(&mut profile),
-    };
-    Setup {
-        outage,
-        ..Setup::from(profile)
-    }
 }
 
-/// Schedules the actions of an outage. Call this before the run starts.
-pub(super) fn schedule(world: &mut World, outage: &[Action]) {
-    if !outage.is_empty() {
-        world.note_drawn(format!("after {BEGINS_US} us: {outage:?}"));
+impl Outage {
+    /// Adds the further nodes of the sparse regions.
+    pub(super) fn add_nodes(&self, topology: &mut Topology) {
+        let fresh = (topology.nodes().count() as u16..).map(NodeId);
+        let sparse = topology.regions.values_mut().take(self.sparse_regions);
+        sparse.zip(fresh).for_each(|(nodes, id)| nodes.push(id));
     }
-    for action in outage {
-        world.schedule(BEGINS_US, Scheduled::Drawn(*action));
-    }
-}
 
-/// One replica in the first region, and in some other regions, is killed, cut off from all nodes, or cut off from the other regions.
-fn failed_minority(profile: &mut Profile, random: &mut Random) -> Vec<Action> {
-    profile.replicas = SIZE as u16;
-    let mut actions = Vec::new();
-    for region in 0..SIZE {
-        let node = region * SIZE + random.below(SIZE as u64) as usize;
-        if region > 0 && random.chance(500) {
-            continue;
+    /// Schedules the actions. Call this before the run starts.
+    pub(super) fn schedule(&self, world: &mut World) {
+        if !self.actions.is_empty() {
+            world.note_drawn(format!("{:?}", self.actions));
         }
-        let keeps_neighbors = match random.below(3) {
-            0 => {
-                actions.push(Action::Kill(node));
-                continue;
-            }
-            kind => kind == 1,
-        };
-        for other in others(node).filter(|it| !keeps_neighbors || it / SIZE != region) {
-            actions.extend([
-                Action::Wire(other, node, CUT),
-                Action::Wire(node, other, CUT),
-            ]);
+        for (at_us, action) in &self.actions {
+            world.schedule(*at_us, Scheduled::Drawn(*action));
+        }
+        // A run loses data at most once, so this also keeps rebalancing from force-removing a node.
+        world.drawn.lost_data |= self.limits_loss;
+    }
+
+    /// Runs the world until its faults heal, if the outage has probes.
+    pub(super) fn run_probes(&self, world: &mut World) {
+        if let Some(from_us) = self.probes_from_us {
+            let until_us = world.profile.load_us + HEALS_AFTER_US;
+            probes::run(world, from_us, until_us);
         }
     }
-    actions
-}
-
-/// The last region is down. One keyspace is stored only in the other regions.
-fn failed_region(profile: &mut Profile) -> Vec<Action> {
-    profile.replicas = 1;
-    (profile.idle_shards, profile.idle_regions) = (2, SIZE - 1);
-    vec![Action::Kill(SIZE - 1)]
-}
-
-/// Two replicas of the second region receive nothing. Their heartbeats still arrive, so the other nodes keep resolving their timestamps.
-fn deaf_majority(profile: &mut Profile) -> Vec<Action> {
-    // The clients stay in the first region, because an uncommitted write at a deaf replica would stop all streams.
-    (profile.replicas, profile.hop, profile.recipe.hop) = (SIZE as u16, 0, None);
-    let cut = |node: NodeIndex| others(node).map(move |it| Action::Wire(it, node, CUT));
-    [SIZE + 1, SIZE + 2].into_iter().flat_map(cut).collect()
-}
-
-/// The second region gets the first region's writes only late, through the third region.
-fn one_way_cut(profile: &mut Profile) -> Vec<Action> {
-    profile.replicas = 1;
-    vec![Action::Wire(0, 1, CUT)]
-}
-
-/// All nodes but one, in a cluster with several replicas per region.
-fn others(node: NodeIndex) -> impl Iterator<Item = NodeIndex> {
-    (0..SIZE * SIZE).filter(move |it| *it != node)
 }

@@ -171,6 +171,12 @@ fn play(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts, Co
         report("cleanup", text);
     }
     world.check_stores();
+    for text in world.progress.violations.iter().take(3) {
+        report("progress", text.clone());
+    }
+    if let Some(text) = world.rejections.violation.take() {
+        report("rejections", text);
+    }
     for text in world.observer.violations() {
         report("wire", text.clone());
     }

@@ -48,10 +48,13 @@ use super::loss::renewals::Renewals;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node};
 use super::options::OptionChecks;
+use super::outages::Outage;
 use super::profile::Profile;
+use super::progress::Monitor;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
 use super::replies::Replies;
+use super::rejections::Rejections;
 use super::sizes::Sizes;
 use super::summaries::Summaries;
 use super::transactions::{self, Transactions};
@@ -137,6 +140,8 @@ pub struct World {
     pub(super) options: OptionChecks,
     pub(super) observer: Observer,
     pub(super) replies: Replies,
+    pub(super) progress: Monitor,
+    pub(super) rejections: Rejections,
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<Box<Transactions>>,
@@ -208,7 +213,7 @@ impl World {
     /// Like [`World::new`], with another number of shards or other batch sizes.
     #[must_use]
     pub fn with_sizes(seed: u64, profile: Profile, rules: Rules, sizes: Sizes) -> World {
-        World::create(seed, profile, rules, sizes, None, None)
+        World::create(seed, profile, rules, sizes, None, None, &Outage::default())
     }
 
     pub(super) fn create(
@@ -218,6 +223,7 @@ impl World {
         sizes: Sizes,
         transactions: Option<transactions::Settings>,
         indexes: Option<indexes::Settings>,
+        outage: &Outage,
     ) -> World {
         let mut random = Random::new(seed);
         let mut topology = configure::topology(&profile, sizes.shards);
@@ -227,6 +233,7 @@ impl World {
         if let Some(settings) = &indexes {
             settings.adapt(&mut topology);
         }
+        outage.add_nodes(&mut topology);
         let topology = Arc::new(topology);
         let layout = Layout {
             regions: profile.regions.into(),
@@ -280,6 +287,8 @@ impl World {
             fences: Fences::default(),
             replies: Replies::default(),
             options: OptionChecks::default(),
+            progress: Monitor::default(),
+            rejections: Rejections::default(),
             readers: None,
             transactions: None,
             regional_entries: Vec::new(),

@@ -188,6 +188,16 @@ fn draw_disk_fault(profile: &mut Profile, random: &mut Random) -> DiskFault {
 }
 
 impl Settings {
+    /// Leaves the faults and the nodes to an outage, and slows the clients down because the run is long.
+    pub(in crate::sim) fn for_outage(self) -> Settings {
+        Settings {
+            think_us: 2 * self.think_us,
+            disk_fault: DiskFault::Random,
+            sparse_regions: 0,
+            ..self
+        }
+    }
+
     /// Reduces a topology to one keyspace of registers and one of maps, and adds the nodes of the sparse regions.
     pub(in crate::sim) fn adapt(&self, topology: &mut Topology) {
         topology.keyspaces.truncate(2);

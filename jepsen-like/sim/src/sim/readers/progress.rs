@@ -21,16 +21,13 @@ use hansa_jepsen_check::nemesis::{Disk, Wire};
 use super::Surroundings;
 use super::facts::has_fixed_topology;
 use super::history::true_ms;
-use crate::sim::network::{CUT, Network};
+use crate::sim::network::{CUT, LOSS_MAX, Network};
 use crate::sim::node::Node;
 use crate::sim::profile::Profile;
 use crate::sim::sizes::Sizes;
 
 /// The period for which the majorities must have worked, and the limit for the age of the stable timestamp, in microseconds.
 const WITHIN_US: u64 = 20_000_000;
-
-/// The highest rate of message loss at which replicas count as connected, in permille.
-const LOSS_MAX: u64 = 100;
 
 /// The keyspaces whose stable timestamps are checked.
 #[derive(Debug, Default)]

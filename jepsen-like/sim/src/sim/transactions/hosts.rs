@@ -95,6 +95,7 @@ impl Transactions {
             HostEvent::Resume(process) => return self.resume(world, process),
             HostEvent::Call(id, mut call) => {
                 call.deadline += world.nodes[&node].now(world.now_us).monotonic;
+                world.monitor_transaction(self.hosts.started + 1, node, &call);
                 if id.request.is_multiple_of(3) {
                     call.kept_claims =
                         Some(self.hosts.kept_claims.entry(host).or_default().clone());
@@ -173,6 +174,8 @@ impl Transactions {
                 HostEvent::Resume(number),
             ),
             Next::Reply(result, ids) => {
+                let failed = Result::as_ref(&result).err();
+                world.monitor_transaction_reply(number, failed.map(|it| &it.refusal));
                 self.hosts.free_ids.entry(host).or_default().push(ids);
                 if let Role::Coordinator(call) = role {
                     world.schedule(

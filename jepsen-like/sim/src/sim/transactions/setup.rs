@@ -204,6 +204,15 @@ pub(super) fn collects_early(profile: &Profile) -> bool {
 }
 
 impl Settings {
+    /// Has enough clients that each region keeps trying, and slows them down so that they rarely contend.
+    pub(in crate::sim) fn for_outage(self) -> Settings {
+        Settings {
+            clients: 6,
+            think_us: 1_000_000,
+            ..self
+        }
+    }
+
     /// Whether a transaction must write the first rows before the workload starts.
     pub(super) fn has_opening(&self) -> bool {
         self.is_bank || self.unique.is_some_and(|it| it.has_old_rows)

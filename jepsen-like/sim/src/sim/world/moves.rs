@@ -192,6 +192,9 @@ impl World {
             let is_away =
                 |it: &NodeId| Some(*it) == first || self.topology.region_of(*it) == region;
             let (least, most) = if first.is_some() { AWAY_US } else { BACK_US };
+            // A stall shows only during a long absence.
+            let is_longest = first.is_some() && self.has_probes();
+            let least = if is_longest { most } else { least };
             let until_us = self.now_us + self.random.between(least, most);
             self.moves.away = (ids.into_iter().filter(is_away).collect(), until_us);
         }

@@ -22,6 +22,8 @@ impl World {
     pub(crate) fn deliver(&mut self, id: NodeId, event: Event) {
         self.note_copy(id, &event);
         self.note_request(id, &event);
+        self.monitor_event(id, &event);
+        self.rejections.before_step(&event);
         let now = self.now_us;
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
             return;
@@ -43,6 +45,7 @@ impl World {
         if let Some(indexes) = &mut self.indexes {
             indexes.after_step(node, now);
         }
+        self.rejections.after_step(node);
         let (life, wake) = (node.life, node.wake_us);
         self.losses.observe(node, now);
         if self.profile.evicts {
@@ -166,6 +169,8 @@ impl World {
                 };
                 self.mix_trace(id.0 ^ said);
                 self.options.check_reply(id.0, &result);
+                self.monitor_reply(id.0, &result);
+                self.rejections.answered(id.0, &result, &self.nodes);
                 self.schedule(CLIENT_US, Scheduled::Answer(id.0, Box::new(result)));
             }
             Effect::Note(note) => {

@@ -6,6 +6,7 @@ mod indexes;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod options;
+mod progress;
 mod reference;
 mod replies;
 mod several;

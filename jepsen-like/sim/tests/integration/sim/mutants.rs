@@ -19,6 +19,11 @@ fn acknowledging_without_a_majority_violates_durability() {
 }
 
 #[test]
+fn a_timeout_that_says_not_applied_violates_rejections() {
+    assert!(violates(Mutant::TimeoutSaysNotApplied, "rejections", 60));
+}
+
+#[test]
 fn a_promise_that_a_restart_loses_shows_on_the_wire() {
     assert!(violates(Mutant::PromiseLostAtRestart, "wire", 10));
 }

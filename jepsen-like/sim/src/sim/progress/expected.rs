@@ -1,0 +1,163 @@
+//! The stalls that the product is known to have. They are not violations.
+//!
+//! An entry recognizes its stalls by the state of the world, so it applies to every run. It also names an outage that causes such a stall.
+//! A test fails once that outage no longer does, so a fix must remove its entry.
+
+use hansa_consistency::key::NodeId;
+use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::replica::Standing;
+use hansa_consistency::unstable::availability::{Feature, ReplicaCount};
+use hansa_jepsen_check::random::Random;
+
+use super::situation::Situation;
+use crate::sim::node::Node;
+use crate::sim::outages::conditions::{Case, Condition, Load};
+use crate::sim::profile::{Profile, Shape};
+use crate::sim::simulate_with_report;
+
+struct ExpectedFailure {
+    cause: &'static str,
+    explains: fn(&Situation<'_>) -> bool,
+    example: Case,
+}
+
+/// A stall counts for the first entry that explains it.
+static EXPECTED_FAILURES: [ExpectedFailure; 7] = [
+    ExpectedFailure {
+        cause: "A node that has used a clock far in the future neither writes nor votes after the clock is corrected.",
+        explains: |it| it.has_corrected_clock(),
+        example: Case::new(Condition::EarlyStartWithFastClock, 1, Load::Levels),
+    },
+    ExpectedFailure {
+        cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
+        explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
+        example: Case::new(Condition::RestartsDuringCut, 3, Load::Regional),
+    },
+    ExpectedFailure {
+        cause: "A node that restarts without a quorum of each of its shards does not vote, and holds back sessions and streams.",
+        explains: |it| !it.is_local_read() && it.has_unconfirmed_node(),
+        example: Case::new(Condition::RestartsDuringCut, 1, Load::Levels),
+    },
+    ExpectedFailure {
+        cause: "A replica without a majority in its region does not forward writes and strong requests to an intact region.",
+        explains: |it| !it.is_local_read() && it.uses_minority(),
+        example: Case::new(Condition::MajorityDown, 3, Load::Levels),
+    },
+    ExpectedFailure {
+        cause: "A token has one timestamp per region, so a new session waits for a failed node whose region keeps writing.",
+        explains: |it| it.cell.has_token && it.has_partly_failed_region(),
+        example: Case::new(Condition::NodeDown, 1, Load::Levels),
+    },
+    ExpectedFailure {
+        cause: "A stream has one resolved timestamp per region, so a failed node holds back the writes of the other nodes there.",
+        explains: |it| it.cell.feature == Feature::Stream && it.has_partly_failed_region(),
+        example: Case::new(Condition::NodeDown, 1, Load::Levels),
+    },
+    ExpectedFailure {
+        cause: "A region seals the logs of silent replicas only, so requests wait for a replica that is partly cut off or recovering.",
+        explains: |it| it.waits_for_writers() && it.has_unsealed_replica(),
+        example: Case::new(Condition::NodeCutFromRegions, 3, Load::Levels),
+    },
+];
+
+/// The cause of a stall, if the stall is expected.
+pub(super) fn cause_of(stall: &Situation<'_>) -> Option<&'static str> {
+    let entry = EXPECTED_FAILURES.iter().find(|it| (it.explains)(stall));
+    entry.map(|it| it.cause)
+}
+
+/// Runs the example of each expected failure, and returns the causes that no longer stall it.
+#[must_use]
+pub fn fixed_failures() -> Vec<&'static str> {
+    let is_fixed = |entry: &&ExpectedFailure| {
+        let profile = Profile::of(1, Some(Shape::Busy));
+        let setup = entry.example.setup(profile, &mut Random::new(1));
+        let (_, reports) = simulate_with_report(1, setup, Rules::default(), &[]);
+        !reports.expected_failures.contains(entry.cause)
+    };
+    let fixed = EXPECTED_FAILURES.iter().filter(is_fixed);
+    fixed.map(|it| it.cause).collect()
+}
+
+impl Situation<'_> {
+    fn is_local_read(&self) -> bool {
+        matches!(
+            self.cell.feature,
+            Feature::EventualRead | Feature::IndexQuery
+        )
+    }
+
+    /// Whether the cell needs the closed timestamp of every writer in some region.
+    fn waits_for_writers(&self) -> bool {
+        let features = [Feature::BoundedRead, Feature::Stream, Feature::StableStream];
+        self.cell.has_token || features.contains(&self.cell.feature)
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Node> {
+        self.group.iter().filter_map(|it| self.world.nodes.get(it))
+    }
+
+    /// The replicas of each needed shard in each region.
+    fn replica_sets(&self) -> impl Iterator<Item = &Vec<NodeId>> {
+        self.shards.iter().flat_map(|it| it.regions().values())
+    }
+
+    fn has_corrected_clock(&self) -> bool {
+        let is_corrected = |it: &Node| {
+            let ahead_ms = it.clock_ahead_ms(self.world.now_us).max(0);
+            it.ahead_ms_max > ahead_ms + 2 * CLOCK_AHEAD_MAX_MS as i64
+        };
+        self.members().any(is_corrected)
+    }
+
+    /// Whether a node still waits for the confirmation of its store, while some other node is unavailable.
+    fn has_unconfirmed_node(&self) -> bool {
+        let is_unconfirmed = |node: &Node| {
+            let now = node.now(self.world.now_us);
+            let standing = node.replica.as_ref().map(|it| it.status(now).standing);
+            matches!(standing, Some(Standing::Asking { .. }))
+        };
+        self.group.len() < self.world.nodes.len() && self.members().any(is_unconfirmed)
+    }
+
+    /// Whether the request may be served by a replica that lacks a majority in its region.
+    fn uses_minority(&self) -> bool {
+        let is_minority = |it: &ReplicaCount| it.up > 0 && !it.has_majority();
+        let mut reaches = self.shards.iter().map(|it| self.reach(it));
+        reaches.any(|it| match it.local.up {
+            0 => it.voters.iter().any(is_minority),
+            _ => is_minority(&it.local),
+        })
+    }
+
+    /// Whether a region has lost its majority of a shard, but still has a working node.
+    fn has_partly_failed_region(&self) -> bool {
+        self.replica_sets().any(|replicas| {
+            let region = replicas
+                .first()
+                .and_then(|it| self.world.topology().region_of(*it));
+            !self.count(replicas).has_majority()
+                && self.members().any(|it| Some(it.region) == region)
+        })
+    }
+
+    /// Whether an intact region has a replica that the client cannot use, but whose messages reach some node.
+    fn has_unsealed_replica(&self) -> bool {
+        let (nodes, network) = (&self.world.nodes, &self.world.network);
+        let is_heard = |id: &NodeId| {
+            nodes
+                .get(id)
+                .is_some_and(|it| it.replica.is_some() && !it.paused)
+                && nodes
+                    .keys()
+                    .any(|to| to != id && network.is_usable(*id, *to))
+        };
+        let intact = self
+            .replica_sets()
+            .filter(|it| self.count(it).has_majority());
+        intact
+            .flatten()
+            .any(|it| !self.group.contains(it) && is_heard(it))
+    }
+}
