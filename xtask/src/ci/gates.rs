@@ -97,6 +97,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("transactions", Programs, Call(transactions)),
     gate("indexes", Programs, Call(indexes)),
     gate("dynamodb", Programs, Call(dynamodb)),
+    gate("bad-day", Programs, Call(bad_day)),
     gate("matrix", Programs, Call(matrix)),
     gate("boto3", Programs, Script("node/dynamodb/ci", BINARY)),
     gate("python", Programs, Script("client/python/ci", BINARY)),
@@ -134,6 +135,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
     "the index run with random steps",
+    "the other cells of the bad-day test",
     "the self-check during faults and against mutants",
     "the damage sweep beyond its fixed sample",
     "rustdoc for crates other than the SDK and the core",
@@ -221,6 +223,20 @@ const ROTATING: [&str; 6] = [
     "transactions",
     "indexes",
     "dynamodb",
+];
+/// A commit probes one of these groups of features under one of these conditions. The counts have no common factor.
+const BAD_DAY_CONDITIONS: [&str; 5] = [
+    "node-down",
+    "zone-down",
+    "region-down",
+    "region-cut",
+    "lost-disk",
+];
+const BAD_DAY_FEATURES: [&str; 4] = [
+    "session,eventual-read,ack-regions,regional,site",
+    "strong,transaction,unique-write,lock",
+    "stream,stable-stream,consumer,bounded,index-query",
+    "table-stream,table-read,strong-in-session",
 ];
 /// A commit runs one of this many parts of the sink's integration tests.
 const SINK_PARTS: u32 = 6;
@@ -457,6 +473,24 @@ fn dynamodb(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         command.args(["--random-steps", "20"]);
     }
     succeeds(&mut command)
+}
+
+/// Runs a sample of the bad-day test. The whole test saturates a small machine unless the nodes are optimized.
+fn bad_day(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let mut command = harness(root);
+    command.args(["bad-day", "--out", "target/jepsen-bad-day", "--replace"]);
+    let Scope::Commit(rotation) = scope else {
+        command.arg("--bin").arg(target(root).join("release/hansa"));
+        let build = ["build", "--release", "--locked", "--package=hansa"];
+        return Ok(succeeds(cargo(root).args(build))? && succeeds(&mut command)?);
+    };
+    command.args([
+        "--replicas",
+        "1",
+        "--conditions",
+        rotation.pick(&BAD_DAY_CONDITIONS),
+    ]);
+    succeeds(command.args(["--features", rotation.pick(&BAD_DAY_FEATURES)]))
 }
 
 /// Checks the bank of a transaction run at 100 restored times, with the binary that the `sink` gate built.

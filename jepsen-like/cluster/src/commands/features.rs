@@ -92,9 +92,9 @@ pub struct BadDayArgs {
     /// Use only this number of replicas in each region (default: both).
     #[arg(long, value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|it| it.parse::<usize>()))]
     replicas: Option<usize>,
-    /// Use only this feature instead of all workloads, to replay one cell.
-    #[arg(long, value_parser = PossibleValuesParser::new(FEATURES.map(|it| it.1)).try_map(feature))]
-    feature: Option<Feature>,
+    /// Probe only these features instead of running all workloads, for example to replay one cell.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(FEATURES.map(|it| it.1)).try_map(feature))]
+    features: Vec<Feature>,
     /// Number of random pairs of conditions for each number of replicas.
     #[arg(long, default_value_t = 2, conflicts_with = "conditions", value_parser = clap::value_parser!(u8).range(..=100))]
     pairs: u8,
@@ -156,7 +156,7 @@ pub fn sdk(args: FeaturesArgs) -> anyhow::Result<bool> {
 /// Executes a site run and returns whether it passed.
 ///
 /// # Errors
-/// Fails like [`features`], and also if `libfaketime` is not installed or a site does not start.
+/// Fails like [`features`], and also if `libfaketime` is not installed.
 pub fn sites(args: SitesArgs) -> anyhow::Result<bool> {
     let plan = SitesPlan {
         sites: args.sites.into(),
@@ -233,12 +233,11 @@ pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
         Some(path) => Some(sink_program(path)?),
         None => sink_program(&std::env::current_exe()?.with_file_name("hansa-sink")).ok(),
     };
-    let needs_sink = matches!(
-        args.feature,
-        Some(Feature::Sink | Feature::ContinuousBackup)
-    );
+    let needs_sink = [Feature::Sink, Feature::ContinuousBackup]
+        .iter()
+        .any(|it| args.features.contains(it));
     if needs_sink && sink.is_none() {
-        bail!("this feature needs hansa-sink: pass its path with --sink-bin");
+        bail!("sinks and backups need hansa-sink: pass its path with --sink-bin");
     }
     let (mut random, mut cases) = (Random::new(args.seed), Vec::new());
     for replicas in REPLICAS {
@@ -258,7 +257,7 @@ pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
     }
     let selection = Selection {
         cases,
-        feature: args.feature,
+        features: args.features,
         sink,
     };
     let common = FeaturesArgs {

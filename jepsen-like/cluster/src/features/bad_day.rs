@@ -45,14 +45,14 @@ const STALL_MAX: Duration = Duration::from_secs(15);
 /// The longest time without progress after all faults have ended.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
-/// Each workload can saturate a small machine on its own, which would look like an outage.
+/// Each workload can saturate a small machine on its own, which would look like an outage. The factor is per replica.
 const SLOWDOWN: u32 = 12;
 
 /// The part of the test to run.
 pub(crate) struct Selection {
     pub(crate) cases: Vec<Case>,
-    /// The only feature to use, or `None` for all workloads.
-    pub(crate) feature: Option<Feature>,
+    /// The only features to probe, or none to run all workloads.
+    pub(crate) features: Vec<Feature>,
     /// The absolute path of `hansa-sink`, or `None` to leave out sinks and continuous backups.
     pub(crate) sink: Option<PathBuf>,
 }
@@ -120,7 +120,7 @@ async fn start(options: &Options, selection: &Selection, case: &Case) -> Result<
     plan.extras.keyspaces = Some(keyspaces.concat());
     (plan.extras.has_dynamodb, plan.extras.has_zones) = (true, true);
     plan.rules = [streams::plan::RULES, probes::RULES].concat();
-    (plan.replicas, plan.slowdown) = (case.replicas, SLOWDOWN);
+    (plan.replicas, plan.slowdown) = (case.replicas, SLOWDOWN * case.replicas as u32);
     (plan.stall_max, plan.recovery_max) = (STALL_MAX, RECOVERY_MAX);
     let mut run = Run::start(&options, plan).await?;
     let added = add_workloads(&mut run, selection).await;
@@ -133,7 +133,7 @@ async fn add_workloads(run: &mut Run, selection: &Selection) -> Result<()> {
     let stage = &run.stage;
     let key = stage.cli()?.access_key("app").await?;
     let probes = Probes::set_up(stage, &key, selection);
-    if selection.feature.is_some() {
+    if !selection.features.is_empty() {
         run.workloads.push(Box::new(probes.await?));
         return Ok(());
     }

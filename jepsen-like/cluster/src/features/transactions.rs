@@ -132,10 +132,9 @@ impl Workload for Transactions {
     async fn load(&self, control: &Control) -> Result<()> {
         self.step_began.set((self.log.begun(), self.log.now()));
         let commits = Kind::CHECKED.map(|it| {
-            control.activity(
+            control.paced_activity(
                 format!("the transactions of kind {it:?}"),
-                Some(Feature::Transaction),
-                None,
+                Feature::Transaction,
             )
         });
         let clients = self

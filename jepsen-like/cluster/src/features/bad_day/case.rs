@@ -10,6 +10,7 @@ use hansa_jepsen_check::random::Random;
 
 use crate::features::REGIONS;
 use crate::features::runner::{Op, Step};
+use crate::features::streams::plan::EXCLUDED_REGION;
 
 /// The numbers of replicas in each region.
 pub(crate) const REPLICAS: [usize; 2] = [1, 3];
@@ -19,6 +20,9 @@ const HOLD: Duration = Duration::from_secs(5);
 
 /// The error of wrong clocks. It is below the 15 minutes at which an AWS SDK would have to correct its signatures.
 const CLOCK_ERROR_MS: i64 = 10 * 60 * 1000;
+
+/// The time for which the test continues after a majority's clocks are corrected. The nodes' times can drift apart slowly.
+const CLOCK_AFTERMATH: Duration = Duration::from_secs(40);
 
 /// In a pair, the conditions begin in this order, because the first ones need a healthy cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -48,6 +52,11 @@ impl Condition {
             && !is_between(MinorityClocks, MajorityClocks)
     }
 
+    /// Whether a case can choose the region that the condition strikes.
+    fn has_region(self) -> bool {
+        !matches!(self, Condition::Rebalancing | Condition::Eviction)
+    }
+
     fn ops(self, layout: Layout, region: usize) -> Vec<Op> {
         let nodes = layout.nodes_of(region);
         let (first, last) = (nodes.start, nodes.end - 1);
@@ -57,7 +66,8 @@ impl Condition {
         };
         match self {
             Condition::Rebalancing => vec![Op::ScaleIn],
-            Condition::Eviction => vec![Op::Evict(region)],
+            // The restricted keyspace would lose its majority with any other region.
+            Condition::Eviction => vec![Op::Evict(EXCLUDED_REGION)],
             Condition::HeavyNeighbor => vec![Op::Neighbor(region)],
             Condition::RestartsInCut => vec![Op::Cut(region), Op::Crash(region)],
             Condition::LostDisk => vec![Op::LoseDisk(last)],
@@ -106,6 +116,10 @@ impl Conditions {
             let number = number.with_context(|| {
                 format!("`{region}` is not a region: use a number from 1 to {REGIONS}")
             })?;
+            ensure!(
+                number == 1 || condition.has_region(),
+                "{condition} does not take a region: remove @{number}"
+            );
             Ok((condition, number - 1))
         };
         let all = text.split('+').map(one).collect::<Result<Vec<_>>>()?;
@@ -125,7 +139,8 @@ impl Conditions {
         let mut all = Vec::from_iter(each.iter().map(|it| Conditions(vec![(*it, 0)])));
         while all.len() < each.len() + pairs {
             let [a, b] = [(); 2].map(|()| each[random.below(each.len() as u64) as usize]);
-            let pair = Conditions::new(vec![(a, 0), (b, random.below(REGIONS as u64) as usize)]);
+            let region = random.below(REGIONS as u64) as usize * usize::from(b.has_region());
+            let pair = Conditions::new(vec![(a, 0), (b, region)]);
             if a.combines_with(b) && !all.contains(&pair) {
                 all.push(pair);
             }
@@ -193,13 +208,16 @@ impl Case {
             .collect()
     }
 
-    /// Rebalancing has a second step, which adds the removed nodes again.
+    /// Rebalancing has a second step, which adds the removed nodes again. Wrong clocks of a majority have a second step without a fault.
     pub(super) fn steps(&self) -> Vec<Step> {
         let mut steps = vec![Step::of(self.ops()).lasting(HOLD)];
         if self.has(Condition::Rebalancing) {
             let mut second = steps[0].clone();
             second.ops[0] = Op::ScaleOut;
             steps.push(second);
+        }
+        if self.has(Condition::MajorityClocks) {
+            steps.push(Step::of([]).lasting(CLOCK_AFTERMATH));
         }
         steps
     }
@@ -242,6 +260,7 @@ mod tests {
             ("node-down@4", "from 1 to 3"),
             ("node-down+node-down@2", "together"),
             ("eviction+rebalancing", "together"),
+            ("eviction@2", "remove @2"),
             ("node-down+zone-down+slow-link", "one or two"),
         ] {
             let error = Conditions::parse(text).unwrap_err().to_string();

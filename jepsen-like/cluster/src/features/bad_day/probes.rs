@@ -48,8 +48,8 @@ pub(super) const SHARDS: u16 = 4;
 /// The regions of the clients. A single condition strikes the first.
 const PLACES: [usize; 2] = [0, 1];
 
-/// The pause between two rounds is between this time and twice this time.
-const ROUND_PAUSE_MS: u64 = 1500;
+/// The pause between two rounds is between this time and twice this time, for each node of a region.
+const ROUND_PAUSE_MS: u64 = 750;
 
 /// The pause between two attempts of a task.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
@@ -121,11 +121,10 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// The clients of a region that is cut off cannot reach the other regions.
     fn client(&self) -> &Client {
-        match self.control.situation().is_cut(self.place.region) {
-            true => &self.place.local,
-            false => &self.place.roaming,
+        match self.control.situation().allows_failover(self.place.region) {
+            true => &self.place.roaming,
+            false => &self.place.local,
         }
     }
 
@@ -146,11 +145,13 @@ impl Task<'_> {
 type Probe = (Feature, &'static str, u16);
 
 pub(super) struct Probes {
-    feature: Option<Feature>,
+    /// The selected features, or none for all.
+    features: Vec<Feature>,
     record: Shared<Record>,
     /// The number of writes before the current step, all of which are replicated.
     first_write: Cell<usize>,
     places: Vec<Place>,
+    round_pause_ms: u64,
     /// The address of each node's HTTP API, and the token for it.
     http: (Vec<SocketAddr>, String),
     readers: Vec<Readers>,
@@ -195,10 +196,11 @@ impl Probes {
         )?;
         let addresses = (0..layout.nodes()).map(|it| stage.cluster().addresses(it).metrics);
         Ok(Probes {
-            feature: selection.feature,
+            features: selection.features.clone(),
             record: Shared::default(),
             first_write: Cell::default(),
             places,
+            round_pause_ms: ROUND_PAUSE_MS * layout.nodes_per_region as u64,
             http: (addresses.collect(), stage.token.clone()),
             readers,
             sink,
@@ -221,7 +223,7 @@ impl Probes {
             Feature::TableWrite if selected == Feature::TableStream => true,
             _ => selected == feature,
         };
-        if !self.feature.is_none_or(is_needed_by) {
+        if !self.features.is_empty() && !self.features.iter().copied().any(is_needed_by) {
             return;
         }
         let region = place.region;
@@ -233,7 +235,7 @@ impl Probes {
         let (mut round, mut pause_ms) = (0_u16, 0);
         while control
             .sleep(Duration::from_millis(
-                pause_ms + control.below(ROUND_PAUSE_MS),
+                pause_ms + control.below(self.round_pause_ms),
             ))
             .await
         {
@@ -257,7 +259,7 @@ impl Probes {
             });
             join_all(tasks).await;
             activity.succeed();
-            (round, pause_ms) = (round.wrapping_add(1), ROUND_PAUSE_MS);
+            (round, pause_ms) = (round.wrapping_add(1), self.round_pause_ms);
         }
     }
 

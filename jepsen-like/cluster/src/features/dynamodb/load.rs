@@ -131,8 +131,7 @@ impl Table {
     /// Runs the clients and the stream readers of a step.
     pub(super) async fn run(&self, control: &Control) -> Result<()> {
         let name = self.name;
-        let operation =
-            |it| control.activity(format!("{it} on {name}"), Some(Feature::TableWrite), None);
+        let operation = |it| control.paced_activity(format!("{it} on {name}"), Feature::TableWrite);
         let activities = Activities::from(OPERATIONS.map(|it| (it, operation(it))));
         let client = |id| self.client(id, control.below(u64::MAX), &activities);
         let mut clients = Vec::new();

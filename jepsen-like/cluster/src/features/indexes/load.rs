@@ -75,7 +75,7 @@ impl Load {
     /// Runs the clients of a step. Returns the numbers of their successful requests.
     pub(super) async fn run(&self, control: &Control) -> Result<String> {
         let counter = |name, feature| Counter {
-            activity: control.activity(name, Some(feature), None),
+            activity: control.paced_activity(name, feature),
             count: Cell::default(),
         };
         let step = &StepLoad {

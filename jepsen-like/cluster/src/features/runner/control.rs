@@ -119,6 +119,20 @@ impl Control {
         activity
     }
 
+    /// Like [`Control::activity`], for requests from all regions that follow [`Control::pause`]. With longer pauses, such requests are
+    /// too rare to prove a stall, so they are not checked.
+    pub(in crate::features) fn paced_activity(
+        &self,
+        name: impl Into<String>,
+        feature: Feature,
+    ) -> Rc<Activity> {
+        let activity = self.activity(name, Some(feature), None);
+        if self.slowdown > 1 {
+            self.activities.borrow_mut().pop();
+        }
+        activity
+    }
+
     fn required(&self) -> Vec<Rc<Activity>> {
         let (situation, all) = (self.situation.borrow(), self.activities.borrow());
         let all = all.iter().filter_map(Weak::upgrade);

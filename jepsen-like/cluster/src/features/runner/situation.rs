@@ -58,7 +58,17 @@ impl Situation {
         it
     }
 
-    pub(in crate::features) fn is_cut(&self, region: usize) -> bool {
+    /// Whether a region's clients may have to use another region. An intact region must serve its clients itself.
+    pub(in crate::features) fn allows_failover(&self, region: usize) -> bool {
+        !self.is_cut(region)
+            && self
+                .down
+                .range(self.layout.nodes_of(region))
+                .next()
+                .is_some()
+    }
+
+    fn is_cut(&self, region: usize) -> bool {
         self.cut.contains(&region)
     }
 

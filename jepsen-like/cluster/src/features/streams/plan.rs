@@ -13,7 +13,7 @@ pub(super) const ORDERS: &str = "orders";
 pub(super) const PATIENTS: &str = "patients";
 
 /// The region that must not receive [`PATIENTS`].
-pub(super) const EXCLUDED_REGION: usize = 2;
+pub(in crate::features) const EXCLUDED_REGION: usize = 2;
 
 /// Starts every key and value of [`PATIENTS`]. It has no repeated part, so compression leaves its first occurrence intact.
 pub(super) const CANARY: &str = "Zq7Xv2Kp9Wm4";

@@ -137,6 +137,12 @@ impl Probes {
                 (UniqueWrite, "puts of unique values", 1),
                 async |it| self.put_unique(it).await
             ),
+            self.probe(
+                control,
+                place,
+                (Transaction, "transactions on shared rows", 1),
+                sell_shared_stock
+            ),
             self.probe(control, place, (Lock, "locks", 1), take_lock),
             self.probe(
                 control,
@@ -272,6 +278,12 @@ async fn query_index(task: Task<'_>) -> Result<()> {
         page?;
     }
     Ok(())
+}
+
+/// All regions use the same rows, so a failed region can leave them locked.
+async fn sell_shared_stock(task: Task<'_>) -> Result<()> {
+    let transaction = task.client().transact().add(LOCKS, "stock", -1);
+    Ok(transaction.add(LOCKS, "sold", 1).await.map(drop)?)
 }
 
 async fn take_lock(task: Task<'_>) -> Result<()> {

@@ -23,6 +23,9 @@ const ITEMS: u16 = 12;
 /// The timeout of a request, after which the load balancer may choose another node.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The time to live of an item that must outlive its round, in seconds. Wrong clocks are further ahead.
+const LIFETIME_S: u64 = 300;
+
 pub(super) struct Tables {
     nodes: Vec<SocketAddr>,
     key: AccessKey,
@@ -129,22 +132,30 @@ impl Tables {
         Ok(())
     }
 
-    /// Creates an item that has already expired, once in each round. Succeeds when the item is gone.
-    async fn await_expiry(&self, task: Task<'_>, seen_in_round: &Cell<u64>) -> Result<()> {
-        let (round, key) = (
-            round_ms(task),
-            json!({"S": format!("expiring-{}", round_ms(task))}),
-        );
-        if seen_in_round.get() != round {
-            let item = json!({"pk": key, "expires": {"N": (round / 1000 - 1).to_string()}});
-            self.call(task, "PutItem", json!({"TableName": TABLE, "Item": item}))
-                .await?;
-            seen_in_round.set(round);
+    /// Creates an item that has already expired and an item that has not, once in each round. Succeeds when only the first is gone.
+    async fn await_expiry(&self, task: Task<'_>, written_in_round: &Cell<u64>) -> Result<()> {
+        let round = round_ms(task);
+        let living = json!({"S": format!("living-{}", task.place.region)});
+        let expired = json!({"S": format!("expired-{round}")});
+        if written_in_round.get() != round {
+            for (key, expires) in [
+                (&living, round / 1000 + LIFETIME_S),
+                (&expired, round / 1000 - 1),
+            ] {
+                let item = json!({"pk": key, "expires": {"N": expires.to_string()}});
+                self.call(task, "PutItem", json!({"TableName": TABLE, "Item": item}))
+                    .await?;
+            }
+            written_in_round.set(round);
         }
-        let request = json!({"TableName": TABLE, "Key": {"pk": key}, "ConsistentRead": true});
+        let exists = async |key: &Value| {
+            let request = json!({"TableName": TABLE, "Key": {"pk": key}, "ConsistentRead": true});
+            anyhow::Ok(!self.call(task, "GetItem", request).await?["Item"].is_null())
+        };
+        ensure!(!exists(&expired).await?, "the expired item still exists");
         ensure!(
-            self.call(task, "GetItem", request).await?["Item"].is_null(),
-            "the expired item still exists"
+            exists(&living).await?,
+            "an item with {LIFETIME_S} s to live was deleted"
         );
         Ok(())
     }
