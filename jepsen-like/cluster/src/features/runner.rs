@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::nemesis::Layout;
 use tokio::time::{sleep, timeout};
@@ -186,6 +187,13 @@ impl Report {
     }
 }
 
+/// Polls a future only when it was woken. All clients share one task, and a join polls each of its futures whenever any of them wakes.
+pub(super) async fn isolate<T>(future: impl Future<Output = T>) -> T {
+    FuturesUnordered::from_iter([future])
+        .select_next_some()
+        .await
+}
+
 pub(super) fn print_step(began: Instant, text: &str) {
     println!("ok {:>6.1} s  {text}", began.elapsed().as_secs_f64());
 }
@@ -242,7 +250,7 @@ impl Run {
         control.resume();
         let failures = std::cell::RefCell::new(Vec::new());
         let mut load = pin!(join_all(workloads.iter().map(async |it| {
-            if let Err(error) = it.load(control).await {
+            if let Err(error) = isolate(it.load(control)).await {
                 failures.borrow_mut().push((it.name(), error));
             }
         })));

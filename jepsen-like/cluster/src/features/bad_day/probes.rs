@@ -29,7 +29,7 @@ use crate::dynamodb::AccessKey;
 use crate::features::checks::{self, Outcome, Record, Scope};
 use crate::features::cli::retry;
 use crate::features::clients::{Shared, lock, outcome, record_losses, scan};
-use crate::features::runner::{Control, Stage, Step, Workload, permanent_nodes};
+use crate::features::runner::{Control, Stage, Step, Workload, isolate, permanent_nodes};
 
 mod readers;
 mod requests;
@@ -257,7 +257,7 @@ impl Probes {
                     }
                 }
             });
-            join_all(tasks).await;
+            isolate(join_all(tasks)).await;
             activity.succeed();
             (round, pause_ms) = (round.wrapping_add(1), self.round_pause_ms);
         }
@@ -343,17 +343,17 @@ impl Workload for Probes {
             .zip(&self.readers)
             .map(async |(place, readers)| {
                 tokio::join!(
-                    self.probe_requests(control, place),
-                    self.probe_readers(control, place, readers),
-                    self.probe_tables(control, place)
+                    isolate(self.probe_requests(control, place)),
+                    isolate(self.probe_readers(control, place, readers)),
+                    isolate(self.probe_tables(control, place))
                 )
             });
         // These programs prefer the first region, and must deliver the writes of the second.
         let elsewhere = &self.places[1];
         tokio::join!(
             join_all(places),
-            self.probe_sink(control, elsewhere),
-            self.probe_site(control, elsewhere)
+            isolate(self.probe_sink(control, elsewhere)),
+            isolate(self.probe_site(control, elsewhere))
         );
         Ok(())
     }

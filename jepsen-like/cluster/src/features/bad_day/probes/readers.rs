@@ -1,13 +1,17 @@
 //! The probes that wait for the delivery of new writes: streams, consumers, a sink and a continuous backup.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use axum::Router;
 use axum::routing::post;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hansa_client::{Changes, Consumer, Error};
 use hansa_consistency::unstable::availability::Feature;
 use serde_json::Value;
@@ -30,6 +34,9 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between two requests of a reader, which lets it receive several changes at once.
 const READ_PAUSE: Duration = Duration::from_millis(300);
+
+/// The sink requires a secret, although the webhook does not verify signatures.
+const SECRET_FILE: &str = "hook.secret";
 
 /// The changes that a reader has received.
 #[derive(Default)]
@@ -148,11 +155,16 @@ impl Sink {
         let (deliveries, ports) = (Shared::<Deliveries>::default(), Ports::take(1)?);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let settings = format!(
-            "region = \"{}\"\nmetrics_listen = \"{}\"\n[[sink]]\nname = \"hook\"\nfrom = {{ keyspace = \"{REGISTERS}\" }}\nto = \"http://{}/\"\n",
+            "region = \"{}\"\nmetrics_listen = \"{}\"\n[[sink]]\nname = \"hook\"\nfrom = {{ keyspace = \"{REGISTERS}\" }}\nto = \"http://{}/\"\n\
+             secret_file = \"{SECRET_FILE}\"\n",
             stage.cluster().spec().region_name(0),
             ports.of(0).metrics,
             listener.local_addr()?
         );
+        let secret = format!("whsec_{}\n", STANDARD.encode(rand::random::<[u8; 32]>()));
+        let path = stage.options.folder.join(SECRET_FILE);
+        fs::write(&path, secret)?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         let received = deliveries.clone();
         let receive = move |body: String| async move {
             let events: Vec<Value> = serde_json::from_str(&body).unwrap_or_default();
