@@ -40,6 +40,9 @@ const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
+/// The longest rest between two pages.
+const REST_MAX: Duration = Duration::from_secs(1);
+
 /// The most time that one page adds to the reads of a sweep. A slower page has waited for a failed node or a slow link, which is not load.
 const PAGE_WORK_MAX: Duration = Duration::from_millis(80);
 
@@ -144,11 +147,7 @@ impl Maintenance {
         });
     }
 
-    async fn run_reserved(
-        &self,
-        job: &str,
-        mut work: BoxFuture<'_, Result<Duration>>,
-    ) -> Result<()> {
+    async fn run_reserved(&self, job: &str, work: BoxFuture<'_, Result<Duration>>) -> Result<()> {
         let (row, value) = (address(Kind::Job, job), Some(rows::encode(&job)?));
         if let Swap::Stale(_) = Native::new(&self.node)
             .swap(&row, &Version::default(), value.clone(), RESERVATION_LASTS)
@@ -156,21 +155,22 @@ impl Maintenance {
         {
             return Ok(());
         }
-        loop {
-            let pause = tokio::time::timeout(RESERVATION_LASTS / 3, &mut work)
-                .await
-                .ok()
-                .transpose()?;
-            let written = Native::new(&self.node)
-                .set(&row, value.clone(), pause.unwrap_or(RESERVATION_LASTS))
-                .await;
-            if pause.is_some() {
-                return written.map(drop);
+        let native = Native::new(&self.node);
+        let renew = async {
+            loop {
+                sleep(RESERVATION_LASTS / 3).await;
+                // After a failure, another node may also start the job, which is harmless.
+                let _ = native.set(&row, value.clone(), RESERVATION_LASTS).await;
             }
-        }
+        };
+        let pause = tokio::select! {
+            pause = work => pause?,
+            () = renew => unreachable!("the renewals never end"),
+        };
+        native.set(&row, value, pause).await.map(drop)
     }
 
-    /// Reads a page, and then rests for as long as that took, which leaves most of the node to its clients.
+    /// Reads a page, and then rests for as long as that took, up to [`REST_MAX`], which leaves most of the node to its clients.
     async fn page(&self, table: &Table, prefix: String, token: Bytes) -> Result<(Page, Duration)> {
         let scan = Body::Scan(v1::ScanRequest {
             keyspace: table.keyspace.clone(),
@@ -182,9 +182,9 @@ impl Maintenance {
         let page = Native::new(&self.node)
             .page(&scan, token, PAGE_ROWS, at(Level::Eventual))
             .await?;
-        let took = began.elapsed().min(PAGE_WORK_MAX);
-        sleep(took).await;
-        Ok((page, took))
+        let took = began.elapsed();
+        sleep(took.min(REST_MAX)).await;
+        Ok((page, took.min(PAGE_WORK_MAX)))
     }
 
     /// Deletes a table's expired items, and counts the others.
