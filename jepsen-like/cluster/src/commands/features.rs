@@ -107,7 +107,7 @@ pub struct BadDayArgs {
     /// Path of the `hansa-sink` binary (default: the binary in the same directory as this program, if there is one).
     #[arg(long)]
     sink_bin: Option<PathBuf>,
-    /// Output directory for the logs, and for the data of failed cases (default: jepsen-bad-day).
+    /// Output directory for the logs, and for the data of clusters that did not recover (default: jepsen-bad-day).
     #[arg(long)]
     out: Option<PathBuf>,
     /// Delete the previous results of these cases in the output directory first.
@@ -229,13 +229,14 @@ pub fn alarms(args: FeaturesArgs) -> anyhow::Result<bool> {
 /// Fails like [`features`], and also if a cluster cannot be set up, or wrong clocks need `libfaketime` and it is not installed.
 #[doc(hidden)]
 pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
-    let sink = match &args.sink_bin {
-        Some(path) => Some(sink_program(path)?),
-        None => sink_program(&std::env::current_exe()?.with_file_name("hansa-sink")).ok(),
-    };
     let needs_sink = [Feature::Sink, Feature::ContinuousBackup]
         .iter()
         .any(|it| args.features.contains(it));
+    let sink = match &args.sink_bin {
+        Some(path) => Some(sink_program(path)?),
+        None if !needs_sink && !args.features.is_empty() => None,
+        None => sink_program(&std::env::current_exe()?.with_file_name("hansa-sink")).ok(),
+    };
     if needs_sink && sink.is_none() {
         bail!("sinks and backups need hansa-sink: pass its path with --sink-bin");
     }

@@ -1,10 +1,14 @@
 //! The alarm run: the self-check must stay silent during faults, and must report a broken rule quickly.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use futures_util::FutureExt as _;
 use hansa_client::Certs;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::async_trait;
 
@@ -53,46 +57,50 @@ pub(crate) async fn run(options: &Options) -> Result<bool> {
     runner::run(options, plan, steps, Alarms::set_up).await
 }
 
+type Running = (oneshot::Sender<()>, JoinHandle<Result<()>>);
+
 struct Alarms {
-    check: self_check::Options,
     results: Arc<Results>,
     has_mutant: bool,
     began: Instant,
+    /// The self-check runs across all steps, because it reads strong writes again after later faults. Dropping the sender stops it.
+    running: RefCell<Option<Running>>,
 }
 
 impl Alarms {
     async fn set_up(stage: &Stage) -> Result<Alarms> {
         let has_mutant = stage.options.mutant.is_some();
-        Ok(Alarms {
-            check: self_check::Options {
-                endpoints: vec![stage.cluster().url(0)],
-                certs: Some(Certs::new(stage.cluster().certs_folder())),
-                token: Some(Token::Text(stage.cli()?.token("checker").await?.secret)),
-                keyspace: "self_check".to_owned(),
-                rate: if has_mutant {
-                    self_check::DEFAULT_RATE
-                } else {
-                    FAULT_RATE
-                },
+        let check = self_check::Options {
+            endpoints: vec![stage.cluster().url(0)],
+            certs: Some(Certs::new(stage.cluster().certs_folder())),
+            token: Some(Token::Text(stage.cli()?.token("checker").await?.secret)),
+            keyspace: "self_check".to_owned(),
+            rate: if has_mutant {
+                self_check::DEFAULT_RATE
+            } else {
+                FAULT_RATE
             },
-            results: Results::new(&stage.options.folder.join(CLUSTER), 100)?,
+        };
+        let results = Results::new(&stage.options.folder.join(CLUSTER), 100)?;
+        let ((stop, stopped), shared) = (oneshot::channel(), Arc::clone(&results));
+        let task =
+            tokio::spawn(async move { self_check::run(&check, &shared, stopped.map(drop)).await });
+        Ok(Alarms {
+            results,
             has_mutant,
             began: Instant::now(),
+            running: RefCell::new(Some((stop, task))),
         })
     }
 
-    /// Reports progress whenever a probe of every kind has passed, so that silence does not come from a check that has stopped.
-    async fn follow_probes(&self, control: &Control) {
-        let activity = control.activity("the probes of every kind", None, None);
-        let mut before = self.results.counts("passed");
-        while control.sleep(POLL_INTERVAL).await {
-            let now = self.results.counts("passed");
-            activity.fail(format!("the passed probes went from {before:?} to {now:?}"));
-            if now.iter().zip(&before).all(|(now, before)| now > before) {
-                activity.succeed();
-                before = now;
-            }
-        }
+    fn check_silence(&self) -> Result<String> {
+        let is_silent = self.results.total("violated") == 0;
+        ensure!(
+            self.has_mutant || is_silent,
+            "the self-check raised an alarm: {}",
+            self.results.summary()
+        );
+        Ok(String::new())
     }
 }
 
@@ -102,14 +110,19 @@ impl Workload for Alarms {
         "alarms"
     }
 
+    /// Reports progress whenever a probe of every kind has passed, so that silence does not come from a check that has stopped.
     async fn load(&self, control: &Control) -> Result<()> {
-        let stop = async {
-            match self.has_mutant {
-                true => control.stopped().await,
-                false => self.follow_probes(control).await,
+        let activity = control.activity("the probes of every kind", None, None);
+        let mut before = self.results.counts("passed");
+        while !self.has_mutant && control.sleep(POLL_INTERVAL).await {
+            let now = self.results.counts("passed");
+            activity.fail(format!("the passed probes went from {before:?} to {now:?}"));
+            if now.iter().zip(&before).all(|(now, before)| now > before) {
+                activity.succeed();
+                before = now;
             }
-        };
-        self_check::run(&self.check, &self.results, stop).await
+        }
+        Ok(())
     }
 
     async fn act(&self, _: &mut Stage, _: &str) -> Result<String> {
@@ -124,16 +137,15 @@ impl Workload for Alarms {
     }
 
     async fn check(&self, _: &Stage, _: &Step) -> Result<String> {
-        let is_silent = self.results.total("violated") == 0;
-        ensure!(
-            self.has_mutant || is_silent,
-            "the self-check raised an alarm: {}",
-            self.results.summary()
-        );
-        Ok(String::new())
+        self.check_silence()
     }
 
     async fn finish(&self, _: &Stage) -> Result<String> {
+        if let Some((stop, task)) = self.running.take() {
+            drop(stop);
+            task.await??;
+        }
+        self.check_silence()?;
         let has_noticed = self.results.total("unavailable") > 0;
         ensure!(
             self.has_mutant || has_noticed,

@@ -15,7 +15,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use hansa_consistency::unstable::availability::Feature;
 
 use super::dynamodb::Tables;
@@ -64,7 +64,7 @@ pub(crate) struct Selection {
 pub(crate) async fn run(options: &Options, mut selection: Selection) -> Result<bool> {
     let names = Vec::from_iter(selection.cases.iter().map(Case::folder));
     options.clear(&names)?;
-    if selection.sink.is_none() {
+    if selection.sink.is_none() && selection.features.is_empty() {
         println!(
             "not run: sinks and continuous backups: hansa-sink is not built; pass its path with --sink-bin"
         );
@@ -75,13 +75,19 @@ pub(crate) async fn run(options: &Options, mut selection: Selection) -> Result<b
         println!("not run: the cases with a full disk: {why}");
         selection.cases.retain(|it| !it.has(Condition::FullDisk));
     }
+    ensure!(
+        !selection.cases.is_empty(),
+        "this machine cannot run any of the cases"
+    );
     selection.cases.sort_by_key(Case::cluster);
     let (mut table, mut running, began) = (Table::default(), None, Instant::now());
     for (position, case) in selection.cases.iter().enumerate() {
         let case_began = Instant::now();
         let mut run = match running.take() {
             Some(run) => run,
-            None => start(options, &selection, case).await?,
+            None => start(options, &selection, case)
+                .await
+                .inspect_err(|_| println!("\n{table}"))?,
         };
         let mut report = play(&mut run, case).await;
         let next = selection.cases.get(position + 1);

@@ -1,10 +1,12 @@
 //! Connects the clients of the workloads, and records their writes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Result, ensure};
-use hansa_client::{Applied, Certs, Client, Error, ErrorKind, Item, Key, Receipt, Value};
+use hansa_client::{
+    Applied, Certs, Client, Consistency, Error, ErrorKind, Item, Key, Receipt, Value,
+};
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::task::JoinSet;
 
@@ -96,18 +98,32 @@ pub(super) fn text(key: &Key) -> String {
     String::from_utf8_lossy(&key.partition).into_owned()
 }
 
-/// Returns all keys of a keyspace. Every write has its own key, so a total other than 1 is a violation.
-pub(super) async fn scan(client: &Client, keyspace: &str) -> Result<BTreeSet<String>> {
-    let (mut pages, mut keys) = (client.scan(keyspace).pages(), BTreeSet::new());
+/// Returns the rows of a keyspace whose keys start with a prefix, by partition key.
+pub(super) async fn scan(
+    client: &Client,
+    keyspace: &str,
+    prefix: &str,
+) -> Result<BTreeMap<String, Value>> {
+    let call = match prefix {
+        "" => client.scan(keyspace),
+        _ => client.scan_prefix(keyspace, prefix.to_owned()),
+    };
+    let (mut pages, mut rows) = (call.level(Consistency::Eventual).pages(), BTreeMap::new());
     while let Some(page) = pages.next().await {
-        for row in page?.rows {
-            let is_repeated = matches!(row.value, Value::Total(total) if total != 1);
-            ensure!(
-                !is_repeated,
-                "VIOLATED writes_apply_once: {keyspace} has {row:?}"
-            );
-            keys.insert(text(&row.key));
-        }
+        rows.extend(page?.rows.into_iter().map(|it| (text(&it.key), it.value)));
     }
-    Ok(keys)
+    Ok(rows)
+}
+
+/// Returns all keys of a keyspace. Every write has its own key, so a total other than 1 is a violation.
+pub(super) async fn scan_keys(client: &Client, keyspace: &str) -> Result<BTreeSet<String>> {
+    let rows = scan(client, keyspace, "").await?;
+    let repeated = rows
+        .iter()
+        .find(|it| matches!(it.1, Value::Total(total) if *total != 1));
+    ensure!(
+        repeated.is_none(),
+        "VIOLATED writes_apply_once: {keyspace} has {repeated:?}"
+    );
+    Ok(rows.into_keys().collect())
 }

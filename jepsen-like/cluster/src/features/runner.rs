@@ -316,7 +316,9 @@ impl Operator<'_> {
         sleep(LOAD_TIME).await;
         // Otherwise the previous step has ended with the same check.
         if !has_played {
-            let stalls = control.await_progress(Duration::ZERO, limit).await;
+            let ((), stalls) = control
+                .await_progress(Duration::ZERO, limit, async {})
+                .await;
             self.add_stalls(stalls, "before the fault", false);
         }
         for workload in self.workloads {
@@ -334,8 +336,9 @@ impl Operator<'_> {
         let features = control.required_features().into_iter();
         self.report.checked.extend(features.map(Subject::Feature));
         let held = join_all(self.workloads.iter().map(|it| it.during(self.stage, step)));
-        let (held, stalls) =
-            tokio::join!(held, control.await_progress(step.hold, self.plan.stall_max));
+        let (held, stalls) = control
+            .await_progress(step.hold, self.plan.stall_max, held)
+            .await;
         self.add_stalls(stalls, "during the fault", true);
         for (workload, held) in self.workloads.iter().zip(held) {
             self.report
@@ -349,7 +352,7 @@ impl Operator<'_> {
                 false => Ok(()),
             }
         };
-        let (moved, stalls) = tokio::join!(moved, control.await_progress(Duration::ZERO, limit));
+        let (moved, stalls) = control.await_progress(Duration::ZERO, limit, moved).await;
         self.add_stalls(stalls, "after the fault", false);
         moved
     }
@@ -365,12 +368,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    fn add_stalls(
-        &mut self,
-        stalls: Vec<(Option<Feature>, String)>,
-        when: &str,
-        is_during_fault: bool,
-    ) {
+    fn add_stalls(&mut self, stalls: Vec<control::Stall>, when: &str, is_during_fault: bool) {
         let findings = stalls.into_iter().map(|(feature, evidence)| Finding {
             subject: feature.map_or(Subject::Check(PROGRESS), Subject::Feature),
             is_during_fault,

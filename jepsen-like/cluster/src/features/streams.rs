@@ -17,7 +17,7 @@ use tonic::async_trait;
 
 use super::checks::{self, Answer, DATA_STAYS_HOME, Record, Scope, TOKEN_STAYS_REVOKED, Violation};
 use super::cli::{Cli, retry};
-use super::clients::{Shared, lock, record_losses, scan};
+use super::clients::{Shared, lock, record_losses, scan_keys};
 use super::runner::{self, Control, Op, Plan, Restore, Stage, Step, Workload};
 use super::{BACKUP, Options, REGIONS};
 use crate::cluster::Cluster;
@@ -292,7 +292,7 @@ async fn restore(options: &Options, target: &HansaTarget, record: &Record) -> Re
             Ok(checks::backup(
                 record,
                 &scope,
-                &scan(client, keyspace).await?,
+                &scan_keys(client, keyspace).await?,
             )?)
         })
         .await?;

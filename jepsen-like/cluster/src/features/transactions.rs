@@ -198,6 +198,10 @@ impl Workload for Transactions {
     }
 
     fn save(&self, folder: &Path) -> Result<()> {
+        // An anomaly can be the reason for a failure that has prevented the checks.
+        if let Err(anomaly) = self.log.check() {
+            println!("{HISTORY}: {anomaly}");
+        }
         Ok(self
             .log
             .history()

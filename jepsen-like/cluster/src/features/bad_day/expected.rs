@@ -14,6 +14,8 @@ pub(super) struct Expected {
     pub(super) replicas: &'static [usize],
     /// The fault occurs in a case that has all conditions of one of these lists.
     pub(super) conditions: &'static [&'static [Condition]],
+    /// Whether the features can also stay stopped after the conditions have ended.
+    pub(super) is_lasting: bool,
     /// Whether the first feature fails in every case with one condition. The test then also fails if that cell passes.
     pub(super) is_certain: bool,
     pub(super) cause: &'static str,
@@ -28,16 +30,23 @@ impl Expected {
             && lists.any(|all| all.iter().all(|it| case.has(*it)))
     }
 
-    fn fails(&self, subject: Subject) -> bool {
+    fn fails(&self, subject: Subject, is_during_fault: bool) -> bool {
         match subject {
-            Subject::Feature(feature) => self.features.contains(&feature),
+            Subject::Feature(feature) => {
+                self.features.contains(&feature) && (is_during_fault || self.is_lasting)
+            }
             Subject::Check(name) => self.checks.contains(&name),
         }
     }
 }
 
 /// Returns the position of the first entry that explains the failure of a cell.
-pub(super) fn find(list: &[Expected], case: &Case, subject: Subject) -> Option<usize> {
+pub(super) fn find(
+    list: &[Expected],
+    case: &Case,
+    subject: Subject,
+    is_during_fault: bool,
+) -> Option<usize> {
     list.iter()
-        .position(|it| it.occurs_in(case) && it.fails(subject))
+        .position(|it| it.occurs_in(case) && it.fails(subject, is_during_fault))
 }

@@ -57,7 +57,7 @@ fn generate() -> String {
             let ops: Vec<Op> = case.ops();
             let is_required =
                 Situation::new(case.layout(), replicas, &ops).requires(Some(feature), Some(region));
-            match expected::find(EXPECTED, &case, Subject::Feature(feature)) {
+            match expected::find(EXPECTED, &case, Subject::Feature(feature), true) {
                 _ if !is_required => "No".to_owned(),
                 Some(entry) => format!("Defect {}", entry + 1),
                 None => "Yes".to_owned(),

@@ -10,13 +10,13 @@
 //! | [`tables`] | The DynamoDB endpoint |
 //! | [`site`] | An edge site |
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
 use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Written};
 use hansa_consistency::key::{KeyspaceId, shard_of};
@@ -28,7 +28,7 @@ use super::Selection;
 use crate::dynamodb::AccessKey;
 use crate::features::checks::{self, Outcome, Record, Scope};
 use crate::features::cli::retry;
-use crate::features::clients::{Shared, lock, outcome, record_losses, scan};
+use crate::features::clients::{Shared, lock, outcome, record_losses, scan_keys};
 use crate::features::runner::{Control, Stage, Step, Workload, isolate, permanent_nodes};
 
 mod readers;
@@ -150,6 +150,8 @@ pub(super) struct Probes {
     record: Shared<Record>,
     /// The number of writes before the current step, all of which are replicated.
     first_write: Cell<usize>,
+    /// The keys that a strong read or a session did not find after writing them.
+    missed: RefCell<Vec<String>>,
     places: Vec<Place>,
     round_pause_ms: u64,
     /// The address of each node's HTTP API, and the token for it.
@@ -199,6 +201,7 @@ impl Probes {
             features: selection.features.clone(),
             record: Shared::default(),
             first_write: Cell::default(),
+            missed: RefCell::default(),
             places,
             round_pause_ms: ROUND_PAUSE_MS * layout.nodes_per_region as u64,
             http: (addresses.collect(), stage.token.clone()),
@@ -364,6 +367,8 @@ impl Workload for Probes {
     }
 
     async fn check(&self, stage: &Stage, _: &Step) -> Result<String> {
+        let missed = self.missed.take();
+        ensure!(missed.is_empty(), "VIOLATED read_your_writes: {missed:?}");
         let clients = Vec::from_iter(stage.target.clients());
         self.read_rejected_writes(clients[0]).await?;
         let record = lock(&self.record).clone();
@@ -380,7 +385,7 @@ impl Workload for Probes {
                         &record,
                         &region,
                         &scope,
-                        &scan(clients[node], keyspace).await?,
+                        &scan_keys(clients[node], keyspace).await?,
                     )?)
                 })
                 .await

@@ -123,10 +123,17 @@ impl Table {
         let mut cells = BTreeMap::from_iter(report.checked.iter().map(|it| (*it, Cell::Passed)));
         let mut lines = String::new();
         for finding in &report.findings {
-            let entry = expected::find(self.expected, case, finding.subject);
-            let is_first = cells
-                .insert(finding.subject, entry.map_or(Cell::Failed, Cell::Expected))
-                .is_none_or(|it| it == Cell::Passed);
+            let entry = expected::find(
+                self.expected,
+                case,
+                finding.subject,
+                finding.is_during_fault,
+            );
+            let cell = cells.entry(finding.subject).or_insert(Cell::Passed);
+            let is_first = *cell == Cell::Passed;
+            if is_first || entry.is_none() {
+                *cell = entry.map_or(Cell::Failed, Cell::Expected);
+            }
             let (name, evidence) = (name(finding.subject), &finding.evidence);
             // Writing to a String does not fail, here and below.
             let _ = match entry {
@@ -161,7 +168,7 @@ impl Table {
         if !has_passed(&cells) {
             let _ = writeln!(
                 lines,
-                "  logs in {}; replay: hansa-jepsen bad-day {case}",
+                "  logs in {}; to replay, pass {case} --replace",
                 folder.display()
             );
         }
@@ -235,6 +242,7 @@ mod tests {
         checks: &[],
         replicas: &[1],
         conditions: &[&[Condition::NodeDown]],
+        is_lasting: false,
         is_certain: true,
         cause: "Tokens are too coarse.",
     }];
@@ -283,6 +291,24 @@ mod tests {
             let table = table(replicas, conditions, stalled);
             assert_eq!(table.has_passed(), passes, "{table}");
         }
+    }
+
+    #[test]
+    fn expected_stall_does_not_excuse_a_failure_to_recover() {
+        let conditions = Conditions::parse("node-down").unwrap();
+        let case = Case {
+            replicas: 1,
+            conditions,
+        };
+        let find = |is_during_fault| {
+            expected::find(
+                LIST,
+                &case,
+                Subject::Feature(Feature::Session),
+                is_during_fault,
+            )
+        };
+        assert_eq!([true, false].map(find), [Some(0), None]);
     }
 
     #[test]

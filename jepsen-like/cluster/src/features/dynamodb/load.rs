@@ -172,15 +172,15 @@ impl Table {
         let mut readers = Vec::from_iter((0..self.shards.len()).map(reader));
         // The stream lags, and a request that timed out may still be in progress.
         retry(async || {
-            try_join_all(
-                readers
-                    .iter_mut()
-                    .map(|(reader, iterator)| reader.read_page(iterator)),
-            )
-            .await?;
-            self.check_items().await
+            let pages = readers
+                .iter_mut()
+                .map(|(reader, iterator)| reader.read_page(iterator));
+            match try_join_all(pages).await {
+                Ok(_) => self.check_items().await.map(Ok),
+                Err(violation) => Ok(Err(violation)),
+            }
         })
-        .await
+        .await?
     }
 
     async fn check_items(&self) -> Result<()> {

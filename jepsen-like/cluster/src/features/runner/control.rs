@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::random::Random;
 use tokio::sync::watch;
@@ -13,6 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Situation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The feature of an activity that has made no progress, and a description.
+pub(super) type Stall = (Option<Feature>, String);
 
 /// Work that clients repeat, and whose progress is checked until it is dropped.
 pub(in crate::features) struct Activity {
@@ -144,37 +148,41 @@ impl Control {
         self.required().iter().filter_map(|it| it.feature).collect()
     }
 
-    /// Waits for the time `hold`, and until each required activity has then begun and finished some work. Returns the activities that
-    /// instead made no progress for the time `limit`.
-    pub(super) async fn await_progress(
+    /// Waits for `meanwhile`, for the time `hold`, and until each required activity has then begun and finished some work. Also returns
+    /// the activities that instead made no progress for the time `limit`.
+    pub(super) async fn await_progress<T>(
         &self,
         hold: Duration,
         limit: Duration,
-    ) -> Vec<(Option<Feature>, String)> {
-        let (began, mut stalls) = (Instant::now(), Vec::new());
-        let mut waiting = Vec::from_iter(self.required().iter().map(Rc::downgrade));
-        while !waiting.is_empty() || began.elapsed() < hold {
-            sleep(POLL_INTERVAL).await;
-            waiting.retain(|it| {
-                let Some(it) = it.upgrade() else {
-                    return false;
-                };
-                if it.finished_from.get() >= Some(began + hold) {
-                    return false;
-                }
-                let is_stalled = it.began.get().max(began).elapsed() > limit;
-                if is_stalled {
+        meanwhile: impl Future<Output = T>,
+    ) -> (T, Vec<Stall>) {
+        let (began, is_done) = (Instant::now(), Cell::new(false));
+        let watch = async {
+            let (mut watched, mut stalls) = (
+                Vec::from_iter(self.required().iter().map(Rc::downgrade)),
+                Vec::new(),
+            );
+            let is_pending = |it: &Weak<Activity>| {
+                it.upgrade()
+                    .is_some_and(|it| it.finished_from.get() < Some(began + hold))
+            };
+            while !is_done.get() || began.elapsed() < hold || watched.iter().any(is_pending) {
+                sleep(POLL_INTERVAL).await;
+                let is_stalled = |it: &Rc<Activity>| it.began.get().max(began).elapsed() > limit;
+                let stalled =
+                    watched.extract_if(.., |it| it.upgrade().as_ref().is_some_and(is_stalled));
+                stalls.extend(stalled.filter_map(|it| it.upgrade()).map(|it| {
                     let (name, seconds, error) =
                         (&it.name, limit.as_secs(), it.last_error.borrow());
-                    stalls.push((
+                    (
                         it.feature,
                         format!("no progress of {name} for {seconds} s{error}"),
-                    ));
-                }
-                !is_stalled
-            });
-        }
-        stalls
+                    )
+                }));
+            }
+            stalls
+        };
+        tokio::join!(meanwhile.inspect(|_| is_done.set(true)), watch)
     }
 }
 
@@ -197,7 +205,9 @@ mod tests {
                 activity.succeed();
             }
         };
-        let (stalls, ()) = tokio::join!(control.await_progress(SECOND * 5, SECOND * 15), client);
+        let ((), stalls) = control
+            .await_progress(SECOND * 5, SECOND * 15, client)
+            .await;
         !stalls.is_empty()
     }
 
@@ -205,6 +215,7 @@ mod tests {
     async fn progress_fails_after_a_long_gap_only_while_the_rule_holds() {
         assert!(!stalls(1, &[14, 28]).await);
         assert!(stalls(1, &[16, 17]).await);
+        assert!(stalls(1, &[6, 7, 23]).await);
         assert!(!stalls(0, &[]).await);
     }
 

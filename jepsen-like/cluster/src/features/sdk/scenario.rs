@@ -21,7 +21,7 @@ use super::plan::{BURSTS, Mix, ORDERS, TOTALS};
 use crate::cluster::process;
 use crate::features::LAYOUT;
 use crate::features::cli::{RETRY_PAUSE, retry};
-use crate::features::clients::text;
+use crate::features::clients;
 use crate::features::runner::{Op, Stage, Step, Workload, permanent_nodes};
 use crate::target::Target as _;
 
@@ -322,15 +322,15 @@ fn resident_memory() -> Result<u64> {
 async fn scan(client: &Client) -> Result<Stored> {
     let mut stored = Stored::new();
     for keyspace in [ORDERS, TOTALS] {
-        let mut pages = client.scan(keyspace).level(Consistency::Eventual).pages();
-        while let Some(page) = pages.next().await {
-            for row in page?.rows {
-                let times = match row.value {
-                    Value::Total(total) => total,
-                    _ => 1,
-                };
-                stored.insert(text(&row.key), times);
-            }
+        for (key, value) in clients::scan(client, keyspace, "").await? {
+            stored.insert(
+                key,
+                if let Value::Total(total) = value {
+                    total
+                } else {
+                    1
+                },
+            );
         }
     }
     Ok(stored)

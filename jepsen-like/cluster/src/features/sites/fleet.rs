@@ -16,7 +16,7 @@ use super::checks::{self, Rows};
 use crate::cluster::site::Site;
 use crate::cluster::{Cluster, Extras, Spec};
 use crate::features::cli::{Cli, retry};
-use crate::features::clients::text;
+use crate::features::clients::scan;
 use crate::features::runner::permanent_nodes;
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
@@ -286,21 +286,6 @@ pub(super) async fn await_idle(site: &Site) -> Result<()> {
         status.state == "online" && is_loaded && status.unsent_bytes == 0
     })
     .await
-}
-
-/// Returns the rows of a keyspace whose keys start with a prefix.
-pub(super) async fn scan(client: &Client, keyspace: &str, prefix: &str) -> Result<Rows> {
-    let call = match prefix {
-        "" => client.scan(keyspace),
-        _ => client.scan_prefix(keyspace, prefix.to_owned()),
-    };
-    let (mut pages, mut rows) = (call.level(Consistency::Eventual).pages(), Rows::new());
-    while let Some(page) = pages.next().await {
-        for row in page?.rows {
-            rows.insert(text(&row.key), row.value);
-        }
-    }
-    Ok(rows)
 }
 
 /// Writes incompressible values to the first `count` keys with a prefix, and returns the rows.

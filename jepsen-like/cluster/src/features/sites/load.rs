@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::checks::{CatalogHistory, Increment, OrderStream, Outcome, Record, SHARED, live_keys};
-use super::fleet::{CATALOG, ORDERS, STOCK, scan};
+use super::fleet::{CATALOG, ORDERS, STOCK};
 use crate::features::cli::{RETRY_PAUSE, retry};
-use crate::features::clients::{Shared, lock, spawn, text};
+use crate::features::clients::{Shared, lock, scan, spawn, text};
 
 /// Follows the site's name in the keys and values that belong to one site. It has no repeated part, so compression leaves its first
 /// occurrence intact.

@@ -16,12 +16,12 @@ use tonic::async_trait;
 use super::SitesPlan;
 use super::checks::{self, CatalogHistory, OrderStream, Outcome, Record, Rows, SHARED};
 use super::fleet::{
-    self, CATALOG, Flow, ORDERS, STOCK, Traffic, await_idle, await_status, first_node, scan,
+    self, CATALOG, Flow, ORDERS, STOCK, Traffic, await_idle, await_status, first_node,
 };
 use super::load::{COUNTERS, Load, ORDER_TTL, PRIVATE, Writer, follow_orders, watch_catalogs};
 use crate::cluster::site::Site;
 use crate::features::cli::retry;
-use crate::features::clients::{Shared, lock};
+use crate::features::clients::{Shared, lock, scan};
 use crate::features::runner::{Op, Stage, Step, Workload, permanent_nodes, print_step};
 use crate::target::Target as _;
 

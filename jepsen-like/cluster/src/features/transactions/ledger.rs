@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_client::{Bytes, Client, Consistency, Value};
+use hansa_client::{Bytes, Client, Value};
 use hansa_jepsen_check::transactions::{BankWorkload, Body, History, Outcome};
 
 use super::plan::{ACCOUNTS, Row};
+use crate::features::clients::scan;
 
 /// The rows of a region or of a restored time, by key.
 #[derive(Default)]
@@ -18,17 +19,9 @@ impl Ledger {
     pub(super) async fn scan(client: &Client, keyspaces: &[impl AsRef<str>]) -> Result<Ledger> {
         let mut ledger = Ledger::default();
         for keyspace in keyspaces {
-            let mut pages = client
-                .scan(keyspace.as_ref())
-                .level(Consistency::Eventual)
-                .pages();
-            while let Some(page) = pages.next().await {
-                for row in page?.rows {
-                    if let Value::Bytes(value) = row.value {
-                        ledger
-                            .0
-                            .insert(String::from_utf8(row.key.partition.to_vec())?, value);
-                    }
+            for (key, value) in scan(client, keyspace.as_ref(), "").await? {
+                if let Value::Bytes(value) = value {
+                    ledger.0.insert(key, value);
                 }
             }
         }

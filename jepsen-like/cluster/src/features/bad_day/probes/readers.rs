@@ -1,5 +1,6 @@
 //! The probes that wait for the delivery of new writes: streams, consumers, a sink and a continuous backup.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
@@ -146,6 +147,8 @@ async fn consume(mut worker: Consumer, deliveries: Shared<Deliveries>) {
 pub(super) struct Sink {
     deliveries: Shared<Deliveries>,
     ports: Ports,
+    /// The newest restorable time that has satisfied a round, in Unix seconds.
+    restorable: Cell<f64>,
     _process: Process,
     _webhook: JoinSet<()>,
 }
@@ -181,6 +184,7 @@ impl Sink {
             _process: sink::start(program, stage, &settings, &keyspaces)?,
             deliveries,
             ports,
+            restorable: Cell::default(),
             _webhook: webhook,
         })
     }
@@ -195,6 +199,11 @@ impl Sink {
         ensure!(
             behind <= 0.0,
             "the newest restorable time is {behind:.1} s before the round"
+        );
+        // The cluster's time can be far ahead.
+        ensure!(
+            restorable > self.restorable.replace(restorable),
+            "the newest restorable time does not advance"
         );
         Ok(())
     }

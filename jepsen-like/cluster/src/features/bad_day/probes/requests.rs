@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use hansa_client::Consistency::{self, Bounded, Eventual, Strong};
 use hansa_client::{Atomic, Call, Client, Field, IndexQuery, Transact, Written};
 use hansa_consistency::unstable::availability::Feature;
@@ -163,10 +163,10 @@ impl Probes {
                 .get(keyspace, key.as_str())
                 .level(level)
                 .await?;
-            ensure!(
-                got.bytes().is_some(),
-                "a read does not see the write of {key}"
-            );
+            // A regional read may have failed over to a region that lacks the write.
+            if got.bytes().is_none() && level == Strong {
+                self.missed.borrow_mut().push(key);
+            }
         }
         Ok(())
     }
@@ -210,10 +210,9 @@ impl Probes {
         }
         for key in keys {
             let got = session.get(REGISTERS, key.as_str()).await?;
-            ensure!(
-                got.bytes().is_some(),
-                "a session does not see its write of {key}"
-            );
+            if got.bytes().is_none() {
+                self.missed.borrow_mut().push(key);
+            }
         }
         Ok(())
     }
