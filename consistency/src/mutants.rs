@@ -1069,6 +1069,8 @@ rules! {
     OvertakenReplyEndsPulls: Stories("replication");
     /// A node does not forward a request to another region while the shard's replicas in its own region are down.
     ForwardedOnlyWithinRegion: Simulator;
+    /// A retry of the last batch of tombstones abandons the search in another shard.
+    RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
