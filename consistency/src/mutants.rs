@@ -1064,7 +1064,7 @@ rules! {
     /// The puts of an atomic write do not get the time to live of the request.
     AtomicIgnoresTtl: Simulator;
     /// The session token in the error of a strong operation covers only the new entry, and not the request's token.
-    ErrorDropsToken: Simulator;
+    ErrorDropsToken: Simulator, Stories("error_tokens");
     /// A replica stops pulling a shard if a late push has already applied the entries of a reply, although more entries remain.
     OvertakenReplyEndsPulls: Stories("replication");
     /// A node does not forward a request to another region while the shard's replicas in its own region are down.

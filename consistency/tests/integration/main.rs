@@ -21,6 +21,7 @@ mod conflicts;
 mod contended;
 mod differences;
 mod early_messages;
+mod error_tokens;
 mod former_nodes;
 mod growing;
 mod history_moves;
