@@ -426,12 +426,11 @@ fn simulate_with_report(
             .map(|v| named("fences", v)),
     );
     violations.extend(world.observer.violations().map(|v| named("wire", v)));
-    violations.extend(world.options.violations.iter().map(|v| named("options", v)));
     let wrong_replies = world.replies.violations.iter();
     violations.extend(wrong_replies.map(|(name, text)| named(name, text)));
     let reports = Reports {
         replies: world.replies.counts.clone(),
-        coverage: std::mem::take(&mut world.options.coverage),
+        coverage: std::mem::take(&mut world.coverage),
         transactions: transactions::report(&mut world, &mut violations),
         indexes: indexes::report(&mut world, &mut violations),
         summaries: world.summaries.comparisons(),

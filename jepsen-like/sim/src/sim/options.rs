@@ -3,10 +3,9 @@
 //! A workload chooses a command, a level and a session. `decorate` then adds options that the core accepts for them. It names every field
 //! of a request, and `Form::of` names every command, so a new option or command does not compile until this file handles it.
 //!
-//! - `options/coverage.rs` counts the combinations of command, level and option that reach the nodes.
-//! - `options/checks.rs` checks that each reply respects the options of its request.
+//! `options/coverage.rs` counts the combinations of command, level and option that reach the nodes. `replies.rs` checks that each reply
+//! respects the options of its request.
 
-mod checks;
 mod coverage;
 
 use std::time::Duration;
@@ -16,7 +15,6 @@ use hansa_consistency::request::Level;
 use hansa_consistency::unstable::{Command, Request};
 use hansa_jepsen_check::random::Random;
 
-pub(super) use self::checks::OptionChecks;
 pub use self::coverage::Coverage;
 use super::sdk::Sdk;
 

@@ -183,9 +183,6 @@ fn play(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts, Co
     for (property, text) in &world.replies.violations {
         report(property, text.clone());
     }
-    for text in &world.options.violations {
-        report("options", text.clone());
-    }
     for text in world.failures.iter().chain(world.invariants.violations()) {
         report("invariant", text.clone());
     }
@@ -202,7 +199,7 @@ fn play(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts, Co
         history: world.history,
         violations,
     };
-    (run, counts, world.options.coverage)
+    (run, counts, world.coverage)
 }
 
 /// Selects two different types. The second type can expire.

@@ -127,15 +127,14 @@ impl Comparison<'_> {
     }
 }
 
-/// The token of a result. Only two errors promise a token.
+/// The token of a result. Only two errors promise a token, but an SDK adopts the token of any error.
 fn token_of(result: &Result<Reply, Refusal>) -> Option<&Context> {
     match result {
         Ok(reply) => Some(&reply.context),
-        Err(refusal) => matches!(
-            refusal.reason,
-            Reason::ConditionFailed | Reason::SessionLost
-        )
-        .then_some(&refusal.context),
+        Err(refusal) => {
+            let promises = [Reason::ConditionFailed, Reason::SessionLost].contains(&refusal.reason);
+            (promises || !refusal.context.is_empty()).then_some(&refusal.context)
+        }
     }
 }
 

@@ -47,7 +47,7 @@ use super::loss::Losses;
 use super::loss::renewals::Renewals;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node};
-use super::options::OptionChecks;
+use super::options::Coverage;
 use super::outages::Outage;
 use super::profile::Profile;
 use super::progress::Monitor;
@@ -137,7 +137,7 @@ pub struct World {
     /// The checker of the protocol invariants.
     pub invariants: Invariants,
     pub(super) fences: Fences,
-    pub(super) options: OptionChecks,
+    pub(super) coverage: Coverage,
     pub(super) observer: Observer,
     pub(super) replies: Replies,
     pub(super) progress: Monitor,
@@ -286,7 +286,7 @@ impl World {
             invariants: Invariants::default(),
             fences: Fences::default(),
             replies: Replies::default(),
-            options: OptionChecks::default(),
+            coverage: Coverage::default(),
             progress: Monitor::default(),
             rejections: Rejections::default(),
             readers: None,

@@ -20,7 +20,7 @@ pub struct Coverage(BTreeMap<Combination, u64>);
 
 impl Coverage {
     /// Counts a request. `now` is the monotonic clock of its node.
-    pub(super) fn add(&mut self, request: &Request, now: Duration) {
+    pub(in crate::sim) fn add(&mut self, request: &Request, now: Duration) {
         let Request {
             command,
             level,

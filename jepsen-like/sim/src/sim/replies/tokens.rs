@@ -1,6 +1,6 @@
 //! The property `reply_tokens`: a session token covers everything that its reply depends on.
 //!
-//! - K1: the token covers the request's token, including its rebalancing stage.
+//! - K1: the token covers the request's token, including its rebalancing stage. This also holds for every error that has a token.
 //! - K2: a node that passes on the reply to a forwarded request keeps its peer's token.
 //! - K3: the token of a write or of a failed condition covers the operation's log entry and the entry's dependencies. For a strong
 //!   operation on a register, it also covers a version that is not older than the reported etag.

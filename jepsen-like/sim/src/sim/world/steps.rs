@@ -29,10 +29,8 @@ impl World {
             return;
         };
         self.steps += 1;
-        if let Event::Request { id: op, request } = &event {
-            let monotonic = node.now(now).monotonic;
-            self.options
-                .note_request(&self.topology, monotonic, op.0, request);
+        if let Event::Request { request, .. } = &event {
+            self.coverage.add(request, node.now(now).monotonic);
         }
         if self.profile.evicts {
             self.renewals.received(id, &event);
@@ -168,7 +166,6 @@ impl World {
                     false => u64::from(result.is_ok()),
                 };
                 self.mix_trace(id.0 ^ said);
-                self.options.check_reply(id.0, &result);
                 self.monitor_reply(id.0, &result);
                 self.rejections.answered(id.0, &result, &self.nodes);
                 self.schedule(CLIENT_US, Scheduled::Answer(id.0, Box::new(result)));

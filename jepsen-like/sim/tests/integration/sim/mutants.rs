@@ -68,10 +68,10 @@ fn wrong_summaries_and_short_pages_are_detected() {
 #[test]
 fn every_mutant_of_request_options_is_detected() {
     for (mutant, property) in [
-        (Mutant::RetryIgnoresAckRegions, "options"),
-        (Mutant::RegionalIgnoresAckRegions, "options"),
+        (Mutant::RetryIgnoresAckRegions, "reply_receipts"),
+        (Mutant::RegionalIgnoresAckRegions, "reply_receipts"),
         (Mutant::AtomicIgnoresTtl, "reference"),
-        (Mutant::ErrorDropsToken, "options"),
+        (Mutant::ErrorDropsToken, "reply_tokens"),
     ] {
         assert!(violates(mutant, property, 60), "{mutant:?}");
     }
