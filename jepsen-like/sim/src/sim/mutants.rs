@@ -385,8 +385,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::ForeignOwnerReleased
         | Mutant::OwnerNotRenewed => Some(Focus::Unique),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
-        Mutant::ShortPageEndsScan => Some(Focus::Reference),
-        Mutant::AtomicIgnoresTtl => Some(Focus::Reference),
+        Mutant::ShortPageEndsScan | Mutant::AtomicIgnoresTtl => Some(Focus::Reference),
         Mutant::ErrorDropsToken => Some(Focus::Caps),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry

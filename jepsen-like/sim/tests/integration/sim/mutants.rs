@@ -88,3 +88,34 @@ fn selected_core_mutants_are_detected_within_60_runs() {
         assert!(Candidate::of(mutant).catch(60).is_some(), "{mutant:?}");
     }
 }
+
+#[test]
+fn replies_with_wrong_receipts_or_tokens_violate_their_rule() {
+    for (mutant, rule) in [
+        (Mutant::RegionDurableOnOneReplica, "P4"),
+        (Mutant::StrongRegionsAssumed, "P4"),
+        (Mutant::TokenReplaced, "K1"),
+        (Mutant::FailedConditionNotInToken, "K3"),
+        (Mutant::OmittedRowNotInToken, "K5"),
+        (Mutant::QuotaChangeNotInToken, "K6"),
+    ] {
+        let (candidate, label) = (Candidate::of(mutant), format!(" ms: {rule}: "));
+        let is_detected = (1..=20).any(|seed| {
+            let control = || candidate.run_under(Rules::default(), seed, None, |_| {}).0;
+            let run = candidate.run(seed, None);
+            run.violations.iter().any(|it| it.1.contains(&label)) && control().violations.is_empty()
+        });
+        assert!(is_detected, "{mutant:?}");
+    }
+}
+
+#[test]
+fn progress_alone_detects_a_mutant_that_forwards_only_within_its_region() {
+    let caught = Candidate::of(Mutant::ForwardedOnlyWithinRegion)
+        .catch(1)
+        .unwrap();
+    assert!(
+        caught.by == "progress" && caught.also.is_empty(),
+        "{caught:?}"
+    );
+}

@@ -1,4 +1,4 @@
-//! Every rule for tokens and receipts is applied, and detects its mutants.
+//! Every rule for tokens and receipts is applied.
 
 use hansa_consistency::mutants::Rules;
 use hansa_jepsen_sim::sim::focus::Focus;
@@ -40,28 +40,4 @@ fn replies_of_ordinary_runs_are_compared_with_the_disks() {
 fn replies_with_omissions_and_staleness_bounds_are_compared() {
     let needed = [Count::OmittedRow, Count::Expiry, Count::StalenessBound];
     assert_compares(Some(Focus::Indexes), &needed);
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn replies_with_wrong_receipts_or_tokens_violate_their_rule() {
-    use hansa_consistency::mutants::Mutant;
-    use hansa_jepsen_sim::sim::mutants::Candidate;
-
-    for (mutant, rule) in [
-        (Mutant::RegionDurableOnOneReplica, "P4"),
-        (Mutant::StrongRegionsAssumed, "P4"),
-        (Mutant::TokenReplaced, "K1"),
-        (Mutant::FailedConditionNotInToken, "K3"),
-        (Mutant::OmittedRowNotInToken, "K5"),
-        (Mutant::QuotaChangeNotInToken, "K6"),
-    ] {
-        let (candidate, label) = (Candidate::of(mutant), format!(" ms: {rule}: "));
-        let is_detected = (1..=20).any(|seed| {
-            let control = || candidate.run_under(Rules::default(), seed, None, |_| {}).0;
-            let run = candidate.run(seed, None);
-            run.violations.iter().any(|it| it.1.contains(&label)) && control().violations.is_empty()
-        });
-        assert!(is_detected, "{mutant:?}");
-    }
 }
