@@ -198,7 +198,8 @@ impl Focus {
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
             Focus::Caps => small_caps(profile(&CAPS_SHAPES), random),
             Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
-            Focus::Outages => outages::setup(profile(&[Shape::Busy]), seed, random),
+            // Small sizes make some queries fail by design, which the progress check would report.
+            Focus::Outages => return outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
             Focus::Unique => transactions::setup_unique(profile(&transactions::SHAPES), random),
             Focus::Regional => {
