@@ -103,9 +103,13 @@ impl Attempt {
             }
         };
         let is_write = !request.command.is_read();
+        let is_regional = world.topology().is_regional(keyspace);
         let feature = match request.level {
-            Level::Strong if world.topology().is_regional(keyspace) => Feature::Regional,
-            Level::Strong => Feature::Strong,
+            // No rule covers a regional write that also waits for another region.
+            Level::Strong if is_regional && request.ack_regions > 0 => return None,
+            Level::Strong if is_regional => Feature::Regional,
+            Level::Strong if request.context.is_empty() => Feature::Strong,
+            Level::Strong => Feature::StrongInSession,
             _ if is_write && request.ack_regions > 0 => Feature::ReplicatedWrite,
             Level::Session => Feature::Session,
             Level::Eventual if is_write => Feature::EventualWrite,
@@ -132,8 +136,9 @@ impl Attempt {
     ) -> Option<(Cell, Attempt)> {
         let feature = match call.region {
             Some(_) => Feature::Regional,
-            None if call.unique.is_empty() => Feature::Transaction,
-            None => Feature::UniqueWrite,
+            None if !call.unique.is_empty() => Feature::UniqueWrite,
+            None if call.context.is_empty() => Feature::Transaction,
+            None => Feature::StrongInSession,
         };
         let cell = Cell {
             feature,
