@@ -39,6 +39,8 @@
 //! - `transactions.rs`: the latency, throughput, fairness and recovery time of transactions.
 //! - `indexes.rs`: the cost of secondary indexes and of strong range queries.
 //! - `dynamodb.rs`: the latency, throughput and fairness of the DynamoDB endpoint.
+//! - `regional.rs`: the latency of regional operations.
+//! - `tune.rs`: the accuracy of the predictions of `hansa tune`.
 //! - [`versions`]: throughput, CPU time and latency compared with an earlier binary.
 //! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
@@ -70,6 +72,7 @@ mod machine;
 pub mod mix;
 mod peer;
 mod redis;
+pub(crate) mod regional;
 pub mod repair;
 mod schedule;
 pub mod security;
@@ -82,6 +85,7 @@ pub mod table;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod transactions;
+pub(crate) mod tune;
 pub mod turns;
 pub mod versions;
 
