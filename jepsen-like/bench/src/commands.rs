@@ -1,11 +1,12 @@
 //! The `bench` command and its subcommands.
 //!
-//! [`mod@bench`] implements the main command. [`chart`] draws saved results. Each other module has the options of one
-//! subcommand, and runs the benchmark of the same name in `crate::bench`.
+//! [`mod@bench`] implements the main command. [`chart`] draws saved results, and `common.rs` has the code that the commands
+//! share. Each other module has the options of one subcommand, and runs the benchmark of the same name in `crate::bench`.
 
 pub mod age;
 pub mod bench;
 pub mod chart;
+mod common;
 pub mod cut;
 #[doc(hidden)]
 pub mod dynamodb;

@@ -1,14 +1,10 @@
 //! `hansa-jepsen bench age`: compares an aged cluster with a new cluster.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{command, run_measurement, say, three_regions};
-use crate::bench::Database;
+use super::common::{CommonArgs, run_measurement};
 use crate::bench::age::{Age, grow_old};
-use crate::bench::document::Facts;
 
 /// Options of `bench age`.
 #[derive(Args, Clone, Debug)]
@@ -28,12 +24,8 @@ pub struct AgeArgs {
     /// Idle time afterward, in seconds; collecting a million tombstones between continents takes over half an hour.
     #[arg(long, default_value_t = 2700, value_parser = clap::value_parser!(u64).range(..=86_400))]
     rest: u64,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -41,9 +33,8 @@ pub struct AgeArgs {
 /// # Errors
 /// When a cluster cannot be started, exits, or does not converge.
 pub fn age(args: &AgeArgs) -> Result<bool> {
-    let mut setup = three_regions(args.bin.clone());
+    let (mut setup, facts) = args.common.prepare();
     setup.layout.nodes_per_region = args.nodes.into();
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let age = Age {
         shards: args.shards,
         restarts: args.restarts as usize,
@@ -51,5 +42,6 @@ pub fn age(args: &AgeArgs) -> Result<bool> {
         rest: args.rest,
     };
     let document = run_measurement(|_| async move { grow_old(&setup, facts, age).await })?;
-    say(args.json, &document, &document.text(), &document.bars)
+    args.common
+        .print(&document, &document.text(), &document.bars)
 }

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 use hansa_jepsen_check::history::Level;
 use hansa_jepsen_check::nemesis::Layout;
-use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::bench::bars::{self, Bar, NOT_DECIDED, Pace, Verdict};
+use super::common::{command, none_missed, run_measurement};
+use crate::bench::bars::{self, NOT_DECIDED, Pace};
 use crate::bench::document::{Facts, Results};
 use crate::bench::driver_cpu::DriverCpu;
 use crate::bench::keys::Share;
@@ -20,7 +20,7 @@ use crate::bench::mix::{self, Mix, Weighted};
 use crate::bench::sweep::{
     Dimension, NODES_PER_REGION_MAX, NotMeasured, Point, REGIONS_MAX, Series, Sweep,
 };
-use crate::bench::{self, Bench, Database, Load, Run, Setup, VALUE_BYTES_MAX, slow_syncs, table};
+use crate::bench::{Bench, Database, Load, Run, Setup, slow_syncs, table};
 use crate::report::{self, chart};
 
 /// Longest load, seconds.
@@ -152,89 +152,11 @@ pub fn bench(args: &BenchArgs) -> Result<bool> {
     Ok(none_missed(&results.document.bars))
 }
 
-/// Runs a measurement, and passes it the load generator's runtime. Ctrl-C cancels the measurement and stops every
-/// process that it started.
-///
-/// # Errors
-/// When the measurement fails or is interrupted.
-pub(super) fn run_measurement<T, W>(measurement: impl FnOnce(Handle) -> W) -> Result<T>
-where
-    W: Future<Output = Result<T>>,
-{
-    let generator = bench::generator()?;
-    let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
-    let work = measurement(generator.handle().clone());
-    let outcome = runtime.block_on(until_interrupted(work));
-    // The servers have stopped, so there is no reason to wait for the generator's tasks.
-    generator.shutdown_background();
-    outcome
-}
-
-/// Runs a measurement until it ends or the user presses Ctrl-C.
-pub(super) async fn until_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        outcome = work => outcome,
-        // Dropping the measurement stops its processes.
-        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-    }
-}
-
-/// Whether no target was missed. Undecided targets do not count.
-pub(super) fn none_missed(bars: &[Bar]) -> bool {
-    let missed = |bar: &Bar| matches!(bar.verdict, Verdict::Missed { .. });
-    !bars.iter().any(missed)
-}
-
-/// Prints the results as one JSON object or as text. Returns false if a target was missed.
-///
-/// # Errors
-/// When the results cannot be serialized.
-pub(super) fn say(json: bool, document: &impl Serialize, text: &str, bars: &[Bar]) -> Result<bool> {
-    if json {
-        println!("{}", serde_json::to_string(document)?);
-    } else {
-        print!("{text}");
-        for bar in bars {
-            println!("{}", bar.line());
-        }
-    }
-    Ok(none_missed(bars))
-}
-
-/// A cluster of three regions without delays between them, a node in each.
-pub(super) fn three_regions(program: Option<PathBuf>) -> Setup {
-    Setup {
-        history: true,
-        layout: Layout {
-            regions: 3,
-            nodes_per_region: 1,
-        },
-        round_trips: BTreeMap::new(),
-        engine: "fjall".to_owned(),
-        program,
-    }
-}
-
-/// Parses a value size from the command line.
-pub(super) fn bytes(text: &str) -> Result<usize, String> {
-    let bytes = text.parse().ok().filter(|it| *it <= VALUE_BYTES_MAX);
-    bytes.ok_or_else(|| format!("0 to {VALUE_BYTES_MAX}"))
-}
-
 /// Parses `--sync-latency`.
 fn sync_latency(text: &str) -> Result<f64, String> {
     let range = 0.0..=SYNC_LATENCY_MAX_MS;
     let ms = text.parse::<f64>().ok().filter(|it| range.contains(it));
     ms.ok_or_else(|| format!("expected a number of milliseconds from 0 to {SYNC_LATENCY_MAX_MS}"))
-}
-
-/// The command that this program was started with.
-pub(super) fn command() -> String {
-    let words = std::env::args().map(|word| match word.contains(char::is_whitespace) {
-        true => format!("'{word}'"),
-        false => word,
-    });
-    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Measures one load on a new cluster. Returns `None` if the load did not finish by `until`.

@@ -1,13 +1,11 @@
 //! `hansa-jepsen bench cut`: measures a region's catch-up traffic after a partition.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{bytes, command, run_measurement, say, three_regions};
-use crate::bench::document::Facts;
+use super::common::{CommonArgs, bytes, run_measurement};
 use crate::bench::keys::Share;
 use crate::bench::mix::{self, Mix};
 use crate::bench::{Bench, Database, Load};
@@ -31,12 +29,8 @@ pub struct CutArgs {
     /// Value size in bytes.
     #[arg(long, default_value_t = 100, value_parser = |text: &str| bytes(text))]
     value_bytes: usize,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -44,15 +38,15 @@ pub struct CutArgs {
 /// # Errors
 /// When a cluster cannot be started, exits under load, or does not converge.
 pub fn cut(args: &CutArgs) -> Result<bool> {
-    let setup = three_regions(args.bin.clone());
+    let (setup, facts) = args.common.prepare();
     let load = args.load(setup.layout.regions)?;
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let document = run_measurement(|generator| async move {
         let mut bench = Bench::start(Database::Hansa, &setup, &generator).await?;
         let document = bench.cut_off(facts, &load).await;
         bench.stop().await.and(document)
     })?;
-    say(args.json, &document, &document.text(), &document.bars)
+    args.common
+        .print(&document, &document.text(), &document.bars)
 }
 
 impl CutArgs {

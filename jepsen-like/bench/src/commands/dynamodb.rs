@@ -6,9 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum as _};
 
-use super::bench::{command, run_measurement, say, three_regions};
+use super::common::{CommonArgs, optional_program, run_measurement};
 use crate::bench::Database;
-use crate::bench::document::Facts;
 use crate::bench::dynamodb::{Part, Plan, measure};
 
 /// Options of `bench dynamodb`.
@@ -32,12 +31,8 @@ pub struct DynamodbArgs {
     /// Duration of each load of the part `hot`, in seconds.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=600))]
     time: u64,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -47,30 +42,21 @@ pub struct DynamodbArgs {
 pub fn dynamodb(args: &DynamodbArgs) -> Result<bool> {
     let mut parts = Part::value_variants().to_vec();
     parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
-    if let Some(path) = &args.dynalite {
-        ensure!(
-            path.is_file(),
-            "--dynalite: {} is not a file",
-            path.display()
-        );
-    }
-    let setup = three_regions(args.bin.clone());
+    let dynalite = optional_program("--dynalite", args.dynalite.as_deref())?;
+    let (setup, facts) = args.common.prepare();
     Database::Hansa.program(&setup)?;
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let plan = Plan {
         parts,
-        dynalite: args
-            .dynalite
-            .as_ref()
-            .map(std::path::absolute)
-            .transpose()?,
+        dynalite,
         samples: args.samples.into(),
         rounds: args.rounds.into(),
         clients: args.clients.into(),
         time: Duration::from_secs(args.time),
     };
     let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
-    let are_met = say(args.json, &document, &document.text(), &document.bars)?;
+    let are_met = args
+        .common
+        .print(&document, &document.text(), &document.bars)?;
     ensure!(
         document.failures.is_empty(),
         "{}",

@@ -1,13 +1,9 @@
 //! `hansa-jepsen bench grow`: measures the cost of rebalancing.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{bytes, command, run_measurement, say, three_regions};
-use crate::bench::Database;
-use crate::bench::document::Facts;
+use super::common::{CommonArgs, bytes, run_measurement};
 use crate::bench::grow::{self, Grow};
 use crate::bench::keys::KEYS_MAX;
 
@@ -35,12 +31,8 @@ pub struct GrowArgs {
     /// Number of times to repeat the copy.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     rounds: u64,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -48,8 +40,7 @@ pub struct GrowArgs {
 /// # Errors
 /// When a cluster cannot be started or rejects a change, or rebalancing does not finish.
 pub fn grow(args: &GrowArgs) -> Result<bool> {
-    let setup = three_regions(args.bin.clone());
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
+    let (setup, facts) = args.common.prepare();
     let nodes = usize::from(args.nodes);
     let grow = Grow {
         nodes: [nodes, nodes + MORE],
@@ -60,5 +51,6 @@ pub fn grow(args: &GrowArgs) -> Result<bool> {
         rounds: args.rounds,
     };
     let document = run_measurement(|_| grow::grow(&setup, facts, grow))?;
-    say(args.json, &document, &document.text(), &document.bars)
+    args.common
+        .print(&document, &document.text(), &document.bars)
 }

@@ -6,7 +6,10 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum as _};
 use hansa_jepsen_cluster::cluster::process::in_path;
 
-use super::bench::{command, run_measurement, say, three_regions, until_interrupted};
+use super::common::{
+    command, optional_program, print_results, run_measurement, single_threaded_runtime,
+    text_with_bars, three_regions, until_interrupted,
+};
 use super::large::{MIB_MAX, MONGODB_CACHE_MIB_MIN, row_count};
 use crate::bench::Database;
 use crate::bench::document::Facts;
@@ -65,14 +68,12 @@ pub fn indexes(args: &IndexesArgs) -> Result<bool> {
     let setup = three_regions(args.bin.clone());
     let mut parts = Part::value_variants().to_vec();
     parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
+    let mongod = args.mongod.clone().or_else(|| in_path("mongod"));
     let plan = Plan {
         parts,
         hansa: Database::Hansa.program(&setup)?,
-        baseline: program("--baseline", args.baseline.clone())?,
-        mongod: program(
-            "--mongod",
-            args.mongod.clone().or_else(|| in_path("mongod")),
-        )?,
+        baseline: optional_program("--baseline", args.baseline.as_deref())?,
+        mongod: optional_program("--mongod", mongod.as_deref())?,
         rounds: args.rounds,
         seconds: args.time,
         clients: args.clients.into(),
@@ -88,9 +89,7 @@ pub fn indexes(args: &IndexesArgs) -> Result<bool> {
         Ok(())
     })?;
     // Hansa's SDK uses background tasks. On several threads, each of its requests would pay for more wake-ups than MongoDB's.
-    let one_thread = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let one_thread = single_threaded_runtime()?;
     one_thread.block_on(until_interrupted(async {
         document.measure_one_node(&plan).await;
         Ok(())
@@ -98,25 +97,13 @@ pub fn indexes(args: &IndexesArgs) -> Result<bool> {
 
     let text = document.text();
     if args.json {
-        eprint!("{text}");
-        for bar in &document.bars {
-            eprintln!("{}", bar.line());
-        }
+        eprint!("{}", text_with_bars(&text, &document.bars));
     }
-    let are_met = say(args.json, &document, &text, &document.bars)?;
+    let are_met = print_results(args.json, &document, &text, &document.bars)?;
     ensure!(
         document.failures.is_empty(),
         "{}",
         document.failures.join("\n")
     );
     Ok(are_met)
-}
-
-/// Returns the absolute path of an optional program, because servers run in their own directories.
-fn program(option: &str, path: Option<PathBuf>) -> Result<Option<PathBuf>> {
-    let Some(path) = path else {
-        return Ok(None);
-    };
-    ensure!(path.is_file(), "{option}: {} is not a file", path.display());
-    Ok(Some(std::path::absolute(path)?))
 }

@@ -7,7 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use hansa_jepsen_cluster::cluster::process::in_path;
 
-use super::bench::{command, say, three_regions};
+use super::common::{
+    command, print_results, single_threaded_runtime, text_with_bars, three_regions,
+};
 use crate::bench::keys::KEYS_MAX;
 use crate::bench::large::{
     self, Database, Distribution, LoadWith, PARTITION_ROWS, Part, Plan, Workload,
@@ -108,18 +110,13 @@ pub fn large(args: &LargeArgs) -> Result<bool> {
         true => eprintln!("{line}"),
         false => println!("{line}"),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = single_threaded_runtime()?;
     let document = runtime.block_on(large::run(plan, command(), &print))?;
     let text = document.text();
     if args.json {
-        eprint!("{text}");
-        for bar in &document.bars {
-            print(&bar.line());
-        }
+        eprint!("{}", text_with_bars(&text, &document.bars));
     }
-    let none_missed = say(args.json, &document, &text, &document.bars)?;
+    let none_missed = print_results(args.json, &document, &text, &document.bars)?;
     Ok(none_missed && document.not_measured.is_empty())
 }
 

@@ -1,14 +1,12 @@
 //! `hansa-jepsen bench regional`: compares the latency of regional operations with that of an eventual put.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 use serde_json::json;
 
-use super::bench::{command, run_measurement, say, three_regions};
+use super::common::{CommonArgs, run_measurement};
 use crate::bench::Database;
-use crate::bench::document::{Facts, VERSION};
+use crate::bench::document::VERSION;
 use crate::bench::regional::{Medians, bars, measure};
 
 /// Options of `bench regional`.
@@ -17,12 +15,8 @@ pub struct RegionalArgs {
     /// Number of samples of each operation.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     samples: u16,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -30,12 +24,11 @@ pub struct RegionalArgs {
 /// # Errors
 /// When the program is missing, or a request fails.
 pub fn regional(args: &RegionalArgs) -> Result<bool> {
-    let setup = three_regions(args.bin.clone());
+    let (setup, facts) = args.common.prepare();
     Database::Hansa.program(&setup)?;
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let all = run_measurement(|_| measure(&setup, args.samples))?;
     let text: String = all.iter().map(Medians::line).collect();
     let bars = bars(&all);
     let document = json!({"version": VERSION, "facts": facts, "medians": all, "bars": bars});
-    say(args.json, &document, &text, &bars)
+    args.common.print(&document, &text, &bars)
 }

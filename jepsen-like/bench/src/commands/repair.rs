@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{command, none_missed};
+use super::common::{command, print_results};
 use crate::bench::repair;
 use crate::bench::table;
 
@@ -30,13 +30,6 @@ pub struct RepairArgs {
 /// When a method misses a difference or reports a wrong difference.
 pub fn repair(args: &RepairArgs) -> Result<bool> {
     let document = repair::measure(command(), args.keys, args.seed)?;
-    if args.json {
-        println!("{}", serde_json::to_string(&document)?);
-    } else {
-        print!("{}", table::repair(&document));
-        for bar in &document.bars {
-            println!("{}", bar.line());
-        }
-    }
-    Ok(none_missed(&document.bars))
+    let text = table::repair(&document);
+    print_results(args.json, &document, &text, &document.bars)
 }

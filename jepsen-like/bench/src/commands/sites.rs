@@ -1,13 +1,9 @@
 //! `hansa-jepsen bench sites`: measures the cost of edge sites at the hub, on the link and at a site.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{command, run_measurement, say, three_regions};
-use crate::bench::Database;
-use crate::bench::document::Facts;
+use super::common::{CommonArgs, run_measurement};
 use crate::bench::sites::{self, Parameters};
 
 /// Options of `bench sites`.
@@ -25,12 +21,8 @@ pub struct SitesArgs {
     /// Duration of the measurement of an idle site, in seconds. A site reports to its hub every 30 seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle: u64,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -38,8 +30,7 @@ pub struct SitesArgs {
 /// # Errors
 /// Fails if a hub or a site does not start, a request is rejected, or a row does not arrive.
 pub fn sites(args: &SitesArgs) -> Result<bool> {
-    let setup = three_regions(args.bin.clone());
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
+    let (setup, facts) = args.common.prepare();
     let parameters = Parameters {
         streams: args.streams,
         write_seconds: args.time,
@@ -47,5 +38,6 @@ pub fn sites(args: &SitesArgs) -> Result<bool> {
         idle_seconds: args.idle,
     };
     let document = run_measurement(|_| sites::measure(&setup, facts, parameters))?;
-    say(args.json, &document, &document.text(), &document.bars)
+    args.common
+        .print(&document, &document.text(), &document.bars)
 }

@@ -1,13 +1,11 @@
 //! `hansa-jepsen bench space`: measures the nodes' disk usage.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{bytes, command, run_measurement, say, three_regions};
-use crate::bench::document::Facts;
+use super::common::{CommonArgs, bytes, run_measurement};
 use crate::bench::keys::{KEYS_MAX, Share};
 use crate::bench::mix::{self, Mix};
 use crate::bench::{Bench, Database, Load};
@@ -30,12 +28,8 @@ pub struct SpaceArgs {
     /// Maximum time to wait for compaction, in seconds.
     #[arg(long, default_value_t = 1800, value_parser = clap::value_parser!(u64).range(300..=86_400))]
     within: u64,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -43,11 +37,10 @@ pub struct SpaceArgs {
 /// # Errors
 /// When a cluster cannot be started, exits under load, or does not become idle.
 pub fn space(args: &SpaceArgs) -> Result<bool> {
-    let mut setup = three_regions(args.bin.clone());
+    let (mut setup, facts) = args.common.prepare();
     // The change history fills its own budget regardless of the data size, so exclude it.
     setup.history = false;
     let load = args.load(setup.layout.regions)?;
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let within = Duration::from_secs(args.within);
     let document = run_measurement(|generator| async move {
         let mut bench = Bench::start(Database::Hansa, &setup, &generator).await?;
@@ -55,7 +48,8 @@ pub fn space(args: &SpaceArgs) -> Result<bool> {
         let document = document.await;
         bench.stop().await.and(document)
     })?;
-    say(args.json, &document, &document.text(), &document.bars)
+    args.common
+        .print(&document, &document.text(), &document.bars)
 }
 
 impl SpaceArgs {

@@ -1,13 +1,10 @@
 //! `hansa-jepsen bench streams`: compares change stream latency with etcd and Redis.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use clap::Args;
 
-use super::bench::{command, run_measurement, say, three_regions};
+use super::common::{CommonArgs, run_measurement};
 use crate::bench::Database;
-use crate::bench::document::Facts;
 use crate::bench::streams::{self, Streams};
 
 /// Options of `bench streams`.
@@ -25,12 +22,8 @@ pub struct StreamsArgs {
     /// Number of 100-byte changes in the replay test.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=300_000))]
     replayed: u32,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -38,14 +31,14 @@ pub struct StreamsArgs {
 /// # Errors
 /// When a database cannot be started, or does not deliver a change.
 pub fn streams(args: &StreamsArgs) -> Result<bool> {
-    let mut setup = three_regions(args.bin.clone());
+    let (mut setup, facts) = args.common.prepare_for(&args.target);
     setup.layout.regions = 1;
-    let facts = Facts::gather(command(), &args.target, &setup);
     let streams = Streams {
         puts: args.puts as usize,
         readers: args.readers as usize,
         replayed: args.replayed as usize,
     };
     let document = run_measurement(|_| streams::measure(&setup, facts, &args.target, streams))?;
-    say(args.json, &document, &document.text(), &document.bars)
+    args.common
+        .print(&document, &document.text(), &document.bars)
 }

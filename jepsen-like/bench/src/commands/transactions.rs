@@ -7,9 +7,8 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum as _};
 use hansa_jepsen_cluster::target::etcd;
 
-use super::bench::{command, run_measurement, say, three_regions};
+use super::common::{CommonArgs, optional_program, run_measurement};
 use crate::bench::Database;
-use crate::bench::document::Facts;
 use crate::bench::transactions::{Part, Plan, measure};
 
 /// Options of `bench transactions`.
@@ -33,12 +32,8 @@ pub struct TransactionsArgs {
     /// Number of one-second rounds of each load of the part `plain`.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target was missed.
@@ -48,17 +43,11 @@ pub struct TransactionsArgs {
 pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
     let mut parts = Part::value_variants().to_vec();
     parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
-    match &args.baseline {
-        Some(path) => ensure!(
-            path.is_file(),
-            "--baseline: {} is not a file",
-            path.display()
-        ),
-        None => ensure!(
-            !args.parts.contains(&Part::Plain),
-            "the part `plain` needs --baseline"
-        ),
-    }
+    let baseline = optional_program("--baseline", args.baseline.as_deref())?;
+    ensure!(
+        baseline.is_some() || !args.parts.contains(&Part::Plain),
+        "the part `plain` needs --baseline"
+    );
     let mut databases = vec![Database::Hansa];
     if parts.contains(&Part::Etcd) {
         ensure!(
@@ -67,19 +56,20 @@ pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
         );
         databases.push(Database::Etcd);
     }
-    let setup = three_regions(args.bin.clone());
+    let (setup, facts) = args.common.prepare_for(&databases);
     Database::Hansa.program(&setup)?;
-    let facts = Facts::gather(command(), &databases, &setup);
     let plan = Plan {
         parts,
-        baseline: args.baseline.clone(),
+        baseline,
         samples: args.samples.into(),
         time: Duration::from_secs(args.time),
         clients: args.clients.into(),
         rounds: args.rounds,
     };
     let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
-    let are_met = say(args.json, &document, &document.text(), &document.bars)?;
+    let are_met = args
+        .common
+        .print(&document, &document.text(), &document.bars)?;
     ensure!(
         document.failures.is_empty(),
         "{}",

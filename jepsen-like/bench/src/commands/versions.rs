@@ -6,9 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, ValueEnum as _};
 
-use super::bench::{command, run_measurement, say, three_regions};
-use crate::bench::Database;
-use crate::bench::document::Facts;
+use super::common::{CommonArgs, run_measurement};
 use crate::bench::versions::{Workload, compare_workloads};
 
 /// Options of `bench versions`.
@@ -28,12 +26,8 @@ pub struct VersionsArgs {
     /// Number of nodes per region; every node holds all shards.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
-    #[arg(long)]
-    bin: Option<PathBuf>,
-    /// Print the results as one JSON object.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 /// Runs the comparison and prints the results. Returns false if a target was missed.
@@ -41,9 +35,8 @@ pub struct VersionsArgs {
 /// # Errors
 /// When a cluster cannot be started, or rejects an operation.
 pub fn versions(args: &VersionsArgs) -> Result<bool> {
-    let mut setup = three_regions(args.bin.clone());
+    let (mut setup, facts) = args.common.prepare();
     setup.layout.nodes_per_region = args.nodes.into();
-    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
     let loads = match args.loads.is_empty() {
         true => Workload::value_variants(),
         false => args.loads.as_slice(),
@@ -52,10 +45,6 @@ pub fn versions(args: &VersionsArgs) -> Result<bool> {
     let comparison = run_measurement(|_| {
         compare_workloads(&setup, facts, &args.before, loads, args.rounds, time)
     })?;
-    say(
-        args.json,
-        &comparison,
-        &comparison.text(),
-        &comparison.document.bars,
-    )
+    let (text, bars) = (comparison.text(), &comparison.document.bars);
+    args.common.print(&comparison, &text, bars)
 }
