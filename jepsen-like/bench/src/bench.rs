@@ -21,6 +21,7 @@
 //! - `figures.rs`, `machine.rs` and `driver_cpu.rs`: record latencies, CPU time and disk speed.
 //! - `slow_syncs.rs` and `compiler.rs`: the injected sync latency.
 //! - `turns.rs`: compares clusters in alternating rounds.
+//! - `parts.rs`: runs the named parts of a benchmark, and collects their failures.
 //! - `table.rs` and `document.rs`: text and JSON output.
 //!
 //! The benchmarks:
@@ -70,6 +71,7 @@ pub(crate) mod large;
 mod load;
 mod machine;
 pub mod mix;
+pub(crate) mod parts;
 mod peer;
 mod redis;
 pub(crate) mod regional;

@@ -15,8 +15,8 @@ use serde::Serialize;
 
 use self::hot::Contest;
 use self::latency::Latency;
-use super::bars::Bar;
-use super::document::{Facts, VERSION};
+use super::document::Facts;
+use super::parts::{Document, PartResults};
 use super::peer::Setup;
 use super::turns;
 
@@ -41,29 +41,26 @@ pub(crate) struct Plan {
     pub(crate) time: Duration,
 }
 
-/// The output of `--json`. A part that did not run is empty.
+/// The figures of each part.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Document {
-    version: u32,
-    facts: Facts,
+pub(crate) struct Results {
     latency: Vec<Latency>,
     throughput: Option<turns::Document>,
     hot: Vec<Contest>,
-    pub(crate) bars: Vec<Bar>,
-    /// The errors of the parts that did not finish.
-    pub(crate) failures: Vec<String>,
 }
 
-impl Document {
-    pub(crate) fn text(&self) -> String {
+impl PartResults for Results {
+    fn text(&self) -> String {
         let mut text = String::new();
         text.extend(self.latency.iter().map(Latency::line));
         text.extend(self.throughput.iter().map(turns::Document::text));
         text.extend(self.hot.iter().map(Contest::line));
         text
     }
+}
 
-    async fn run(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
+impl Document<Results> {
+    async fn measure_part(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
         let (mut spec, mut keyspaces) = (setup.spec(), String::new());
         match part {
             Part::Latency => keyspaces = latency::keyspaces(&spec),
@@ -73,17 +70,19 @@ impl Document {
         let (target, nodes) = start(spec.clone(), &keyspaces).await?;
         match part {
             Part::Latency => {
-                self.latency = latency::measure(&target, &nodes, plan.samples).await?;
-                self.bars.extend(latency::bars(&self.latency));
+                self.results.latency = latency::measure(&target, &nodes, plan.samples).await?;
+                self.bars.extend(latency::bars(&self.results.latency));
             }
             Part::Throughput => {
                 let rounds = throughput::measure(&target, nodes[0], plan).await?;
                 self.bars.extend(throughput::bars(&rounds));
-                self.throughput = Some(turns::Document::new(self.facts.clone(), rounds));
+                let facts = self.facts.clone();
+                self.results.throughput = Some(turns::Document::new(facts, rounds));
             }
             Part::Hot => {
-                self.hot = hot::measure(&spec, &nodes, plan.time).await?;
-                self.bars.extend(self.hot.iter().flat_map(Contest::bars));
+                let contests = hot::measure(&spec, &nodes, plan.time).await?;
+                self.bars.extend(contests.iter().flat_map(Contest::bars));
+                self.results.hot = contests;
             }
         }
         let problems = target.stop().await;
@@ -92,19 +91,12 @@ impl Document {
     }
 }
 
-/// Runs the parts one after another. A part that fails does not stop the others.
-pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document {
-    let mut document = Document {
-        version: VERSION,
-        facts,
-        ..Document::default()
-    };
-    for part in &plan.parts {
-        let name = format!("{part:?}").to_lowercase();
-        eprintln!("measuring: {name}");
-        if let Err(error) = document.run(*part, setup, plan).await {
-            document.failures.push(format!("{name}: {error:#}"));
-        }
-    }
+/// Runs the selected parts.
+pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document<Results> {
+    let mut document = Document::<Results>::new(facts);
+    let run = document.run(&plan.parts, async |document, part| {
+        document.measure_part(part, setup, plan).await
+    });
+    run.await;
     document
 }

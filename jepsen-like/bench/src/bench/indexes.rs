@@ -27,10 +27,10 @@ use self::puts::Traffic;
 use self::queries::Queries;
 use self::strong_range::StrongRange;
 use self::unique::Unique;
-use super::bars::Bar;
-use super::document::{Facts, VERSION, version_of};
+use super::document::{Facts, version_of};
 use super::large::Database;
 use super::large::server::Server;
+use super::parts::{Document, PartResults};
 use super::peer::Setup;
 use super::versions::Comparison;
 
@@ -50,6 +50,9 @@ pub(crate) enum Part {
     /// The latency of an index query of ten rows, compared with a range query and with MongoDB.
     Queries,
 }
+
+/// The parts that share the rows of one node.
+const ONE_NODE_PARTS: [Part; 2] = [Part::Backfill, Part::Queries];
 
 /// The parameters of the benchmark.
 #[derive(Clone, Debug)]
@@ -80,36 +83,21 @@ impl Plan {
     }
 }
 
-/// The output of `--json`. A part that did not run is empty.
+/// The figures of each part.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Document {
-    version: u32,
-    facts: Facts,
+pub(crate) struct Results {
     puts: Option<Comparison>,
     traffic: Option<Traffic>,
     strong_range: Vec<StrongRange>,
     unique: Option<Unique>,
     backfill: Option<Backfill>,
     queries: Option<Queries>,
-    pub(crate) bars: Vec<Bar>,
-    /// The errors of the parts that did not finish.
-    pub(crate) failures: Vec<String>,
 }
 
-impl Document {
-    pub(crate) fn new(mut facts: Facts, plan: &Plan) -> Document {
-        for (name, program) in [("hansa, before", &plan.baseline), ("mongodb", &plan.mongod)] {
-            let version = program.as_deref().and_then(version_of);
-            facts.versions.extend(version.map(|it| (name, it)));
-        }
-        Document {
-            version: VERSION,
-            facts,
-            ..Document::default()
-        }
-    }
+impl PartResults for Results {
+    const VERB: &'static str = "running";
 
-    pub(crate) fn text(&self) -> String {
+    fn text(&self) -> String {
         let mut text = String::new();
         text.extend(self.puts.iter().map(Comparison::text));
         text.extend(self.traffic.iter().map(Traffic::line));
@@ -119,39 +107,57 @@ impl Document {
         text.extend(self.queries.iter().map(Queries::line));
         text
     }
+}
 
-    /// Runs the selected parts that start their own clusters. A part that fails does not stop the others.
-    pub(crate) async fn measure_clusters(&mut self, setup: &Setup, plan: &Plan) {
+/// Runs the selected parts that start their own clusters.
+pub(crate) async fn measure_clusters(
+    setup: &Setup,
+    mut facts: Facts,
+    plan: &Plan,
+) -> Document<Results> {
+    for (name, program) in [("hansa, before", &plan.baseline), ("mongodb", &plan.mongod)] {
+        let version = program.as_deref().and_then(version_of);
+        facts.versions.extend(version.map(|it| (name, it)));
+    }
+    let mut parts = plan.parts.clone();
+    parts.retain(|part| !ONE_NODE_PARTS.contains(part));
+    let mut document = Document::<Results>::new(facts);
+    let run = document.run(&parts, async |document, part| {
+        document.measure_part(part, setup, plan).await
+    });
+    run.await;
+    document
+}
+
+impl Document<Results> {
+    async fn measure_part(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
         let facts = self.facts.clone();
-        if plan.parts.contains(&Part::Puts) {
-            let measured = puts::throughput(setup, facts.clone(), plan);
-            self.puts = self.attempt("puts", measured).await;
-            self.bars
-                .extend(self.puts.iter().flat_map(|it| it.document.bars.clone()));
+        match part {
+            Part::Puts => {
+                let puts = puts::throughput(setup, facts, plan).await?;
+                self.bars.extend_from_slice(&puts.document.bars);
+                self.results.puts = Some(puts);
+            }
+            Part::Traffic => {
+                let traffic = puts::traffic(setup, plan).await?;
+                self.bars.push(traffic.bar());
+                self.results.traffic = Some(traffic);
+            }
+            Part::StrongRange => {
+                let regions = strong_range::measure(setup, plan.samples).await?;
+                self.bars.extend(regions.iter().map(StrongRange::bar));
+                self.results.strong_range = regions;
+            }
+            Part::Unique => self.results.unique = Some(unique::measure(setup, facts, plan).await?),
+            // `measure_one_node` runs these parts.
+            Part::Backfill | Part::Queries => {}
         }
-        if plan.parts.contains(&Part::Traffic) {
-            self.traffic = self.attempt("traffic", puts::traffic(setup, plan)).await;
-            self.bars.extend(self.traffic.iter().map(Traffic::bar));
-        }
-        if plan.parts.contains(&Part::StrongRange) {
-            let measured = strong_range::measure(setup, plan.samples);
-            self.strong_range = self
-                .attempt("strong-range", measured)
-                .await
-                .unwrap_or_default();
-            self.bars
-                .extend(self.strong_range.iter().map(StrongRange::bar));
-        }
-        if plan.parts.contains(&Part::Unique) {
-            self.unique = self
-                .attempt("unique", unique::measure(setup, facts, plan))
-                .await;
-        }
+        Ok(())
     }
 
     /// Runs the selected parts that share the rows of one node.
     pub(crate) async fn measure_one_node(&mut self, plan: &Plan) {
-        if !plan.parts.contains(&Part::Backfill) && !plan.parts.contains(&Part::Queries) {
+        if !plan.parts.iter().any(|part| ONE_NODE_PARTS.contains(part)) {
             return;
         }
         let started = data_set::start(Database::Hansa, &plan.hansa, plan);
@@ -162,9 +168,9 @@ impl Document {
         if let Some(data) = self.attempt("loading the rows", loaded).await {
             if plan.parts.contains(&Part::Backfill) {
                 let measured = backfill::measure(&data, plan.total_time());
-                self.backfill = self.attempt("backfill", measured).await;
-                self.bars
-                    .extend(self.backfill.iter().flat_map(Backfill::bars));
+                let backfill = self.attempt("backfill", measured).await;
+                self.bars.extend(backfill.iter().flat_map(Backfill::bars));
+                self.results.backfill = backfill;
             }
             if plan.parts.contains(&Part::Queries) {
                 self.measure_queries(&data, plan).await;
@@ -185,26 +191,17 @@ impl Document {
             mongo = self.attempt("loading MongoDB", loaded).await;
         }
         let measured = queries::measure(data, mongo, plan.queries);
-        self.queries = self.attempt("queries", measured).await;
-        self.bars
-            .extend(self.queries.iter().flat_map(Queries::bars));
+        let queries = self.attempt("queries", measured).await;
+        self.bars.extend(queries.iter().flat_map(Queries::bars));
+        self.results.queries = queries;
         if let Some(server) = server {
             self.discard("mongodb", server).await;
         }
     }
 
-    /// Announces a step, runs it, and records its error.
-    async fn attempt<T>(&mut self, name: &str, step: impl Future<Output = Result<T>>) -> Option<T> {
-        eprintln!("running: {name}");
-        let outcome = step.await.map_err(|error| format!("{name}: {error:#}"));
-        outcome.map_err(|it| self.failures.push(it)).ok()
-    }
-
     /// Deletes a server. If it has exited, its log explains more than the error of a client.
     async fn discard(&mut self, name: &str, mut server: Server<'_>) {
-        let exit = server.check_alive().err();
-        self.failures
-            .extend(exit.map(|it| format!("{name}: {it:#}")));
+        self.record(name, server.check_alive());
         server.discard().await;
     }
 }

@@ -19,7 +19,8 @@ use self::fairness::Contest;
 use self::latency::{BesideEtcd, Latency};
 use self::recovery::Recovery;
 use super::bars::{Bar, Threshold};
-use super::document::{Facts, VERSION};
+use super::document::Facts;
+use super::parts::{Document, PartResults};
 use super::peer::Setup;
 use super::turns::{self, Action, Cluster, Load, Operation, Samples, stop};
 use super::versions::{Comparison, THROUGHPUT_RATIO_MIN, Workload, compare_workloads};
@@ -56,24 +57,19 @@ pub(crate) struct Plan {
     pub(crate) rounds: u64,
 }
 
-/// The output of `--json`. A part that did not run is empty.
+/// The figures of each part.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Document {
-    version: u32,
-    facts: Facts,
+pub(crate) struct Results {
     latency: Vec<Latency>,
     etcd: Vec<BesideEtcd>,
     throughput: Option<turns::Document>,
     fairness: Vec<Contest>,
     recovery: Vec<Recovery>,
     plain: Option<Comparison>,
-    pub(crate) bars: Vec<Bar>,
-    /// The errors of the parts that did not finish.
-    pub(crate) failures: Vec<String>,
 }
 
-impl Document {
-    pub(crate) fn text(&self) -> String {
+impl PartResults for Results {
+    fn text(&self) -> String {
         let mut text = String::new();
         text.extend(self.latency.iter().map(Latency::line));
         text.extend(self.etcd.iter().map(BesideEtcd::line));
@@ -83,30 +79,31 @@ impl Document {
         text.extend(self.plain.iter().map(Comparison::text));
         text
     }
+}
 
-    /// Runs a part, keeps its figures, and returns its targets.
-    async fn run(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<Vec<Bar>> {
-        let facts = self.facts.clone();
-        Ok(match (part, &plan.baseline) {
+impl Document<Results> {
+    async fn measure_part(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
+        let (facts, results) = (self.facts.clone(), &mut self.results);
+        let bars: Vec<Bar> = match (part, &plan.baseline) {
             (Part::Latency, _) => {
-                self.latency = latency::measure(setup, plan.samples).await?;
-                self.latency.iter().flat_map(Latency::bars).collect()
+                results.latency = latency::measure(setup, plan.samples).await?;
+                results.latency.iter().flat_map(Latency::bars).collect()
             }
             (Part::Etcd, _) => {
-                self.etcd = latency::beside_etcd(setup, plan.samples).await?;
-                latency::etcd_bars(&self.etcd)
+                results.etcd = latency::beside_etcd(setup, plan.samples).await?;
+                latency::etcd_bars(&results.etcd)
             }
             (Part::Throughput, _) => {
                 let measured = throughput(setup, facts, plan).await?;
-                self.throughput.insert(measured).bars.clone()
+                results.throughput.insert(measured).bars.clone()
             }
             (Part::Fairness, _) => {
-                self.fairness = fairness::measure(setup, plan.time).await?;
-                self.fairness.iter().filter_map(Contest::bar).collect()
+                results.fairness = fairness::measure(setup, plan.time).await?;
+                results.fairness.iter().filter_map(Contest::bar).collect()
             }
             (Part::Recovery, _) => {
-                self.recovery = recovery::measure(setup).await?;
-                vec![recovery::bar(&self.recovery)]
+                results.recovery = recovery::measure(setup).await?;
+                vec![recovery::bar(&results.recovery)]
             }
             (Part::Plain, Some(baseline)) => {
                 let mut loads = Workload::value_variants().to_vec();
@@ -114,32 +111,26 @@ impl Document {
                 let time = Duration::from_secs(1);
                 let measured =
                     compare_workloads(setup, facts, baseline, &loads, plan.rounds, time).await?;
-                self.plain.insert(measured).document.bars.clone()
+                results.plain.insert(measured).document.bars.clone()
             }
             (Part::Plain, None) => {
                 let name = "throughput of plain operations to --baseline".to_owned();
                 let threshold = Threshold::at_least(THROUGHPUT_RATIO_MIN, "times");
                 vec![Bar::new(name, threshold, None, None)]
             }
-        })
+        };
+        self.bars.extend(bars);
+        Ok(())
     }
 }
 
-/// Runs the parts one after another. A part that fails does not stop the others.
-pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document {
-    let mut document = Document {
-        version: VERSION,
-        facts,
-        ..Document::default()
-    };
-    for part in &plan.parts {
-        let name = format!("{part:?}").to_lowercase();
-        eprintln!("measuring: {name}");
-        match document.run(*part, setup, plan).await {
-            Ok(bars) => document.bars.extend(bars),
-            Err(error) => document.failures.push(format!("{name}: {error:#}")),
-        }
-    }
+/// Runs the selected parts.
+pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document<Results> {
+    let mut document = Document::<Results>::new(facts);
+    let run = document.run(&plan.parts, async |document, part| {
+        document.measure_part(part, setup, plan).await
+    });
+    run.await;
     document
 }
 

@@ -284,12 +284,10 @@ pub(crate) async fn compare_workloads(
     setup: &Setup,
     mut facts: Facts,
     before: &Path,
-    selected: &[Workload],
+    workloads: &[Workload],
     count: u64,
     time: Duration,
 ) -> Result<Comparison> {
-    let mut workloads = Workload::value_variants().to_vec();
-    workloads.retain(|workload| selected.contains(workload));
     let mut samples = Samples::default();
     for (delayed, round_trip) in [(false, Duration::ZERO), (true, LINK)] {
         if !workloads.iter().any(|it| it.is_delayed() == delayed) {
@@ -313,7 +311,7 @@ pub(crate) async fn compare_workloads(
     facts
         .versions
         .extend(version_of(before).map(|version| ("hansa, before", version)));
-    Ok(Comparison::new(facts, &workloads, samples))
+    Ok(Comparison::new(facts, workloads, samples))
 }
 
 #[cfg(test)]

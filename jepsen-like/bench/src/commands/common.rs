@@ -11,6 +11,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::bench::bars::{Bar, Verdict};
 use crate::bench::document::Facts;
+use crate::bench::parts::{Document, PartResults};
 use crate::bench::{self, Database, Setup, VALUE_BYTES_MAX};
 
 /// The last options of most benchmarks.
@@ -102,6 +103,14 @@ pub(super) fn print_results(
         print!("{}", text_with_bars(text, bars));
     }
     Ok(none_missed(bars))
+}
+
+/// Like [`print_results`], and then fails if a part has failed.
+pub(super) fn print_parts(json: bool, document: &Document<impl PartResults>) -> Result<bool> {
+    let are_met = print_results(json, document, &document.results.text(), &document.bars)?;
+    let failures = &document.failures;
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(are_met)
 }
 
 /// The text of the results, followed by a line for each target.

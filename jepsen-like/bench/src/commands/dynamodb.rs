@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use clap::{Args, ValueEnum as _};
+use anyhow::Result;
+use clap::Args;
 
-use super::common::{CommonArgs, optional_program, run_measurement};
+use super::common::{CommonArgs, optional_program, print_parts, run_measurement};
 use crate::bench::Database;
 use crate::bench::dynamodb::{Part, Plan, measure};
+use crate::bench::parts::select;
 
 /// Options of `bench dynamodb`.
 #[derive(Args, Clone, Debug)]
@@ -40,13 +41,11 @@ pub struct DynamodbArgs {
 /// # Errors
 /// When a program is missing, or a part fails. The results of the other parts are printed first.
 pub fn dynamodb(args: &DynamodbArgs) -> Result<bool> {
-    let mut parts = Part::value_variants().to_vec();
-    parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
     let dynalite = optional_program("--dynalite", args.dynalite.as_deref())?;
     let (setup, facts) = args.common.prepare();
     Database::Hansa.program(&setup)?;
     let plan = Plan {
-        parts,
+        parts: select(&args.parts),
         dynalite,
         samples: args.samples.into(),
         rounds: args.rounds.into(),
@@ -54,13 +53,5 @@ pub fn dynamodb(args: &DynamodbArgs) -> Result<bool> {
         time: Duration::from_secs(args.time),
     };
     let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
-    let are_met = args
-        .common
-        .print(&document, &document.text(), &document.bars)?;
-    ensure!(
-        document.failures.is_empty(),
-        "{}",
-        document.failures.join("\n")
-    );
-    Ok(are_met)
+    print_parts(args.common.json, &document)
 }

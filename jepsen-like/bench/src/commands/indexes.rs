@@ -2,18 +2,19 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
-use clap::{Args, ValueEnum as _};
+use anyhow::Result;
+use clap::Args;
 use hansa_jepsen_cluster::cluster::process::in_path;
 
 use super::common::{
-    command, optional_program, print_results, run_measurement, single_threaded_runtime,
+    command, optional_program, print_parts, run_measurement, single_threaded_runtime,
     text_with_bars, three_regions, until_interrupted,
 };
 use super::large::{MIB_MAX, MONGODB_CACHE_MIB_MIN, row_count};
 use crate::bench::Database;
 use crate::bench::document::Facts;
-use crate::bench::indexes::{Document, Part, Plan};
+use crate::bench::indexes::{Part, Plan, measure_clusters};
+use crate::bench::parts::{PartResults as _, select};
 
 /// Options of `bench indexes`.
 #[derive(Args, Clone, Debug)]
@@ -66,11 +67,9 @@ pub struct IndexesArgs {
 /// When a program is missing, or a part fails. The results of the other parts are printed first.
 pub fn indexes(args: &IndexesArgs) -> Result<bool> {
     let setup = three_regions(args.bin.clone());
-    let mut parts = Part::value_variants().to_vec();
-    parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
     let mongod = args.mongod.clone().or_else(|| in_path("mongod"));
     let plan = Plan {
-        parts,
+        parts: select(&args.parts),
         hansa: Database::Hansa.program(&setup)?,
         baseline: optional_program("--baseline", args.baseline.as_deref())?,
         mongod: optional_program("--mongod", mongod.as_deref())?,
@@ -83,11 +82,9 @@ pub fn indexes(args: &IndexesArgs) -> Result<bool> {
         queries: args.queries as usize,
         cache_mib: args.cache_mib,
     };
-    let mut document = Document::new(Facts::gather(command(), &[Database::Hansa], &setup), &plan);
-    run_measurement(|_| async {
-        document.measure_clusters(&setup, &plan).await;
-        Ok(())
-    })?;
+    let facts = Facts::gather(command(), &[Database::Hansa], &setup);
+    let mut document =
+        run_measurement(|_| async { Ok(measure_clusters(&setup, facts, &plan).await) })?;
     // Hansa's SDK uses background tasks. On several threads, each of its requests would pay for more wake-ups than MongoDB's.
     let one_thread = single_threaded_runtime()?;
     one_thread.block_on(until_interrupted(async {
@@ -95,15 +92,9 @@ pub fn indexes(args: &IndexesArgs) -> Result<bool> {
         Ok(())
     }))?;
 
-    let text = document.text();
     if args.json {
+        let text = document.results.text();
         eprint!("{}", text_with_bars(&text, &document.bars));
     }
-    let are_met = print_results(args.json, &document, &text, &document.bars)?;
-    ensure!(
-        document.failures.is_empty(),
-        "{}",
-        document.failures.join("\n")
-    );
-    Ok(are_met)
+    print_parts(args.json, &document)
 }

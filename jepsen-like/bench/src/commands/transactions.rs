@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::{Args, ValueEnum as _};
+use clap::Args;
 use hansa_jepsen_cluster::target::etcd;
 
-use super::common::{CommonArgs, optional_program, run_measurement};
+use super::common::{CommonArgs, optional_program, print_parts, run_measurement};
 use crate::bench::Database;
+use crate::bench::parts::select;
 use crate::bench::transactions::{Part, Plan, measure};
 
 /// Options of `bench transactions`.
@@ -41,8 +42,7 @@ pub struct TransactionsArgs {
 /// # Errors
 /// When a program is missing, or a part fails. The results of the other parts are printed first.
 pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
-    let mut parts = Part::value_variants().to_vec();
-    parts.retain(|part| args.parts.is_empty() || args.parts.contains(part));
+    let parts = select(&args.parts);
     let baseline = optional_program("--baseline", args.baseline.as_deref())?;
     ensure!(
         baseline.is_some() || !args.parts.contains(&Part::Plain),
@@ -67,13 +67,5 @@ pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
         rounds: args.rounds,
     };
     let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
-    let are_met = args
-        .common
-        .print(&document, &document.text(), &document.bars)?;
-    ensure!(
-        document.failures.is_empty(),
-        "{}",
-        document.failures.join("\n")
-    );
-    Ok(are_met)
+    print_parts(args.common.json, &document)
 }

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Args, ValueEnum as _};
+use clap::Args;
 
 use super::common::{CommonArgs, run_measurement};
+use crate::bench::parts::select;
 use crate::bench::versions::{Workload, compare_workloads};
 
 /// Options of `bench versions`.
@@ -37,13 +38,10 @@ pub struct VersionsArgs {
 pub fn versions(args: &VersionsArgs) -> Result<bool> {
     let (mut setup, facts) = args.common.prepare();
     setup.layout.nodes_per_region = args.nodes.into();
-    let loads = match args.loads.is_empty() {
-        true => Workload::value_variants(),
-        false => args.loads.as_slice(),
-    };
+    let loads = select(&args.loads);
     let time = Duration::from_secs(args.time);
     let comparison = run_measurement(|_| {
-        compare_workloads(&setup, facts, &args.before, loads, args.rounds, time)
+        compare_workloads(&setup, facts, &args.before, &loads, args.rounds, time)
     })?;
     let (text, bars) = (comparison.text(), &comparison.document.bars);
     args.common.print(&comparison, &text, bars)
