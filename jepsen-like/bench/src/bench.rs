@@ -61,7 +61,7 @@ pub mod cut;
 pub mod document;
 pub(crate) mod driver_cpu;
 pub(crate) mod dynamodb;
-pub(crate) mod figures;
+mod figures;
 pub mod gaps;
 pub mod grow;
 pub(crate) mod indexes;

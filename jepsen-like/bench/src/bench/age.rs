@@ -15,7 +15,7 @@ use hansa_jepsen_cluster::target::hansa::HansaTarget;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::machine;
@@ -147,14 +147,9 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
     let (new, old) = seen?;
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     let times = |of: fn(&State) -> f64, floor: f64| of(&old).max(floor) / of(&new).max(floor);
-    let bar = |what: &str, measured| {
+    let bar = |what: &str, measured: f64| {
         let name = format!("{what} of an old cluster");
-        Bar::new(
-            name,
-            Threshold::at_most(TIMES_MAX, "times a new one's"),
-            Some(measured),
-            None,
-        )
+        Bar::at_most(&name, TIMES_MAX, "times a new one's", measured)
     };
     let [start, cpu, bytes] = FLOORS;
     Ok(Document {

@@ -65,7 +65,7 @@ const MEMORY_WITHIN: Duration = Duration::from_secs(1800);
 const MEMORY_CLIENTS: usize = 32;
 
 /// The unit of latencies.
-pub(crate) const MS: &str = "ms";
+pub(super) const MS: &str = "ms";
 /// The unit of comparisons with a peer.
 const TIMES: &str = "times";
 
@@ -131,15 +131,15 @@ pub struct Bar {
 
 /// The limit that a measurement must meet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Threshold {
+pub(super) struct Threshold {
     /// Whether `bound` is a maximum; otherwise it is a minimum.
-    pub(super) at_most: bool,
-    pub(super) bound: f64,
-    pub(super) unit: &'static str,
+    at_most: bool,
+    bound: f64,
+    unit: &'static str,
 }
 
 impl Threshold {
-    pub(crate) fn at_most(bound: f64, unit: &'static str) -> Threshold {
+    pub(super) fn at_most(bound: f64, unit: &'static str) -> Threshold {
         Threshold {
             at_most: true,
             bound,
@@ -157,7 +157,29 @@ impl Threshold {
 }
 
 impl Bar {
-    pub(crate) fn new(
+    /// A maximum for a measurement that a slow disk does not excuse.
+    pub(super) fn at_most(
+        name: &str,
+        bound: f64,
+        unit: &'static str,
+        measured: impl Into<Option<f64>>,
+    ) -> Bar {
+        let threshold = Threshold::at_most(bound, unit);
+        Bar::new(name.to_owned(), threshold, measured.into(), None)
+    }
+
+    /// A minimum for a measurement that a slow disk does not excuse.
+    pub(super) fn at_least(
+        name: &str,
+        bound: f64,
+        unit: &'static str,
+        measured: impl Into<Option<f64>>,
+    ) -> Bar {
+        let threshold = Threshold::at_least(bound, unit);
+        Bar::new(name.to_owned(), threshold, measured.into(), None)
+    }
+
+    pub(super) fn new(
         name: String,
         threshold: Threshold,
         measured: Option<f64>,
@@ -512,13 +534,8 @@ fn judge_with(setup: &Setup, runs: &[Run], has_sync_latency: bool) -> Vec<Bar> {
         .filter(|row| row.region == ALL_REGIONS)
         .map(|row| row.failed)
         .sum();
-    let name = "all series: operations that failed".to_owned();
-    bars.push(Bar::new(
-        name,
-        Threshold::at_most(0.0, "ops"),
-        Some(failed as f64),
-        None,
-    ));
+    let name = "all series: operations that failed";
+    bars.push(Bar::at_most(name, 0.0, "ops", failed as f64));
     bars
 }
 
@@ -590,7 +607,7 @@ fn footprint_bars(run: &Run) -> [Bar; 2] {
         let most = nodes.iter().max().map(|bytes| *bytes as f64 / 1e6);
         let name = format!("{MEMORY}: {what} of a node");
         // The speed of the disk does not affect these targets.
-        let mut bar = Bar::new(name, Threshold::at_most(bound, "MB"), most, None);
+        let mut bar = Bar::at_most(&name, bound, "MB", most);
         if read < all {
             bar.verdict = Verdict::Undecided {
                 why: format!("only {read} of {all} reads succeeded in time"),

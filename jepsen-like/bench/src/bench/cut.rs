@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use hansa_jepsen_cluster::target::Target as _;
 use serde::Serialize;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::gaps::Fault;
 use super::keys::Place;
@@ -121,7 +121,7 @@ impl Bench {
         let missing_bytes = copies * each as u64;
         ensure!(missing_bytes > 0, "nothing was written");
         let times = received_bytes as f64 / missing_bytes as f64;
-        let name = "bytes over the border for each that was missing".to_owned();
+        let name = "bytes over the border for each that was missing";
         Ok(Document {
             version: VERSION,
             facts,
@@ -134,12 +134,7 @@ impl Bench {
             healed_in,
             resident_bytes: run.resident_bytes,
             disk_bytes: run.disk_bytes,
-            bars: vec![Bar::new(
-                name,
-                Threshold::at_most(TIMES_MAX, "times"),
-                Some(times),
-                None,
-            )],
+            bars: vec![Bar::at_most(name, TIMES_MAX, "times", times)],
         })
     }
 }

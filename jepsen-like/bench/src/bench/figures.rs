@@ -226,14 +226,14 @@ fn curve(latency: &Histogram<u64>) -> Vec<(f64, f64)> {
 }
 
 /// The median. For an even number of values, this is the upper of the two middle values.
-pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
+pub(super) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 /// Runs a call, and appends its duration in milliseconds.
-pub(crate) async fn timed<T>(times: &mut Vec<f64>, call: impl IntoFuture<Output = T>) -> T {
+pub(super) async fn timed<T>(times: &mut Vec<f64>, call: impl IntoFuture<Output = T>) -> T {
     let began = Instant::now();
     let outcome = call.await;
     times.push(began.elapsed().as_secs_f64() * 1e3);

@@ -22,7 +22,7 @@ use hansa_jepsen_cluster::cluster::Spec;
 use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::large::COPY_MB_PER_SECOND_MIN;
@@ -93,27 +93,19 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
     let steady = steady::measure(setup, grow).await?;
     let copies = copy::measure(setup, grow).await?;
     let (before, during) = (steady.before, steady.during);
-    let bar = |name: &str, bound, measured| Bar::new(name.to_owned(), bound, Some(measured), None);
     let times = |of: fn(&Writes) -> f64| of(&during) / of(&before);
-    let (at_most, at_least) = (
-        |it| Threshold::at_most(it, "times"),
-        |it| Threshold::at_least(it, "times"),
-    );
     let copied_mb = grow.keys as f64 * grow.value_bytes as f64 / 1e6;
-    let speeds = copies.iter().map(|it| copied_mb / it.copy_seconds);
+    let speed = median(copies.iter().map(|it| copied_mb / it.copy_seconds));
     let bars = vec![
-        bar("p99 in moves", at_most(3.0), times(|it| it.p99_ms)),
-        bar("p50 in moves", at_most(1.2), times(|it| it.p50_ms)),
-        bar("rate in moves", at_least(0.9), times(|it| it.per_second)),
-        bar(
-            "failed in moves",
-            Threshold::at_most(0.0, "writes"),
-            during.failed as f64,
-        ),
-        bar(
+        Bar::at_most("p99 in moves", 3.0, "times", times(|it| it.p99_ms)),
+        Bar::at_most("p50 in moves", 1.2, "times", times(|it| it.p50_ms)),
+        Bar::at_least("rate in moves", 0.9, "times", times(|it| it.per_second)),
+        Bar::at_most("failed in moves", 0.0, "writes", during.failed as f64),
+        Bar::at_least(
             "copy rate of a new replica",
-            Threshold::at_least(COPY_MB_PER_SECOND_MIN, "MB/s"),
-            median(speeds),
+            COPY_MB_PER_SECOND_MIN,
+            "MB/s",
+            speed,
         ),
     ];
     Ok(Document {

@@ -7,7 +7,7 @@ use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::unstable::dynamodb::start;
 use serde::Serialize;
 
-use super::bars::{Bar, MS, Threshold};
+use super::bars::{Bar, MS};
 use super::figures::{median, timed};
 use super::peer::Setup;
 
@@ -47,12 +47,7 @@ pub(crate) fn bars(all: &[Medians]) -> Vec<Bar> {
     for (it, (replicas, limit_ms)) in all.iter().zip(TARGETS) {
         let above = it.first_cas_ms.max(it.repeated_cas_ms) - it.eventual_put_ms;
         let name = format!("regional compare-and-set above an eventual put, replicas {replicas}");
-        bars.push(Bar::new(
-            name,
-            Threshold::at_most(limit_ms, MS),
-            Some(above),
-            None,
-        ));
+        bars.push(Bar::at_most(&name, limit_ms, MS, above));
     }
     bars
 }

@@ -10,7 +10,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::sketch::{Difference, Differing, Item, Secret, Symbols};
 use serde::Serialize;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::machine::cpu_of_thread;
@@ -93,7 +93,7 @@ fn bars(points: &[Point]) -> Vec<Bar> {
         let name = format!("{differences} differences: on the wire for each");
         let point = points.iter().find(|it| it.differences == *differences);
         let measured = point.map(|it| it.sketch.bytes_per_difference);
-        Bar::new(name, Threshold::at_most(*bytes, "bytes"), measured, None)
+        Bar::at_most(&name, *bytes, "bytes", measured)
     };
     SIZES.iter().map(bar).collect()
 }

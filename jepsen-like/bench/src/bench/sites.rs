@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::machine::cpu_of;
 use super::peer::Setup;
@@ -136,18 +136,14 @@ pub(crate) async fn measure(
     let upload = fleet.measure_short_outage(Flow::Upload, rows).await?;
     fleet.stop().await?;
 
-    let bar = |name: &str, bound: f64, unit: &'static str, measured: f64| {
-        let threshold = Threshold::at_most(bound, unit);
-        Bar::new(name.to_owned(), threshold, Some(measured), None)
-    };
     let cpu_ratio = with_streams.server_cpu_us_per_put / without_streams.server_cpu_us_per_put;
     let (limit, megabytes) = (Traffic::RATIO_MAX, idle.resident_bytes as f64 / 1e6);
     let bars = vec![
-        bar("CPU of a put with waiting streams", 1.5, "times", cpu_ratio),
-        bar("link bytes of a download", limit, "times", download.ratio()),
-        bar("link bytes of an upload", limit, "times", upload.ratio()),
-        bar("memory of an idle site", 50.0, "MB", megabytes),
-        bar("CPU of an idle site", 1.0, "% of a core", idle.cpu_percent),
+        Bar::at_most("CPU of a put with waiting streams", 1.5, "times", cpu_ratio),
+        Bar::at_most("link bytes of a download", limit, "times", download.ratio()),
+        Bar::at_most("link bytes of an upload", limit, "times", upload.ratio()),
+        Bar::at_most("memory of an idle site", 50.0, "MB", megabytes),
+        Bar::at_most("CPU of an idle site", 1.0, "% of a core", idle.cpu_percent),
     ];
     Ok(Document {
         version: VERSION,

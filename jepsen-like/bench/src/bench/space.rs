@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::keys::Place;
 use super::load::{self, Load};
@@ -111,12 +111,7 @@ impl Bench {
         let live_bytes = load.keys * each as u64;
         let bar = |what: &str, most, sizes: &Sizes| {
             let times = sizes.largest() / live_bytes as f64;
-            Bar::new(
-                what.to_owned(),
-                Threshold::at_most(most, "times"),
-                Some(times),
-                None,
-            )
+            Bar::at_most(what, most, "times", times)
         };
         Ok(Document {
             version: VERSION,

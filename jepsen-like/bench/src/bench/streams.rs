@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::readers::Writer;
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::peer::{Database, Peer, Setup};
@@ -126,46 +126,18 @@ fn bars(measured: &BTreeMap<&str, Measured>) -> Vec<Bar> {
         return Vec::new();
     };
     let replay = etcd.and_then(|it| Some(ours.replayed_per_second? / it.replayed_per_second?));
-    let all = [
-        (
-            "p50 of a change to the put's answer",
-            true,
-            1.5,
-            Some(ours.change_ms[0] / ours.answer_ms[0]),
-        ),
-        (
-            "p99 of a change to the put's answer",
-            true,
-            1.5,
-            Some(ours.change_ms[1] / ours.answer_ms[1]),
-        ),
-        (
-            "p99 of a change to etcd's",
-            true,
-            1.0,
-            etcd.map(|it| ours.change_ms[1] / it.change_ms[1]),
-        ),
-        (
-            "the last reader to that of Redis",
-            true,
-            2.0,
-            redis.map(|it| ours.last_reader_ms / it.last_reader_ms),
-        ),
-        ("replay to etcd's", false, 3.0, replay),
+    let [p50, p99] = [0, 1].map(|at| ours.change_ms[at] / ours.answer_ms[at]);
+    let to_etcd = etcd.map(|it| ours.change_ms[1] / it.change_ms[1]);
+    let to_redis = redis.map(|it| ours.last_reader_ms / it.last_reader_ms);
+    let mut bars = vec![
+        Bar::at_most("p50 of a change to the put's answer", 1.5, "times", p50),
+        Bar::at_most("p99 of a change to the put's answer", 1.5, "times", p99),
+        Bar::at_most("p99 of a change to etcd's", 1.0, "times", to_etcd),
+        Bar::at_most("the last reader to that of Redis", 2.0, "times", to_redis),
+        Bar::at_least("replay to etcd's", 3.0, "times", replay),
     ];
-    let bar = |(name, at_most, bound, times): (&str, bool, f64, Option<f64>)| {
-        Some(Bar::new(
-            name.to_owned(),
-            Threshold {
-                at_most,
-                bound,
-                unit: "times",
-            },
-            Some(times?),
-            None,
-        ))
-    };
-    all.into_iter().filter_map(bar).collect()
+    bars.retain(|bar| bar.measured.is_some());
+    bars
 }
 
 async fn of_peer(peer: &Peer, streams: Streams) -> Result<Measured> {

@@ -18,7 +18,7 @@ use serde::Serialize;
 use self::fairness::Contest;
 use self::latency::{BesideEtcd, Latency};
 use self::recovery::Recovery;
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::Facts;
 use super::parts::{Document, PartResults};
 use super::peer::Setup;
@@ -114,9 +114,8 @@ impl Document<Results> {
                 results.plain.insert(measured).document.bars.clone()
             }
             (Part::Plain, None) => {
-                let name = "throughput of plain operations to --baseline".to_owned();
-                let threshold = Threshold::at_least(THROUGHPUT_RATIO_MIN, "times");
-                vec![Bar::new(name, threshold, None, None)]
+                let name = "throughput of plain operations to --baseline";
+                vec![Bar::at_least(name, THROUGHPUT_RATIO_MIN, "times", None)]
             }
         };
         self.bars.extend(bars);

@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::figures::{median, timed};
 use super::peer::Setup;
 
@@ -69,7 +69,7 @@ pub(crate) fn bars(all: &[Comparison]) -> Vec<Bar> {
     let bar = |case: &[Comparison]| {
         let name = format!("largest error, {}", case[0].case);
         let worst = case.iter().map(Comparison::error).reduce(f64::max);
-        Bar::new(name, Threshold::at_most(1.0, "tolerances"), worst, None)
+        Bar::at_most(&name, 1.0, "tolerances", worst)
     };
     all.chunk_by(|a, b| a.case == b.case).map(bar).collect()
 }

@@ -12,7 +12,7 @@ use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
 use serde::Serialize;
 
-use super::bars::{Bar, Threshold};
+use super::bars::Bar;
 use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::json_values;
@@ -159,16 +159,10 @@ impl Document {
         let pairs = self.rounds[one].iter().zip(&self.rounds[other]);
         let ratio = median(pairs.map(|(a, b)| figure(a) / figure(b)));
         let name = format!("{what} of `{one}` to `{other}`");
-        self.bars.push(Bar::new(
-            name,
-            Threshold {
-                at_most: bound > 1.0,
-                bound,
-                unit: "times",
-            },
-            Some(ratio),
-            None,
-        ));
+        self.bars.push(match bound > 1.0 {
+            true => Bar::at_most(&name, bound, "times", ratio),
+            false => Bar::at_least(&name, bound, "times", ratio),
+        });
     }
 
     /// A line for each load.

@@ -11,7 +11,7 @@ use hansa_jepsen_cluster::unstable::dynamodb::Connection;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 
 const CLIENTS_PER_REGION: usize = 32;
 const UPDATES_PER_SECOND_MIN: f64 = 50.0;
@@ -43,19 +43,12 @@ impl Contest {
     }
 
     pub(super) fn bars(&self) -> [Bar; 2] {
-        let bar = |name, bound, unit, measured| {
-            let name = format!("{name} of a hot item, {} table", self.table);
-            Bar::new(name, Threshold::at_least(bound, unit), measured, None)
-        };
+        let name = |what: &str| format!("{what} of a hot item, {} table", self.table);
+        let rate = self.per_second;
         let smallest = self.shares.values().copied().reduce(f64::min);
         [
-            bar(
-                "updates",
-                UPDATES_PER_SECOND_MIN,
-                "/s",
-                Some(self.per_second),
-            ),
-            bar("smallest share", SHARE_MIN, "%", smallest),
+            Bar::at_least(&name("updates"), UPDATES_PER_SECOND_MIN, "/s", rate),
+            Bar::at_least(&name("smallest share"), SHARE_MIN, "%", smallest),
         ]
     }
 }

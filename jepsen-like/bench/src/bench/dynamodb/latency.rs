@@ -12,7 +12,7 @@ use hansa_jepsen_cluster::unstable::dynamodb::{Connection, keyspace};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::bench::bars::{Bar, MS, Threshold};
+use crate::bench::bars::{Bar, MS};
 use crate::bench::figures::{median, timed};
 
 /// The most that a write's median may exceed that of a native strong put.
@@ -54,7 +54,7 @@ pub(super) fn bars(all: &[Latency]) -> Vec<Bar> {
             .map(|it| it.p50_ms - it.native_p50_ms)
             .reduce(f64::max);
         let name = format!("{write} above a native put, {mode} table, worst region");
-        Bar::new(name, Threshold::at_most(OVERHEAD_MAX_MS, MS), worst, None)
+        Bar::at_most(&name, OVERHEAD_MAX_MS, MS, worst)
     };
     MODES
         .iter()

@@ -13,7 +13,7 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use tokio::process::Command;
 
 use super::Plan;
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 use crate::bench::figures::{median, timed};
 use crate::bench::machine::cpu_of;
 use crate::bench::turns::{Figures, Rounds};
@@ -34,12 +34,7 @@ pub(super) fn bars(rounds: &Rounds) -> impl Iterator<Item = Bar> {
             let pairs = rounds[operation].iter().zip(rounds.get(reference)?);
             let ratio = median(pairs.map(|(ours, theirs)| ours.per_second / theirs.per_second));
             let name = format!("throughput of {operation} to dynalite");
-            Some(Bar::new(
-                name,
-                Threshold::at_least(bound, "times"),
-                Some(ratio),
-                None,
-            ))
+            Some(Bar::at_least(&name, bound, "times", ratio))
         })
 }
 

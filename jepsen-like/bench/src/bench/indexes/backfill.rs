@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::data_set::DataSet;
 use super::requests::{check_size, read_rows};
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 use crate::bench::figures::timed;
 use crate::bench::large::connection::{KEYSPACE, key};
 
@@ -62,19 +62,14 @@ impl Backfill {
     }
 
     pub(super) fn bars(&self) -> [Bar; 2] {
+        let rate_name = "rows per second of a backfill to a scan";
+        let rate = self.scan.seconds / self.backfill.seconds;
+        let p99_name = "p99 of gets during a backfill to before";
+        let p99 = self.backfill.get_p99_ms / self.before.get_p99_ms;
         [
-            (
-                "rows per second of a backfill to a scan",
-                Threshold::at_least(RATE_RATIO_MIN, "times"),
-                self.scan.seconds / self.backfill.seconds,
-            ),
-            (
-                "p99 of gets during a backfill to before",
-                Threshold::at_most(P99_RATIO_MAX, "times"),
-                self.backfill.get_p99_ms / self.before.get_p99_ms,
-            ),
+            Bar::at_least(rate_name, RATE_RATIO_MIN, "times", rate),
+            Bar::at_most(p99_name, P99_RATIO_MAX, "times", p99),
         ]
-        .map(|(name, threshold, ratio)| Bar::new(name.to_owned(), threshold, Some(ratio), None))
     }
 }
 

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::Plan;
 use super::requests::create_index;
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 use crate::bench::document::Facts;
 use crate::bench::json_values::{self, GROUP_MEMBERS};
 use crate::bench::peer::Setup;
@@ -51,14 +51,9 @@ impl Traffic {
     }
 
     pub(super) fn bar(&self) -> Bar {
-        let name = "bytes between regions with five indexes to none".to_owned();
+        let name = "bytes between regions with five indexes to none";
         let ratio = self.five_indexes_bytes / self.no_index_bytes;
-        Bar::new(
-            name,
-            Threshold::at_most(TRAFFIC_RATIO_MAX, "times"),
-            Some(ratio),
-            None,
-        )
+        Bar::at_most(name, TRAFFIC_RATIO_MAX, "times", ratio)
     }
 }
 
@@ -75,12 +70,7 @@ pub(super) async fn throughput(setup: &Setup, facts: Facts, plan: &Plan) -> Resu
     for (indexes, names, bound) in CASES {
         if indexes == 0 && plan.baseline.is_none() {
             let name = format!("throughput of `{}` to --baseline", names[0]);
-            undecided = Some(Bar::new(
-                name,
-                Threshold::at_least(bound, "times"),
-                None,
-                None,
-            ));
+            undecided = Some(Bar::at_least(&name, bound, "times", None));
             continue;
         }
         let mut clusters = vec![

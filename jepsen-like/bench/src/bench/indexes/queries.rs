@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::data_set::{DataSet, INDEX};
 use super::requests::{check_size, read_rows};
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 use crate::bench::figures::{median, timed};
 use crate::bench::json_values::group_name;
 use crate::bench::large::connection::KEYSPACE;
@@ -49,7 +49,7 @@ impl Queries {
         .map(|(other, other_ms, bound)| {
             let name = format!("p50 of an index query to {other}");
             let ratio = other_ms.map(|it| self.index_ms / it);
-            Bar::new(name, Threshold::at_most(bound, "times"), ratio, None)
+            Bar::at_most(&name, bound, "times", ratio)
         })
     }
 }

@@ -9,7 +9,7 @@ use hansa_jepsen_cluster::target::Target as _;
 use serde::Serialize;
 
 use super::requests::{check_size, read_rows};
-use crate::bench::bars::{Bar, MS, Threshold};
+use crate::bench::bars::{Bar, MS};
 use crate::bench::figures::{median, timed};
 use crate::bench::json_values;
 use crate::bench::large::PARTITION_ROWS;
@@ -40,7 +40,7 @@ impl StrongRange {
     pub(super) fn bar(&self) -> Bar {
         let name = format!("p50 of a strong range over a strong get in {}", self.region);
         let extra = self.range_ms - self.get_ms;
-        Bar::new(name, Threshold::at_most(EXTRA_MS, MS), Some(extra), None)
+        Bar::at_most(&name, EXTRA_MS, MS, extra)
     }
 }
 

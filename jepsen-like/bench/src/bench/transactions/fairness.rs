@@ -10,7 +10,7 @@ use hansa_client::{Applied, Client, Error, Transaction};
 use hansa_jepsen_check::workload::REGISTERS;
 use serde::Serialize;
 
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 use crate::bench::peer::{DEADLINE, Setup};
 use crate::bench::turns::{Cluster, stop};
 
@@ -114,9 +114,8 @@ impl Contest {
             .iter()
             .map(|it| self.share(it))
             .reduce(f64::min);
-        let name = "smallest share of the commits on the same keys".to_owned();
-        let threshold = Threshold::at_least(SHARE_MIN, "%");
-        (self.method == Method::Add).then(|| Bar::new(name, threshold, smallest, None))
+        let name = "smallest share of the commits on the same keys";
+        (self.method == Method::Add).then(|| Bar::at_least(name, SHARE_MIN, "%", smallest))
     }
 }
 

@@ -9,7 +9,7 @@ use hansa_jepsen_cluster::target::etcd::api::{PutRequest, TxnRequest};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::bench::bars::{Bar, MS, Threshold};
+use crate::bench::bars::{Bar, MS};
 use crate::bench::figures::{median, timed};
 use crate::bench::peer::{Connection, Database, Peer, Setup, compare_and_set};
 use crate::bench::turns::{Cluster, PATIENCE, stop};
@@ -48,36 +48,17 @@ impl Latency {
     }
 
     pub(super) fn bars(&self) -> [Bar; 4] {
+        let name = |what: &str| format!("p50 of {what} a strong put in {}", self.region);
+        let over = |what: &str, ms: f64, bound: f64| {
+            Bar::at_most(&name(what), bound, MS, ms - self.put_ms)
+        };
+        let puts = self.same_keys_ms / self.put_ms;
         [
-            (
-                "two keys over",
-                self.two_keys_ms - self.put_ms,
-                FEW_KEYS_EXTRA_MS,
-                MS,
-            ),
-            (
-                "ten reads over",
-                self.ten_reads_ms - self.put_ms,
-                FEW_KEYS_EXTRA_MS,
-                MS,
-            ),
-            (
-                "100 keys over",
-                self.hundred_keys_ms - self.put_ms,
-                MANY_KEYS_EXTRA_MS,
-                MS,
-            ),
-            (
-                "the same keys to",
-                self.same_keys_ms / self.put_ms,
-                SAME_KEYS_PUTS_MAX,
-                "times",
-            ),
+            over("two keys over", self.two_keys_ms, FEW_KEYS_EXTRA_MS),
+            over("ten reads over", self.ten_reads_ms, FEW_KEYS_EXTRA_MS),
+            over("100 keys over", self.hundred_keys_ms, MANY_KEYS_EXTRA_MS),
+            Bar::at_most(&name("the same keys to"), SAME_KEYS_PUTS_MAX, "times", puts),
         ]
-        .map(|(what, measured, bound, unit)| {
-            let name = format!("p50 of {what} a strong put in {}", self.region);
-            Bar::new(name, Threshold::at_most(bound, unit), Some(measured), None)
-        })
     }
 }
 
@@ -104,8 +85,7 @@ pub(super) fn etcd_bars(regions: &[BesideEtcd]) -> Vec<Bar> {
     regions.sort_by(|a, b| a.etcd_ms.total_cmp(&b.etcd_ms));
     let bar = |it: &BesideEtcd| {
         let name = format!("p50 of two keys to etcd's Txn in {}", it.region);
-        let ratio = it.hansa_ms / it.etcd_ms;
-        Bar::new(name, Threshold::at_most(1.0, "times"), Some(ratio), None)
+        Bar::at_most(&name, 1.0, "times", it.hansa_ms / it.etcd_ms)
     };
     regions.into_iter().skip(1).map(bar).collect()
 }

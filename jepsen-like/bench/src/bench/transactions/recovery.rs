@@ -10,7 +10,7 @@ use hansa_jepsen_check::workload::REGISTERS;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use crate::bench::bars::{Bar, Threshold};
+use crate::bench::bars::Bar;
 use crate::bench::peer::Setup;
 use crate::bench::turns::{Cluster, stop};
 
@@ -45,13 +45,8 @@ pub(super) fn bar(results: &[Recovery]) -> Bar {
         .iter()
         .map(|it| it.writable_seconds)
         .reduce(f64::max);
-    let name = "longest time until a killed coordinator's keys are written".to_owned();
-    Bar::new(
-        name,
-        Threshold::at_most(WRITABLE_SECONDS_MAX, "s"),
-        longest,
-        None,
-    )
+    let name = "longest time until a killed coordinator's keys are written";
+    Bar::at_most(name, WRITABLE_SECONDS_MAX, "s", longest)
 }
 
 pub(super) async fn measure(setup: &Setup) -> Result<Vec<Recovery>> {
