@@ -67,6 +67,19 @@ impl Scribe {
         assert_eq!(record.status, Status::Ok, "{}", record.describe());
         record
     }
+
+    /// Runs an operation with the defaults of its level, which must succeed.
+    async fn runs(&mut self, op: Op, key: &str, value: Option<Datum>, level: Level) -> Record {
+        self.succeeds(Intent::plain(op, key, value, level)).await
+    }
+
+    async fn put(&mut self, key: &str, value: &str, level: Level) -> Record {
+        self.runs(Op::Put, key, text(value), level).await
+    }
+
+    async fn get(&mut self, key: &str, level: Level) -> Record {
+        self.runs(Op::Get, key, None, level).await
+    }
 }
 
 fn scribe(target: &HansaTarget, process: u64, node: NodeIndex, clock: RunClock) -> Scribe {
@@ -81,12 +94,9 @@ fn scribe(target: &HansaTarget, process: u64, node: NodeIndex, clock: RunClock) 
 async fn one_of_each(scribe: &mut Scribe, n: u64) {
     for (number, level) in (0..).zip([Level::Eventual, Level::Session, Level::Strong]) {
         let value = format!("v{n}-{number}");
-        let put = Intent::plain(Op::Put, "registers/r", text(&value), level);
-        let written = scribe.succeeds(put).await;
+        let written = scribe.put("registers/r", &value, level).await;
         assert!(written.etag.is_some());
-        let got = scribe
-            .succeeds(Intent::plain(Op::Get, "registers/r", None, level))
-            .await;
+        let got = scribe.get("registers/r", level).await;
         assert_eq!(got.text(), Some(value.as_str()), "{}", got.describe());
         let unit = if level == Level::Strong {
             1 << 40
@@ -94,48 +104,39 @@ async fn one_of_each(scribe: &mut Scribe, n: u64) {
             1 << (4 * n + 2 * number)
         };
         let amount = Some(Datum::Integer(unit));
-        scribe
-            .succeeds(Intent::plain(Op::Incr, "counters/c", amount, level))
-            .await;
-        let read = scribe
-            .succeeds(Intent::plain(Op::Read, "counters/c", None, level))
-            .await;
+        scribe.runs(Op::Incr, "counters/c", amount, level).await;
+        let read = scribe.runs(Op::Read, "counters/c", None, level).await;
         assert!(
             read.integer().is_some_and(|total| total >= unit),
             "{}",
             read.describe()
         );
         for element in ["a", "b", "c"] {
-            scribe
-                .succeeds(Intent::plain(Op::Add, "sets/s", text(element), level))
-                .await;
+            scribe.runs(Op::Add, "sets/s", text(element), level).await;
         }
-        scribe
-            .succeeds(Intent::plain(Op::Remove, "sets/s", text("b"), level))
-            .await;
+        scribe.runs(Op::Remove, "sets/s", text("b"), level).await;
         let asked = Membership {
             element: "a".to_owned(),
             present: None,
         };
         let asked = Some(Datum::Membership(asked));
-        let answer = scribe
-            .succeeds(Intent::plain(Op::Contains, "sets/s", asked, level))
-            .await;
+        let answer = scribe.runs(Op::Contains, "sets/s", asked, level).await;
         assert!(matches!(answer.value, Some(Datum::Membership(it)) if it.present == Some(true)));
         if level != Level::Strong {
-            let all = scribe
-                .succeeds(Intent::plain(Op::Members, "sets/s", None, level))
-                .await;
+            let all = scribe.runs(Op::Members, "sets/s", None, level).await;
             assert_eq!(all.members().unwrap(), ["a", "c"], "in two pages");
         }
-        scribe
-            .succeeds(Intent::plain(Op::Delete, "registers/r", None, level))
-            .await;
-        let got = scribe
-            .succeeds(Intent::plain(Op::Get, "registers/r", None, level))
-            .await;
+        scribe.runs(Op::Delete, "registers/r", None, level).await;
+        let got = scribe.get("registers/r", level).await;
         assert_eq!((got.value.is_none(), got.etag.is_some()), (true, true));
     }
+}
+
+/// Returns the keys that [`one_of_each`] uses, and these registers.
+fn keys_with(registers: &[&str]) -> Vec<String> {
+    let mut keys = Vec::from(["registers/r", "counters/c", "sets/s"].map(str::to_owned));
+    keys.extend(registers.iter().map(|it| format!("registers/{it}")));
+    keys
 }
 
 async fn compare_and_set(scribe: &mut Scribe) {
@@ -175,41 +176,16 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 /// Cuts one direction: writes on node 0 do not reach node 1, but the reverse works. `far` calls node 0, and `other`
 /// calls node 1.
 async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe) {
-    target
-        .act(Action::Wire(0, 1, Wire::Blackhole))
-        .await
-        .unwrap();
-    target
-        .act(Action::Wire(0, 2, Wire::Blackhole))
-        .await
-        .unwrap();
-    far.succeeds(Intent::plain(
-        Op::Put,
-        "registers/one-way",
-        text("w1"),
-        Level::Eventual,
-    ))
-    .await;
-    let missing = other
-        .succeeds(Intent::plain(
-            Op::Get,
-            "registers/one-way",
-            None,
-            Level::Eventual,
-        ))
-        .await;
+    for to in [1, 2] {
+        let cut = Action::Wire(0, to, Wire::Blackhole);
+        target.act(cut).await.unwrap();
+    }
+    far.put("registers/one-way", "w1", Level::Eventual).await;
+    let missing = other.get("registers/one-way", Level::Eventual).await;
     assert_eq!(missing.text(), None);
-    other
-        .succeeds(Intent::plain(
-            Op::Put,
-            "registers/back",
-            text("w2"),
-            Level::Eventual,
-        ))
-        .await;
+    other.put("registers/back", "w2", Level::Eventual).await;
     eventually("what was not cut gets through", async || {
-        let get = Intent::plain(Op::Get, "registers/back", None, Level::Eventual);
-        far.succeeds(get).await.text() == Some("w2")
+        far.get("registers/back", Level::Eventual).await.text() == Some("w2")
     })
     .await;
     let unsettled = target.settle(Duration::ZERO).await.unwrap_err();
@@ -217,14 +193,7 @@ async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe)
 
     target.heal().await.unwrap();
     target.settle(SETTLED).await.unwrap();
-    let got = other
-        .succeeds(Intent::plain(
-            Op::Get,
-            "registers/one-way",
-            None,
-            Level::Eventual,
-        ))
-        .await;
+    let got = other.get("registers/one-way", Level::Eventual).await;
     assert_eq!(got.text(), Some("w1"));
 }
 
@@ -232,9 +201,7 @@ async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe)
 async fn real_processes_pass_the_checkers_after_load_faults_and_healing() {
     let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
-    let processes: Vec<u32> = (0..3)
-        .filter_map(|it| target.cluster().process_id(it))
-        .collect();
+    let processes = target.cluster().process_ids();
     let mut near = scribe(&target, 1, 0, clock);
     one_of_each(&mut near, 0).await;
     compare_and_set(&mut near).await;
@@ -247,14 +214,7 @@ async fn real_processes_pass_the_checkers_after_load_faults_and_healing() {
     let kept = near.succeeds(kept).await;
     assert!(kept.session.is_some() && kept.token_out.is_some() && kept.token_in.is_none());
     near.client.move_to(2);
-    let got = near
-        .succeeds(Intent::plain(
-            Op::Get,
-            "registers/kept",
-            None,
-            Level::Session,
-        ))
-        .await;
+    let got = near.get("registers/kept", Level::Session).await;
     assert_eq!(
         (got.text(), got.region.as_deref()),
         (Some("k1"), Some("ap-northeast"))
@@ -265,49 +225,22 @@ async fn real_processes_pass_the_checkers_after_load_faults_and_healing() {
     target.act(Action::Kill(0)).await.unwrap();
     target.act(Action::Kill(0)).await.unwrap();
     let mut far = scribe(&target, 2, 0, clock);
-    let refused = far
-        .does(Intent::plain(
-            Op::Get,
-            "registers/kept",
-            None,
-            Level::Eventual,
-        ))
-        .await;
+    let get = Intent::plain(Op::Get, "registers/kept", None, Level::Eventual);
+    let refused = far.does(get).await;
     assert_eq!(refused.status, Status::Fail, "{}", refused.describe());
-    near.succeeds(Intent::plain(
-        Op::Put,
-        "registers/kept",
-        text("k2"),
-        Level::Strong,
-    ))
-    .await;
+    near.put("registers/kept", "k2", Level::Strong).await;
     target.act(Action::Start(0)).await.unwrap();
     target.act(Action::Start(0)).await.unwrap();
     let took = target.settle(SETTLED).await.unwrap();
     assert!(took < SETTLED);
-    far.succeeds(Intent::plain(
-        Op::Get,
-        "registers/kept",
-        None,
-        Level::Eventual,
-    ))
-    .await;
+    far.get("registers/kept", Level::Eventual).await;
 
     let mut other = scribe(&target, 3, 1, clock);
     one_way(&mut target, &mut far, &mut other).await;
     one_of_each(&mut other, 1).await;
     target.settle(SETTLED).await.unwrap();
 
-    let keys = [
-        "registers/r",
-        "registers/swapped",
-        "registers/kept",
-        "registers/one-way",
-    ];
-    let keys = keys
-        .iter()
-        .chain(&["registers/back", "counters/c", "sets/s"]);
-    let keys: Vec<String> = keys.map(|key| (*key).to_owned()).collect();
+    let keys = keys_with(&["swapped", "kept", "one-way", "back"]);
     let finals = target.finals(&keys, clock).await;
     let count = |op| {
         finals
@@ -441,8 +374,7 @@ async fn a_node_with_lost_old_or_damaged_data_restarts_without_its_vote() {
         let settled = target.settle(SETTLED).await;
         let log = target.cluster().log_end(1);
         assert!(settled.is_ok(), "{damage:?}: {settled:?}{log}");
-        let keys = ["registers/r", "counters/c", "sets/s"].map(str::to_owned);
-        let finals = target.finals(&keys, clock).await;
+        let finals = target.finals(&keys_with(&[]), clock).await;
         assert!(
             finals.iter().all(|it| it.status == Status::Ok),
             "{finals:?}"
@@ -505,8 +437,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
     // Nothing was touched.
     becomes(&mut target, 0, Program::Next).await;
     target.settle(SETTLED).await.unwrap();
-    let keys = ["registers/r", "counters/c", "sets/s"].map(str::to_owned);
-    let finals = target.finals(&keys, clock).await;
+    let finals = target.finals(&keys_with(&[]), clock).await;
     assert_eq!(target.stop().await, Vec::<String>::new());
     judge("an upgrade", [scribe.records, finals].concat());
 }
@@ -538,8 +469,7 @@ async fn a_cloned_node_loses_no_acknowledged_write() {
     let settled = target.settle(SETTLED).await;
     let log = target.cluster().log_end(0);
     assert!(settled.is_ok(), "{settled:?}{log}");
-    let keys = ["registers/r", "registers/cloned", "counters/c", "sets/s"].map(str::to_owned);
-    let finals = target.finals(&keys, clock).await;
+    let finals = target.finals(&keys_with(&["cloned"]), clock).await;
     assert_eq!(target.stop().await, Vec::<String>::new());
     let mut records = [scribe.records, finals].concat();
     records.extend(scribes.into_iter().flat_map(|scribe| scribe.records));
@@ -548,7 +478,7 @@ async fn a_cloned_node_loses_no_acknowledged_write() {
 
 /// Whether a node reports that its clock differs from the other nodes' clocks.
 async fn is_off(target: &HansaTarget, node: NodeIndex) -> bool {
-    let url = format!("http://{}", target.cluster().addresses(node).client);
+    let url = target.cluster().url(node);
     let admin = Admin::connect(&url, DEADLINE).await.unwrap();
     let status = admin.status().await.unwrap();
     assert!(status.writable, "{}", status.clock_trouble);
@@ -674,7 +604,7 @@ async fn wall_clocks_follow_the_injected_faults() {
     let Some(mut target) = if_possible(alone).await else {
         return;
     };
-    let url = format!("http://{}", target.cluster().addresses(0).client);
+    let url = target.cluster().url(0);
     Admin::connect(&url, DEADLINE).await.unwrap();
     // A rate applies from when the process loads the library, but the harness counts from the spawn.
     let loading = wall_ms() - spawned;
@@ -699,10 +629,10 @@ async fn wall_clocks_follow_the_injected_faults() {
         tokio::time::sleep(Duration::from_millis(600)).await;
         let before = wall_ms();
         let value = format!("v{number}");
-        let put = Intent::plain(Op::Put, "registers/r", text(&value), Level::Eventual);
+        let written = scribe.put("registers/r", &value, Level::Eventual).await;
         // Use the write's timestamp, whose milliseconds follow the four bytes of the strong version. The clock in a node's status is
         // unsuitable, because it is extrapolated at the true rate from the driver's last update.
-        let etag = scribe.succeeds(put).await.etag.unwrap();
+        let etag = written.etag.unwrap();
         let after = wall_ms();
         let shown = u64::from_str_radix(&etag[8..20], 16).unwrap() as f64;
         let (low, high) = match clock {
@@ -762,8 +692,7 @@ async fn power_cuts_and_failing_disks_lose_no_acknowledged_write() {
         target.settle(SETTLED).await.unwrap();
     }
     target.act(Action::Disk(1, Disk::Slow(200))).await.unwrap();
-    let slow = Intent::plain(Op::Put, "registers/slow", text("s1"), Level::Eventual);
-    let slow = scribe.succeeds(slow).await;
+    let slow = scribe.put("registers/slow", "s1", Level::Eventual).await;
     let took = slow.complete_ns.unwrap() - slow.invoke_ns;
     assert!(took >= 200_000_000, "{took} ns");
     // Healing also restarts a node that had a failed sync.
@@ -772,9 +701,7 @@ async fn power_cuts_and_failing_disks_lose_no_acknowledged_write() {
     assert_ne!(scribe.does(put("f3")).await.status, Status::Ok);
     target.heal().await.unwrap();
     target.settle(SETTLED).await.unwrap();
-    let keys = ["registers/r", "registers/slow", "registers/failed"];
-    let keys = keys.iter().chain(&["counters/c", "sets/s"]);
-    let keys: Vec<String> = keys.map(|key| (*key).to_owned()).collect();
+    let keys = keys_with(&["slow", "failed"]);
     let finals = target.finals(&keys, clock).await;
     assert!(target.usage().await.iter().all(|it| it.disk > 0));
     assert_eq!(target.deaths(), Vec::<String>::new());
@@ -787,7 +714,7 @@ async fn power_cuts_and_failing_disks_lose_no_acknowledged_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_external_cluster_is_tested_without_faults() {
     let theirs = HansaTarget::start(spec()).await.unwrap();
-    let url = format!("http://{}", theirs.cluster().addresses(1).client);
+    let url = theirs.cluster().url(1);
     let folder = tempfile::tempdir().unwrap();
     let options = Options {
         seed: 3,
