@@ -9,19 +9,24 @@ use hansa_jepsen::bench::keys::Share;
 use hansa_jepsen::bench::mix::{Kind, Mix, Weighted};
 use hansa_jepsen::bench::{self, ALL_REGIONS, Bench, Database, Load, Setup};
 use hansa_jepsen::history::Level;
-use hansa_jepsen::nemesis::Layout;
 use hansa_jepsen::target::etcd;
 use serde_json::Value;
 
+use crate::setup::spec;
 use crate::support;
 
 /// The measured seconds of each run.
 const TIME: u64 = 3;
 
-fn bench_with(words: &str) -> Output {
+/// Returns a command that starts `hansa-jepsen` with these arguments.
+fn harness(words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
-    command.args(["bench", "--warm-up", "1", "--time", &TIME.to_string()]);
     command.args(words.split_whitespace());
+    command
+}
+
+fn bench_with(words: &str) -> Output {
+    let mut command = harness(&format!("bench --warm-up 1 --time {TIME} {words}"));
     command.arg("--bin").arg(support::program());
     command.output().unwrap()
 }
@@ -140,11 +145,7 @@ fn every_operation_is_served() {
 
 #[test]
 fn repair_is_measured_without_a_cluster() {
-    let run = |words: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
-        command.arg("bench").args(words.split_whitespace());
-        command.output().unwrap()
-    };
+    let run = |words: &str| harness(&format!("bench {words}")).output().unwrap();
     let output = run("repair --keys 1000 --json");
     assert!(output.status.success(), "{output:?}");
     let json: Value = serde_json::from_slice(&output.stdout).expect("one object");
@@ -178,12 +179,8 @@ fn two_databases_are_measured_side_by_side() {
     let chart = std::fs::read_to_string(chart).unwrap();
     assert!(chart.contains("Strong get of etcd in us-east"), "{chart}");
     std::fs::write(&saved, json.to_string()).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
-    let output = command
-        .args(["bench", "chart"])
-        .args([&saved, &redrawn])
-        .output()
-        .unwrap();
+    let mut command = harness("bench chart");
+    let output = command.args([&saved, &redrawn]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let redrawn = std::fs::read_to_string(redrawn).unwrap();
     assert!(
@@ -263,22 +260,16 @@ fn a_series_measures_each_size_on_a_cluster_of_its_own() {
 
 #[test]
 fn a_lost_region_causes_a_gap_in_the_others_and_recovers() {
-    let regions = 3;
-    let pairs = (0..regions).flat_map(|b| (0..b).map(move |a| (a, b)));
+    let spec = spec().with_round_trip(Duration::from_millis(20));
     let setup = Setup {
         history: true,
-        layout: Layout {
-            regions,
-            nodes_per_region: 1,
-        },
-        round_trips: pairs
-            .map(|pair| (pair, Duration::from_millis(20)))
-            .collect(),
-        engine: "fjall".to_owned(),
-        program: Some(support::program()),
+        layout: spec.layout,
+        round_trips: spec.round_trips,
+        engine: spec.engine,
+        program: spec.program,
     };
     let load = Load {
-        clients: vec![1; regions],
+        clients: vec![1; setup.layout.regions],
         // Even a debug build on a slow machine sustains this rate while other tests run.
         rate: Some(20.0),
         warm_up: Duration::ZERO,
@@ -354,11 +345,8 @@ fn unsupported_benchmarks_are_rejected_before_any_process_starts() {
 
 /// The `--json` output of a `bench` subcommand. Its exit code also depends on timing, which must not decide a test.
 fn json_of(words: &str, more: &[PathBuf]) -> Value {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
-    command
-        .args(words.split(' '))
-        .args(more)
-        .args(["--json", "--bin"]);
+    let mut command = harness(words);
+    command.args(more).args(["--json", "--bin"]);
     let output = command.arg(support::program()).output().unwrap();
     serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)))

@@ -1,6 +1,5 @@
 //! Tests a cluster of real processes as a target: every operation, every fault that needs no privileges, and cleanup.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -19,23 +18,7 @@ use hansa_jepsen::target::hansa::{HansaClient, HansaTarget, RemoteTarget};
 use hansa_jepsen::target::{FINAL_PROCESS, RunClock, Target, TargetClient};
 use hansa_jepsen::workload::{Intent, Levels, Tie, Workload, keyspaces};
 
-use crate::support::program;
-
-/// A deadline that no operation should reach unless it is meant to fail.
-const DEADLINE: Duration = Duration::from_secs(10);
-/// Longer than any cluster takes to settle, on a loaded machine with an unoptimised binary.
-const SETTLED: Duration = Duration::from_secs(60);
-
-fn spec() -> Spec {
-    let layout = Layout {
-        regions: 3,
-        nodes_per_region: 1,
-    };
-    Spec {
-        program: Some(program()),
-        ..Spec::new(layout).with_round_trip(Duration::from_millis(10))
-    }
-}
+use crate::setup::{DEADLINE, SETTLED, one_round, spec};
 
 fn text(value: &str) -> Option<Datum> {
     Some(Datum::Text(value.to_owned()))
@@ -717,22 +700,13 @@ async fn an_external_cluster_is_tested_without_faults() {
     let url = theirs.cluster().url(1);
     let folder = tempfile::tempdir().unwrap();
     let options = Options {
-        seed: 3,
         workloads: vec![Workload::All],
         levels: vec![Levels::Mixed],
-        nemeses: vec![Nemesis::Kill],
-        time: Duration::from_millis(1),
-        round: Duration::from_secs(4),
-        rounds: 0,
-        clients_per_node: 2,
         think: Duration::from_millis(40),
         deadline: DEADLINE,
-        settle_within: SETTLED,
-        folder: folder.path().to_owned(),
         prefix: "mine-".to_owned(),
         keep: 1,
-        asked: BTreeMap::new(),
-        done: None,
+        ..one_round(3, &[Nemesis::Kill], Duration::from_secs(4), folder.path())
     };
     let start = async |_: &[Nemesis]| RemoteTarget::connect(&url).await;
     let outcome = run::run(&options, start, |_| {}).await.unwrap();

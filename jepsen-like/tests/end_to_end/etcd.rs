@@ -2,8 +2,6 @@
 //!
 //! If `etcd` is not installed, these tests print `not run:` and the reason.
 
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use hansa_jepsen::history::{Datum, Level, Op, Record, Status};
@@ -11,7 +9,9 @@ use hansa_jepsen::nemesis::{Action, Nemesis, Wire};
 use hansa_jepsen::run::{self, Deck, Options, Outcome, progress};
 use hansa_jepsen::target::etcd::{self, EtcdOptions, EtcdTarget, Reads};
 use hansa_jepsen::target::{RunClock, Target, TargetClient};
-use hansa_jepsen::workload::{Intent, Levels, Tie, Workload};
+use hansa_jepsen::workload::{Intent, Tie};
+
+use crate::setup::one_round;
 
 /// Rounds within which a stale read has to be found; nearly always the first suffices.
 const ROUNDS: u32 = 5;
@@ -22,28 +22,6 @@ fn is_missing(test: &str) -> bool {
         println!("not run: {test}: etcd is not installed (Debian: apt-get install etcd-server)");
     }
     missing
-}
-
-/// One round on a cluster of its own.
-fn options(seed: u64, nemeses: &[Nemesis], round: Duration, folder: &Path) -> Options {
-    Options {
-        seed,
-        workloads: vec![Workload::Register],
-        levels: vec![Levels::Strong],
-        nemeses: nemeses.to_vec(),
-        time: Duration::from_millis(1),
-        round,
-        rounds: 0,
-        clients_per_node: 2,
-        think: Duration::from_millis(20),
-        deadline: Duration::from_secs(2),
-        settle_within: Duration::from_secs(60),
-        folder: folder.to_owned(),
-        prefix: String::new(),
-        keep: 100,
-        asked: BTreeMap::new(),
-        done: None,
-    }
 }
 
 /// Use short round trips, so that elections take less of the short run.
@@ -70,7 +48,7 @@ async fn linearizable_reads_are_clean_under_isolated_regions_kills_and_pauses() 
     }
     let folder = tempfile::tempdir().unwrap();
     let nemeses = [Nemesis::RegionIsolation, Nemesis::Kill, Nemesis::Pause];
-    let options = |seed| options(seed, &nemeses, Duration::from_secs(14), folder.path());
+    let options = |seed| one_round(seed, &nemeses, Duration::from_secs(14), folder.path());
     let all = |seed: &u64| Deck::new(&options(*seed)).draw().nemeses == nemeses;
     let seed = (0..100).find(all).unwrap();
     let outcome = play(&options(seed), Reads::Linearizable).await;
@@ -92,7 +70,7 @@ async fn serializable_reads_that_claim_to_be_linearizable_are_caught() {
     for seed in 0..u64::from(ROUNDS) {
         let folder = tempfile::tempdir().unwrap();
         let nemeses = [Nemesis::RegionIsolation];
-        let options = options(seed, &nemeses, Duration::from_secs(6), folder.path());
+        let options = one_round(seed, &nemeses, Duration::from_secs(6), folder.path());
         let outcome = play(&options, Reads::Serializable).await;
         let findings = &outcome.rounds[0].findings;
         if findings.iter().any(|it| it.property == "linearizable") {
@@ -109,7 +87,7 @@ async fn a_member_that_lost_its_disk_is_replaced_and_nothing_is_lost() {
     }
     let folder = tempfile::tempdir().unwrap();
     let nemeses = [Nemesis::WipedNode];
-    let options = options(1, &nemeses, Duration::from_secs(8), folder.path());
+    let options = one_round(1, &nemeses, Duration::from_secs(8), folder.path());
     let outcome = play(&options, Reads::Linearizable).await;
     assert!(outcome.is_clean(), "{:?}", outcome.rounds[0].findings);
     assert_eq!(outcome.rounds[0].strikes[&Nemesis::WipedNode], 1);
@@ -121,14 +99,11 @@ const KEY: &str = "registers/k";
 
 /// Runs one operation on a member, with a new client.
 async fn ask(target: &EtcdTarget, node: usize, op: Op, value: Option<&str>) -> Record {
+    let value = value.map(|text| Datum::Text(text.to_owned()));
     let intent = Intent {
-        op,
-        key: KEY.to_owned(),
-        value: value.map(|text| Datum::Text(text.to_owned())),
-        level: Level::Strong,
         tie: Tie::None,
         identified: false,
-        ack_regions: 0,
+        ..Intent::plain(op, KEY, value, Level::Strong)
     };
     let mut client = target.client(0, node).unwrap();
     let deadline = Duration::from_secs(2);

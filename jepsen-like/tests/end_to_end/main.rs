@@ -17,5 +17,6 @@ mod request_ids;
 #[path = "../integration/say.rs"]
 mod say;
 mod scale;
+mod setup;
 #[path = "../integration/support/mod.rs"]
 mod support;

@@ -4,51 +4,30 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hansa_jepsen::checker::{self, Verdict};
-use hansa_jepsen::cluster::Spec;
 use hansa_jepsen::history::{
     CONDITION_FAILED, Datum, Expect, History, Level, Op, Record, Status, Swap,
 };
-use hansa_jepsen::nemesis::{Action, Layout, NodeIndex};
+use hansa_jepsen::nemesis::{Action, NodeIndex};
 use hansa_jepsen::random::Random;
 use hansa_jepsen::target::hansa::{HansaClient, HansaTarget};
 use hansa_jepsen::target::{RunClock, Target, TargetClient};
 use hansa_jepsen::workload::{Generator, Intent, Levels, Tie, Workload};
 
-use crate::support::program;
+use crate::setup::{DEADLINE, SETTLED, spec};
 
-/// A deadline that no operation should reach unless it is meant to fail.
-const DEADLINE: Duration = Duration::from_secs(10);
 /// The deadline of an operation that is meant to end without an answer.
 const SHORT: Duration = Duration::from_millis(500);
-/// Longer than any cluster takes to settle, on a loaded machine with an unoptimised binary.
-const SETTLED: Duration = Duration::from_secs(60);
 /// What a strong increment adds (`jepsen-like/history-format.md`, Rules).
 const UNIT: i64 = 1 << 40;
 
-async fn start() -> HansaTarget {
-    let layout = Layout {
-        regions: 3,
-        nodes_per_region: 1,
-    };
-    let spec = Spec {
-        program: Some(program()),
-        ..Spec::new(layout).with_round_trip(Duration::from_millis(10))
-    };
-    HansaTarget::start(spec).await.unwrap()
-}
-
 fn increment(key: &str, amount: i64, level: Level, identified: bool) -> Intent {
     Intent {
-        op: Op::Incr,
-        key: key.to_owned(),
-        value: Some(Datum::Integer(amount)),
-        level,
         tie: match level {
             Level::Session => Tie::Carries,
             Level::Eventual | Level::Strong => Tie::None,
         },
         identified,
-        ack_regions: 0,
+        ..Intent::plain(Op::Incr, key, Some(Datum::Integer(amount)), level)
     }
 }
 
@@ -102,7 +81,7 @@ fn judged(history: &History) -> Verdict {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_with_unknown_outcome_is_retried_with_its_id_and_counts_once() {
-    let mut target = start().await;
+    let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     for (process, level, amount, elsewhere) in [
         (1, Level::Strong, UNIT, true),
@@ -143,7 +122,7 @@ async fn a_write_with_unknown_outcome_is_retried_with_its_id_and_counts_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retried_compare_and_set_returns_its_original_outcome() {
-    let mut target = start().await;
+    let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     let mut client = target.client(1, 0).unwrap();
     // The second finds what the first wrote.
@@ -173,7 +152,7 @@ async fn a_retried_compare_and_set_returns_its_original_outcome() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_weak_write_retried_on_another_node_takes_effect_once() {
-    let mut target = start().await;
+    let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     let mut client = target.client(1, 0).unwrap();
     let key = "counters/elsewhere";
@@ -194,7 +173,7 @@ async fn a_weak_write_retried_on_another_node_takes_effect_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counters_with_and_without_ids_differ() {
-    let mut target = start().await;
+    let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     let mut client = target.client(1, 0).unwrap();
     for (workload, identified) in [(Workload::Counter, false), (Workload::CounterIds, true)] {
