@@ -17,8 +17,8 @@ use hansa_jepsen::disk::{Entries, Settings};
 use hansa_jepsen::nemesis::{Data, Disk as Fault, Refused};
 
 /// Mounts a disk with the default settings, or prints the reason and returns `None`.
-fn bench(case: &str) -> Option<Bench> {
-    bench_with(case, Settings::default())
+fn bench() -> Option<Bench> {
+    bench_with(Settings::default())
 }
 
 fn sync_dir(path: &Path) {
@@ -52,9 +52,7 @@ fn names(path: &Path) -> Vec<String> {
 
 #[test]
 fn power_cut_keeps_only_synced_data() {
-    let Some(bench) = bench("power_cut_keeps_only_synced_data") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = write_synced(&bench.at("kept"), b"synced ");
     file.write_at(b"S", 0).unwrap();
     file.write_at(b"and not synced", 7).unwrap();
@@ -88,9 +86,7 @@ fn power_cut_keeps_only_synced_data() {
 
 #[test]
 fn a_synchronous_write_is_durable_and_a_direct_write_is_not() {
-    let Some(bench) = bench("a_synchronous_write_is_durable_and_a_direct_write_is_not") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     for (name, flag) in [
         ("dsync", rustix::fs::OFlags::DSYNC),
         ("sync", rustix::fs::OFlags::SYNC),
@@ -121,9 +117,7 @@ fn a_synchronous_write_is_durable_and_a_direct_write_is_not() {
 
 #[test]
 fn a_rename_needs_a_sync_and_is_atomic() {
-    let Some(bench) = bench("a_rename_needs_a_sync_and_is_atomic") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     write_synced(&bench.at("settings"), b"old");
     write_synced(&bench.at("settings.new"), b"new");
     fs::rename(bench.at("settings.new"), bench.at("settings")).unwrap();
@@ -154,9 +148,7 @@ fn a_rename_needs_a_sync_and_is_atomic() {
 
 #[test]
 fn a_removal_needs_a_sync_and_an_open_file_outlives_it() {
-    let Some(bench) = bench("a_removal_needs_a_sync_and_an_open_file_outlives_it") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = write_synced(&bench.at("file"), b"bytes");
     fs::remove_file(bench.at("file")).unwrap();
     let mut bytes = [0; 5];
@@ -190,8 +182,7 @@ fn the_strict_disk_keeps_a_name_only_after_a_directory_sync() {
         entries: Entries::WithDirectory,
         lying: false,
     };
-    let case = "the_strict_disk_keeps_a_name_only_after_a_directory_sync";
-    let Some(bench) = bench_with(case, settings) else {
+    let Some(bench) = bench_with(settings) else {
         return;
     };
     write_synced(&bench.at("file"), b"bytes");
@@ -213,9 +204,7 @@ fn the_strict_disk_keeps_a_name_only_after_a_directory_sync() {
 #[test]
 fn a_torn_write_keeps_whole_sectors_of_unsynced_data() {
     const SECTOR: usize = 512;
-    let Some(bench) = bench("a_torn_write_keeps_whole_sectors_of_unsynced_data") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let (mut nothing, mut prefixes, mut gaps, mut out_of_order) = (0, 0, 0, 0);
     for round in 0..60 {
         let path = bench.at(&format!("file-{round}"));
@@ -252,9 +241,7 @@ fn a_torn_write_keeps_whole_sectors_of_unsynced_data() {
 
 #[test]
 fn each_file_is_torn_independently() {
-    let Some(bench) = bench("each_file_is_torn_independently") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let mut seen = std::collections::BTreeSet::new();
     for round in 0..60 {
         let paths = ["one", "two"].map(|name| bench.at(&format!("{name}-{round}")));
@@ -274,9 +261,7 @@ fn each_file_is_torn_independently() {
 
 #[test]
 fn a_lost_tail_drops_only_recent_syncs_in_subdirectories() {
-    let Some(bench) = bench("a_lost_tail_drops_only_recent_syncs_in_subdirectories") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     fs::create_dir(bench.at("store")).unwrap();
     let paths = [bench.at("sequence"), bench.at("store/log")];
     let files = paths.clone().map(|path| write_synced(&path, b"old"));
@@ -298,9 +283,7 @@ fn a_lost_tail_drops_only_recent_syncs_in_subdirectories() {
 
 #[test]
 fn later_syncs_do_not_restore_data_that_a_failed_sync_dropped() {
-    let Some(bench) = bench("later_syncs_do_not_restore_data_that_a_failed_sync_dropped") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = write_synced(&bench.at("file"), &[1; 8192]);
     file.write_at(&[2; 100], 0).unwrap();
     file.write_at(&[2; 100], 8192).unwrap();
@@ -333,10 +316,7 @@ fn later_syncs_do_not_restore_data_that_a_failed_sync_dropped() {
 
 #[test]
 fn a_failed_sync_is_reported_once_to_each_open_file() {
-    let case = "a_failed_sync_is_reported_once_to_each_open_file";
-    let Some(bench) = bench(case) else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = write_synced(&bench.at("file"), b"old");
     let other = File::open(bench.at("file")).unwrap();
     bench.disk.act_disk(Fault::FailSync);
@@ -359,9 +339,7 @@ fn a_failed_sync_is_reported_once_to_each_open_file() {
 
 #[test]
 fn a_full_disk_rejects_writes_until_space_is_freed() {
-    let Some(bench) = bench("a_full_disk_rejects_writes_until_space_is_freed") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = write_synced(&bench.at("file"), &[1; 8192]);
     fs::write(bench.at("ballast"), [0; 8192]).unwrap();
     bench.disk.act_disk(Fault::Full);
@@ -389,9 +367,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
 #[test]
 fn a_slow_sync_does_not_block_other_operations() {
     const SLOW: Duration = Duration::from_millis(1500);
-    let Some(bench) = bench("a_slow_sync_does_not_block_other_operations") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = File::create(bench.at("slow")).unwrap();
     file.write_at(b"slow", 0).unwrap();
     bench.disk.act_disk(Fault::Slow(SLOW.as_millis() as u64));
@@ -435,10 +411,7 @@ fn write_at_once(bench: &Bench, name: &str) -> File {
 
 #[test]
 fn a_flipped_bit_and_a_misdirected_block_are_visible_and_reported() {
-    let Some(bench) = bench("a_flipped_bit_and_a_misdirected_block_are_visible_and_reported")
-    else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let refused = bench.disk.act_data(Data::FlipBit).unwrap_err();
     assert!(matches!(refused, Refused::NotHere(_)), "{refused}");
     File::create(bench.at("empty")).unwrap().sync_all().unwrap();
@@ -473,9 +446,7 @@ fn a_flipped_bit_and_a_misdirected_block_are_visible_and_reported() {
 
 #[test]
 fn a_copy_is_saved_and_restored_and_a_wipe_leaves_nothing() {
-    let Some(bench) = bench("a_copy_is_saved_and_restored_and_a_wipe_leaves_nothing") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let refused = bench.disk.act_data(Data::Restore).unwrap_err();
     assert!(matches!(refused, Refused::NotHere(_)), "{refused}");
     fs::create_dir_all(bench.at("a/b")).unwrap();
@@ -501,9 +472,7 @@ fn a_copy_is_saved_and_restored_and_a_wipe_leaves_nothing() {
 
 #[test]
 fn disk_supports_memory_mapping_by_running_a_program() {
-    let Some(bench) = bench("disk_supports_memory_mapping_by_running_a_program") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     fs::copy("/bin/sh", bench.at("sh")).unwrap();
     fs::set_permissions(bench.at("sh"), fs::Permissions::from_mode(0o755)).unwrap();
     let status = Command::new(bench.at("sh")).args(["-c", "exit 7"]).status();
@@ -512,9 +481,7 @@ fn disk_supports_memory_mapping_by_running_a_program() {
 
 #[test]
 fn a_busy_disk_can_be_unmounted() {
-    let Some(bench) = bench("a_busy_disk_can_be_unmounted") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let file = write_synced(&bench.at("file"), b"bytes");
     let at = bench.path().to_owned();
     let Bench { disk, home } = bench;
@@ -531,9 +498,7 @@ fn a_busy_disk_can_be_unmounted() {
 #[test]
 fn sync_cost_is_measured() {
     const SYNCS: u32 = 300;
-    let Some(bench) = bench("sync_cost_is_measured") else {
-        return;
-    };
+    let Some(bench) = bench() else { return };
     let measure = |dir: &Path| {
         let file = File::create(dir.join("log")).unwrap();
         let begin = Instant::now();

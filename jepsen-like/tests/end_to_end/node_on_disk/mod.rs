@@ -16,20 +16,20 @@ const CUT: Accident = Accident {
     data: Data::DropUnsynced,
 };
 
-fn keeps(case: &str, engine: &str, fault: Option<Fault>) {
+fn keeps(engine: &str, fault: Option<Fault>) {
     let accident = Accident { fault, ..CUT };
-    let found = node::power_cuts(case, engine, Settings::default(), accident);
+    let found = node::power_cuts(engine, Settings::default(), accident);
     assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
 }
 
 #[test]
 fn node_keeps_acknowledged_writes_with_fjall() {
-    keeps("node_keeps_acknowledged_writes_with_fjall", "fjall", None);
+    keeps("fjall", None);
 }
 
 #[test]
 fn node_keeps_acknowledged_writes_with_sled() {
-    keeps("node_keeps_acknowledged_writes_with_sled", "sled", None);
+    keeps("sled", None);
 }
 
 /// The node also syncs directory entries where POSIX requires it.
@@ -39,19 +39,17 @@ fn node_keeps_acknowledged_writes_on_a_strict_disk() {
         entries: Entries::WithDirectory,
         ..Settings::default()
     };
-    let case = "node_keeps_acknowledged_writes_on_a_strict_disk";
     for engine in ["fjall", "sled"] {
-        let found = node::power_cuts(case, engine, strict, CUT);
+        let found = node::power_cuts(engine, strict, CUT);
         assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
     }
 }
 
 #[test]
 fn node_acknowledges_nothing_after_a_failed_sync() {
-    let case = "node_acknowledges_nothing_after_a_failed_sync";
     for engine in ["fjall", "sled"] {
-        keeps(case, engine, Some(Fault::FailSyncs));
-        keeps(case, engine, Some(Fault::FailSync));
+        keeps(engine, Some(Fault::FailSyncs));
+        keeps(engine, Some(Fault::FailSync));
     }
 }
 
@@ -59,13 +57,12 @@ fn node_acknowledges_nothing_after_a_failed_sync() {
 /// background.
 #[test]
 fn node_acknowledges_nothing_after_a_failed_background_sync() {
-    let case = "node_acknowledges_nothing_after_a_failed_background_sync";
     for (engine, files) in [("fjall", ".jnl"), ("sled", "db/db")] {
         let accident = Accident {
             written_off: Some(files),
             ..CUT
         };
-        let found = node::power_cuts(case, engine, Settings::default(), accident);
+        let found = node::power_cuts(engine, Settings::default(), accident);
         assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
     }
 }
@@ -73,9 +70,8 @@ fn node_acknowledges_nothing_after_a_failed_background_sync() {
 /// Data that never reached the disk stays readable from the page cache until the power is cut.
 #[test]
 fn node_serves_only_durable_data_after_a_failed_sync() {
-    let case = "node_serves_only_durable_data_after_a_failed_sync";
     for engine in ["fjall", "sled"] {
-        let found = node::shown_after_a_failed_sync(case, engine);
+        let found = node::shown_after_a_failed_sync(engine);
         if let Some((shown, missing)) = found {
             assert!(shown > 0, "{engine}: nothing was tried");
             assert_eq!(missing, 0, "{engine}: of {shown}");
@@ -85,17 +81,16 @@ fn node_serves_only_durable_data_after_a_failed_sync() {
 
 #[test]
 fn node_acknowledges_no_write_that_a_full_disk_rejected() {
-    let case = "node_acknowledges_no_write_that_a_full_disk_rejected";
     for engine in ["fjall", "sled"] {
-        keeps(case, engine, Some(Fault::Full));
+        keeps(engine, Some(Fault::Full));
     }
 }
 
 /// A hole in unacknowledged data looks like corruption to `sled`. The node may then fail to start with an error, but
 /// it must not run without its acknowledged writes.
-fn never_forgets(case: &str, engine: &str) {
+fn never_forgets(engine: &str) {
     let data = Data::Tear;
-    let found = node::power_cuts(case, engine, Settings::default(), Accident { data, ..CUT });
+    let found = node::power_cuts(engine, Settings::default(), Accident { data, ..CUT });
     match found {
         None | Some(Outcome::Kept) => {}
         Some(Outcome::Refused(log))
@@ -109,18 +104,12 @@ fn never_forgets(case: &str, engine: &str) {
 
 #[test]
 fn node_never_loses_data_silently_after_torn_writes_with_fjall() {
-    never_forgets(
-        "node_never_loses_data_silently_after_torn_writes_with_fjall",
-        "fjall",
-    );
+    never_forgets("fjall");
 }
 
 #[test]
 fn node_never_loses_data_silently_after_torn_writes_with_sled() {
-    never_forgets(
-        "node_never_loses_data_silently_after_torn_writes_with_sled",
-        "sled",
-    );
+    never_forgets("sled");
 }
 
 /// A negative control: the check is able to fail.
@@ -130,8 +119,7 @@ fn node_loses_acknowledged_writes_when_syncs_do_nothing() {
         lying: true,
         ..Settings::default()
     };
-    let case = "node_loses_acknowledged_writes_when_syncs_do_nothing";
-    let found = node::power_cuts(case, "fjall", lying, CUT);
+    let found = node::power_cuts("fjall", lying, CUT);
     match found {
         None => {}
         Some(Outcome::Lost(keys)) => assert!(!keys.is_empty()),

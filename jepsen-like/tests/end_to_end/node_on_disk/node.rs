@@ -257,13 +257,8 @@ pub(crate) enum Outcome {
 }
 
 /// Repeats one kind of failure on a node during writes. Returns `None` if the disk cannot be mounted.
-pub(crate) fn power_cuts(
-    case: &str,
-    engine: &str,
-    settings: Settings,
-    accident: Accident,
-) -> Option<Outcome> {
-    let bench = bench_with(case, settings)?;
+pub(crate) fn power_cuts(engine: &str, settings: Settings, accident: Accident) -> Option<Outcome> {
+    let bench = bench_with(settings)?;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     Some(runtime.block_on(cuts(&bench, engine, accident)))
 }
@@ -296,8 +291,8 @@ async fn cuts(bench: &Bench, engine: &str, accident: Accident) -> Outcome {
 
 /// Makes a sync fail, then kills and restarts the node. Returns the number of writes that the node serves, and how many
 /// of them a power cut then loses. `None` if the disk cannot be mounted.
-pub(crate) fn shown_after_a_failed_sync(case: &str, engine: &str) -> Option<(usize, usize)> {
-    let bench = bench_with(case, Settings::default())?;
+pub(crate) fn shown_after_a_failed_sync(engine: &str) -> Option<(usize, usize)> {
+    let bench = bench_with(Settings::default())?;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     Some(runtime.block_on(async {
         let mut node = Node::start(&bench, engine);

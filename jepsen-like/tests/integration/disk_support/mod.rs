@@ -26,8 +26,11 @@ impl Bench {
 }
 
 /// Mounts a disk, or prints the reason and returns `None`.
-pub(crate) fn bench_with(case: &str, settings: Settings) -> Option<Bench> {
+pub(crate) fn bench_with(settings: Settings) -> Option<Bench> {
     if let Err(reason) = disk::possible() {
+        // The test runner names each thread after its test.
+        let thread = std::thread::current();
+        let case = thread.name().unwrap().rsplit("::").next().unwrap();
         say(&format!("not run: disk {case}: {reason}"));
         return None;
     }
