@@ -57,6 +57,16 @@ const RESTORED: &str = "restored";
 /// The round trip between any two regions. It is short because the runs do not measure latency.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
+/// The setting of a keyspace that accepts only strong writes.
+const STRONG_ONLY: &str = "mixing = \"strong_only\"\n";
+
+/// Returns the topology file text of a keyspace. `more` has further settings, each on a line of its own.
+fn keyspace_text(name: &str, kind: &str, shards: u16, more: &str) -> String {
+    format!(
+        "\n[[keyspaces]]\nname = \"{name}\"\ntype = \"{kind}\"\nshards = {shards}\nreplicas = 1\n{more}"
+    )
+}
+
 /// The options of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {

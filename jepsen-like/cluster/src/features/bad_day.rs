@@ -117,11 +117,11 @@ async fn start(options: &Options, selection: &Selection, case: &Case) -> Result<
     (plan.spec.clocks, plan.spec.disks) = (cluster.has_clocks, cluster.has_disks);
     plan.spec.shards = Some(probes::SHARDS.into());
     let keyspaces = [
-        streams::plan::KEYSPACES,
-        transactions::plan::TOPOLOGY_KEYSPACES,
-        indexes::plan::KEYSPACES,
-        &own_keyspaces(&plan.spec),
-        &probes::keyspaces(),
+        streams::plan::keyspaces(),
+        transactions::plan::keyspaces(),
+        indexes::plan::keyspaces(),
+        own_keyspaces(&plan.spec),
+        probes::keyspaces(),
     ];
     plan.extras.keyspaces = Some(keyspaces.concat());
     (plan.extras.has_dynamodb, plan.extras.has_zones) = (true, true);

@@ -31,7 +31,7 @@ mod ranges;
 
 use checks::{Claim, Rows};
 use load::{Load, persist};
-use plan::{BY_COLOR, BY_NAME, INDEXES, KEYSPACES, USERS};
+use plan::{BY_COLOR, BY_NAME, INDEXES, USERS};
 
 /// The state of the first cluster at the time of its backup.
 struct Saved {
@@ -42,7 +42,7 @@ struct Saved {
 
 /// Runs all steps, as [`runner::run`] describes.
 pub(crate) async fn run(options: &Options) -> Result<bool> {
-    let mut plan = Plan::new(options, KEYSPACES);
+    let mut plan = Plan::new(options, plan::keyspaces());
     plan.spec.clocks = options.random_steps > 0;
     let steps = plan::steps(options.seed, options.random_steps);
     runner::run(options, plan, steps, Indexes::set_up).await
@@ -123,7 +123,7 @@ impl Workload for Indexes {
         let saved = self.saved.take()?;
         Some(Box::pin(async move {
             let check = async |target: &HansaTarget| restore(&options, target, &saved).await;
-            runner::check_restore(&options, REGIONS, KEYSPACES, check).await
+            runner::check_restore(&options, REGIONS, &plan::keyspaces(), check).await
         }))
     }
 }

@@ -35,7 +35,7 @@ users.anonymous = { roles = ["monitor"] }
 
 /// Runs all steps, as [`runner::run`] describes. Nothing else may use `client_runtime`, because the run counts its tasks.
 pub(crate) async fn run(options: &Options, client_runtime: &Handle) -> Result<bool> {
-    let mut plan = Plan::new(options, plan::KEYSPACES);
+    let mut plan = Plan::new(options, plan::keyspaces());
     plan.rules = ACCESS_RULES.to_owned();
     let steps = plan::steps(options.seed, options.random_steps);
     let log = Arc::new(Log::new());

@@ -28,8 +28,8 @@ pub(super) mod plan;
 
 use clients::{App, Bookmark, Durability, Forbidden, Probe, Reader, StreamLevel};
 use plan::{
-    CANARY, CREATE_BACKUP, EDITOR_RULES, EXCLUDED_REGION, KEYSPACES, ORDERS, PATIENTS, REVOKE,
-    RULES, nodes_serving,
+    CANARY, CREATE_BACKUP, EDITOR_RULES, EXCLUDED_REGION, ORDERS, PATIENTS, REVOKE, RULES,
+    nodes_serving,
 };
 
 /// The file that lists every write and its outcome.
@@ -44,7 +44,7 @@ const CONSUMER: &str = "audit";
 pub(crate) async fn run(options: &Options) -> Result<bool> {
     let plan = Plan {
         rules: RULES.to_owned(),
-        ..Plan::new(options, KEYSPACES)
+        ..Plan::new(options, plan::keyspaces())
     };
     let steps = plan::steps(options.seed, options.random_steps);
     runner::run(options, plan, steps, Streams::set_up).await
@@ -134,7 +134,7 @@ impl Workload for Streams {
         let record = lock(&self.record).clone();
         Some(Box::pin(async move {
             let check = async |target: &HansaTarget| restore(&options, target, &record).await;
-            runner::check_restore(&options, REGIONS, KEYSPACES, check).await
+            runner::check_restore(&options, REGIONS, &plan::keyspaces(), check).await
         }))
     }
 }

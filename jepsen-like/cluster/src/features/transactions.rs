@@ -62,7 +62,7 @@ pub(crate) struct Restores {
 
 /// Runs all steps, as [`runner::run`] describes.
 pub(crate) async fn run(options: &Options, restores: Option<&Restores>) -> Result<bool> {
-    let mut plan = Plan::new(options, plan::TOPOLOGY_KEYSPACES);
+    let mut plan = Plan::new(options, plan::keyspaces());
     plan.spec.clocks = true;
     let steps = plan::steps(options.seed, options.random_steps);
     let set_up = async |stage: &Stage| Transactions::set_up(stage, restores).await;

@@ -30,6 +30,7 @@ use crate::features::checks::{self, Outcome, Record, Scope};
 use crate::features::cli::retry;
 use crate::features::clients::{Shared, lock, outcome, record_losses, scan_keys};
 use crate::features::runner::{Control, Stage, Step, Workload, isolate, permanent_nodes};
+use crate::features::{STRONG_ONLY, keyspace_text};
 
 mod readers;
 mod requests;
@@ -62,7 +63,6 @@ const LEDGER: &str = "ledger";
 const PLANS: &str = "plans";
 const NAMES: &str = "names";
 const LOCKS: &str = "locks";
-const STRONG_ONLY: &str = "mixing = \"strong_only\"\n";
 
 /// The keyspaces whose writes are recorded, with their types and further settings.
 const RECORDED: [(&str, &str, &str); 12] = [
@@ -90,11 +90,7 @@ pub(super) fn keyspaces() -> String {
         (site::DOWNLOADS, "register", ""),
         (Stage::NEIGHBOR_KEYSPACE, "register", STRONG_ONLY),
     ];
-    let section = |(name, kind, more)| {
-        format!(
-            "\n[[keyspaces]]\nname = \"{name}\"\ntype = \"{kind}\"\nshards = {SHARDS}\nreplicas = 1\n{more}"
-        )
-    };
+    let section = |(name, kind, more)| keyspace_text(name, kind, SHARDS, more);
     RECORDED.into_iter().chain(others).map(section).collect()
 }
 

@@ -4,25 +4,15 @@ use hansa_client::{IndexSpec, IndexType};
 
 use crate::features::runner::step::{random_steps, scaling};
 use crate::features::runner::{Op, Step};
+use crate::features::{STRONG_ONLY, keyspace_text};
 
 pub(super) const ITEMS: &str = "items";
 pub(super) const USERS: &str = "users";
 
-/// The keyspaces of the topology file. They have few shards, which keeps a move short.
-pub(in crate::features) const KEYSPACES: &str = r#"
-[[keyspaces]]
-name = "items"
-type = "register"
-shards = 4
-replicas = 1
-
-[[keyspaces]]
-name = "users"
-type = "register"
-shards = 4
-replicas = 1
-mixing = "strong_only"
-"#;
+/// Returns the keyspaces of the topology file. They have few shards, which keeps a move short.
+pub(in crate::features) fn keyspaces() -> String {
+    keyspace_text(ITEMS, "register", 4, "") + &keyspace_text(USERS, "register", 4, STRONG_ONLY)
+}
 
 /// An index with one `match` field, which is a string.
 pub(super) struct Index {

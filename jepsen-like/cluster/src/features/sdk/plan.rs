@@ -5,8 +5,8 @@ use std::time::Duration;
 use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::random::Random;
 
-use crate::features::LAYOUT;
 use crate::features::runner::{Op, Step};
+use crate::features::{LAYOUT, keyspace_text};
 
 /// The keyspace of the puts, streams and pulls.
 pub(super) const ORDERS: &str = "orders";
@@ -14,20 +14,10 @@ pub(super) const ORDERS: &str = "orders";
 /// The keyspace of the increments.
 pub(super) const TOTALS: &str = "totals";
 
-/// The keyspaces of the topology file. They have few shards, which keeps a move short.
-pub(super) const KEYSPACES: &str = r#"
-[[keyspaces]]
-name = "orders"
-type = "register"
-shards = 4
-replicas = 1
-
-[[keyspaces]]
-name = "totals"
-type = "counter"
-shards = 4
-replicas = 1
-"#;
+/// Returns the keyspaces of the topology file. They have few shards, which keeps a move short.
+pub(super) fn keyspaces() -> String {
+    keyspace_text(ORDERS, "register", 4, "") + &keyspace_text(TOTALS, "counter", 4, "")
+}
 
 /// The deadlines of [`Mix::Everything`].
 const DEADLINES_MS: [u64; 8] = [50, 100, 200, 500, 1000, 2000, 3000, 5000];

@@ -17,6 +17,7 @@ use crate::cluster::site::Site;
 use crate::cluster::{Cluster, Extras, Spec};
 use crate::features::cli::{Cli, retry};
 use crate::features::clients::scan;
+use crate::features::keyspace_text;
 use crate::features::runner::permanent_nodes;
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
@@ -29,26 +30,6 @@ pub(super) const ORDERS: &str = "orders";
 
 /// The counters that all sites and the hub change.
 pub(super) const STOCK: &str = "stock";
-
-const KEYSPACES: &str = r#"
-[[keyspaces]]
-name = "catalog"
-type = "register"
-shards = 4
-replicas = 1
-
-[[keyspaces]]
-name = "orders"
-type = "register"
-shards = 4
-replicas = 1
-
-[[keyspaces]]
-name = "stock"
-type = "counter"
-shards = 4
-replicas = 1
-"#;
 
 /// The role of all sites, which share the rows under [`checks::SHARED`]. The run reads the metrics without credentials.
 const ROLE: &str = r#"roles.shop = [
@@ -161,9 +142,15 @@ impl Fleet {
 
 /// Returns the keyspaces and the settings of a hub.
 pub(super) fn extras() -> Extras {
+    let types = [
+        (CATALOG, "register"),
+        (ORDERS, "register"),
+        (STOCK, "counter"),
+    ];
+    let keyspaces = types.map(|(name, kind)| keyspace_text(name, kind, 4, ""));
     Extras {
         variables: vec![("HANSA_HISTORY", HISTORY)],
-        ..Extras::with_keyspaces(KEYSPACES)
+        ..Extras::with_keyspaces(keyspaces.concat())
     }
 }
 

@@ -3,6 +3,7 @@
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 use hansa_jepsen_check::random::Random;
 
+use crate::features::keyspace_text;
 use crate::features::runner::step::{fault, node, scaling};
 use crate::features::runner::{Op, Step};
 
@@ -18,22 +19,11 @@ pub(in crate::features) const EXCLUDED_REGION: usize = 2;
 /// Starts every key and value of [`PATIENTS`]. It has no repeated part, so compression leaves its first occurrence intact.
 pub(super) const CANARY: &str = "Zq7Xv2Kp9Wm4";
 
-/// The keyspaces of the topology file.
-pub(in crate::features) const KEYSPACES: &str = r#"
-[[keyspaces]]
-name = "orders"
-type = "register"
-shards = 16
-replicas = 1
-
-[[keyspaces]]
-name = "patients"
-type = "register"
-shards = 4
-replicas = 1
-regions = ["us-east", "eu-central"]
-residency = "restricted"
-"#;
+/// Returns the keyspaces of the topology file.
+pub(in crate::features) fn keyspaces() -> String {
+    let restricted = "regions = [\"us-east\", \"eu-central\"]\nresidency = \"restricted\"\n";
+    keyspace_text(ORDERS, "register", 16, "") + &keyspace_text(PATIENTS, "register", 4, restricted)
+}
 
 pub(in crate::features) const RULES: &str = r#"
 users.traveler = { roles = ["app"], region = "ap-northeast" }

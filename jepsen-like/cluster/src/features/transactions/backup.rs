@@ -20,7 +20,7 @@ use crate::cluster::process::Process;
 use crate::features::cli::{PATIENCE, retry};
 use crate::features::clients::lock;
 use crate::features::runner::{Stage, check_restore, print_step};
-use crate::features::{BACKUP, Options, sink};
+use crate::features::{BACKUP, Options, keyspace_text, sink};
 use crate::target::hansa::HansaTarget;
 
 /// The number of times that are restored into one cluster. Each needs two of a cluster's 256 keyspaces.
@@ -97,12 +97,8 @@ impl Backup {
     pub(super) async fn check_restores(&self) -> Result<bool> {
         let (options, began) = (&self.options, Instant::now());
         let (mut random, mut progress) = (Random::new(options.seed), Progress::default());
-        let mut keyspaces = String::new();
-        for name in (0..TIMES_PER_CLUSTER).flat_map(target_keyspaces) {
-            keyspaces += &format!(
-                "\n[[keyspaces]]\nname = \"{name}\"\ntype = \"register\"\nshards = 1\nreplicas = 1\n"
-            );
-        }
+        let names = (0..TIMES_PER_CLUSTER).flat_map(target_keyspaces);
+        let keyspaces = String::from_iter(names.map(|it| keyspace_text(&it, "register", 1, "")));
         while progress.restored < self.restores.count {
             let check =
                 async |target: &HansaTarget| self.fill(target, &mut random, &mut progress).await;

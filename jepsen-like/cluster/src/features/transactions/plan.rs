@@ -4,25 +4,16 @@ use hansa_client::Item;
 
 use crate::features::runner::step::{random_steps, scaling};
 use crate::features::runner::{Op, Step};
+use crate::features::{STRONG_ONLY, keyspace_text};
 
 /// Each kind of row alternates between these keyspaces.
 pub(super) const KEYSPACES: [&str; 2] = ["even", "odd"];
 
-/// The keyspaces of the topology file. They have few shards, which keeps a move short.
-pub(in crate::features) const TOPOLOGY_KEYSPACES: &str = r#"
-[[keyspaces]]
-name = "even"
-type = "register"
-shards = 4
-replicas = 1
-
-[[keyspaces]]
-name = "odd"
-type = "register"
-shards = 4
-replicas = 1
-mixing = "strong_only"
-"#;
+/// Returns the keyspaces of the topology file. They have few shards, which keeps a move short.
+pub(in crate::features) fn keyspaces() -> String {
+    let [even, odd] = KEYSPACES;
+    keyspace_text(even, "register", 4, "") + &keyspace_text(odd, "register", 4, STRONG_ONLY)
+}
 
 /// The number of accounts. It is small, so that concurrent transfers often conflict.
 pub(super) const ACCOUNTS: u64 = 12;
