@@ -12,9 +12,9 @@ const NO_PHANTOM_CHANGE: &str = "no_phantom_change";
 /// A reader does not end, and it reaches the newest write.
 const READERS_ADVANCE: &str = "readers_advance";
 /// A restored backup has every write that all replicas had before the backup began.
-const BACKUP_IS_COMPLETE: &str = "backup_is_complete";
+pub(super) const BACKUP_IS_COMPLETE: &str = "backup_is_complete";
 /// The stored rows agree with every reply: an acknowledged write exists, and a write that was not applied does not.
-const OUTCOMES_ARE_TRUE: &str = "outcomes_are_true";
+pub(super) const OUTCOMES_ARE_TRUE: &str = "outcomes_are_true";
 /// A token can be revoked, and no node accepts it afterward.
 pub(super) const TOKEN_STAYS_REVOKED: &str = "token_stays_revoked";
 /// Restricted data is not stored or served outside its regions.
@@ -207,28 +207,8 @@ pub(super) fn reader(
     )
 }
 
-/// Checks the keys of a keyspace that was restored from the backup.
-pub(super) fn backup(
-    record: &Record,
-    scope: &Scope,
-    keys: &BTreeSet<String>,
-) -> Result<(), Violation> {
-    let name = format!("the restored keyspace {}", scope.keyspace);
-    has_writes(BACKUP_IS_COMPLETE, &name, record, scope, keys)
-}
-
-/// Checks the keys that a region stores.
-pub(super) fn stored(
-    record: &Record,
-    region: &str,
-    scope: &Scope,
-    keys: &BTreeSet<String>,
-) -> Result<(), Violation> {
-    let name = format!("{} in {region}", scope.keyspace);
-    has_writes(OUTCOMES_ARE_TRUE, &name, record, scope, keys)
-}
-
-fn has_writes(
+/// Checks the keys that a region stores, or that were restored from the backup.
+pub(super) fn has_writes(
     property: &'static str,
     name: &str,
     record: &Record,

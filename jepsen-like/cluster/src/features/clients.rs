@@ -10,7 +10,7 @@ use hansa_client::{
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::task::JoinSet;
 
-use super::checks::{DiskLoss, Outcome, Record};
+use super::checks::{DiskLoss, Outcome, Record, Scope, has_writes};
 use super::cli::retry;
 use super::runner::{Stage, Step};
 use crate::cluster::Cluster;
@@ -116,7 +116,7 @@ pub(super) async fn scan(
 }
 
 /// Returns all keys of a keyspace. Every write has its own key, so a total other than 1 is a violation.
-pub(super) async fn scan_keys(client: &Client, keyspace: &str) -> Result<BTreeSet<String>> {
+async fn scan_keys(client: &Client, keyspace: &str) -> Result<BTreeSet<String>> {
     let rows = scan(client, keyspace, "").await?;
     let repeated = rows
         .iter()
@@ -126,4 +126,25 @@ pub(super) async fn scan_keys(client: &Client, keyspace: &str) -> Result<BTreeSe
         "VIOLATED writes_apply_once: {keyspace} has {repeated:?}"
     );
     Ok(rows.into_keys().collect())
+}
+
+/// Waits until a keyspace passes [`has_writes`] for the writes before the index `end`. `name` identifies the keyspace in violations.
+pub(super) async fn await_writes(
+    property: &'static str,
+    name: &str,
+    client: &Client,
+    keyspace: &'static str,
+    record: &Record,
+    end: usize,
+) -> Result<()> {
+    let scope = Scope {
+        keyspace,
+        strong_only: false,
+        writes: 0..end,
+    };
+    retry(async || {
+        let keys = scan_keys(client, keyspace).await?;
+        Ok(has_writes(property, name, record, &scope, &keys)?)
+    })
+    .await
 }

@@ -15,9 +15,11 @@ use futures_util::future::join_all;
 use hansa_jepsen_check::nemesis::Layout;
 use tonic::async_trait;
 
-use super::checks::{self, Answer, DATA_STAYS_HOME, Record, Scope, TOKEN_STAYS_REVOKED, Violation};
+use super::checks::{
+    Answer, BACKUP_IS_COMPLETE, DATA_STAYS_HOME, Record, TOKEN_STAYS_REVOKED, Violation,
+};
 use super::cli::{Cli, retry};
-use super::clients::{Shared, lock, record_losses, scan_keys};
+use super::clients::{Shared, await_writes, lock, record_losses};
 use super::runner::{self, Control, Op, Plan, Restore, Stage, Step, Workload};
 use super::{BACKUP, Options, REGIONS};
 use crate::cluster::Cluster;
@@ -283,19 +285,9 @@ async fn restore(options: &Options, target: &HansaTarget, record: &Record) -> Re
     cli.succeed(&format!("backup restore {BACKUP}")).await?;
     let client = target.clients().next().context("no node")?;
     for keyspace in [ORDERS, PATIENTS] {
-        let scope = Scope {
-            keyspace,
-            strong_only: false,
-            writes: 0..record.backed_up,
-        };
-        retry(async || {
-            Ok(checks::backup(
-                record,
-                &scope,
-                &scan_keys(client, keyspace).await?,
-            )?)
-        })
-        .await?;
+        let name = format!("the restored keyspace {keyspace}");
+        let end = record.backed_up;
+        await_writes(BACKUP_IS_COMPLETE, &name, client, keyspace, record, end).await?;
     }
     check_stores(target.cluster(), &cli).await?;
     runner::print_step(began, &format!("{:>5} writes  Restore", record.backed_up));

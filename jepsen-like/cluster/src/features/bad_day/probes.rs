@@ -26,9 +26,9 @@ use tonic::async_trait;
 
 use super::Selection;
 use crate::dynamodb::AccessKey;
-use crate::features::checks::{self, Outcome, Record, Scope};
+use crate::features::checks::{OUTCOMES_ARE_TRUE, Outcome, Record};
 use crate::features::cli::retry;
-use crate::features::clients::{Shared, lock, outcome, record_losses, scan_keys};
+use crate::features::clients::{Shared, await_writes, lock, outcome, record_losses};
 use crate::features::runner::{Control, Stage, Step, Workload, isolate, permanent_nodes};
 use crate::features::{STRONG_ONLY, keyspace_text};
 
@@ -368,23 +368,12 @@ impl Workload for Probes {
         let clients = Vec::from_iter(stage.target.clients());
         self.read_rejected_writes(clients[0]).await?;
         let record = lock(&self.record).clone();
+        let end = record.writes.len();
         for (region, node) in permanent_nodes(stage.layout()).into_iter().enumerate() {
             let region = stage.cluster().spec().region_name(region);
             let checks = RECORDED.map(async |(keyspace, ..)| {
-                let scope = Scope {
-                    keyspace,
-                    strong_only: false,
-                    writes: 0..record.writes.len(),
-                };
-                retry(async || {
-                    Ok(checks::stored(
-                        &record,
-                        &region,
-                        &scope,
-                        &scan_keys(clients[node], keyspace).await?,
-                    )?)
-                })
-                .await
+                let (name, client) = (format!("{keyspace} in {region}"), clients[node]);
+                await_writes(OUTCOMES_ARE_TRUE, &name, client, keyspace, &record, end).await
             });
             try_join_all(checks).await?;
         }

@@ -124,7 +124,8 @@ fn backup_must_contain_the_writes_that_preceded_it() {
         ("local", Some(BACKUP_IS_COMPLETE)),
         ("local acked rejected", Some(NO_PHANTOM_CHANGE)),
     ] {
-        let checked = backup(&record(), &scope, &received(keys).keys);
+        let found = received(keys).keys;
+        let checked = has_writes(BACKUP_IS_COMPLETE, "the backup", &record(), &scope, &found);
         assert_eq!(checked.err().map(|it| it.property), expected, "{keys}");
     }
 }
