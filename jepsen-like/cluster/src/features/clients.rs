@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use hansa_client::{
-    Applied, Certs, Client, Consistency, Error, ErrorKind, Item, Key, Receipt, Value,
+    Applied, Certs, Client, Consistency, Consumer, Error, ErrorKind, Item, Key, Receipt, Value,
 };
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::task::JoinSet;
@@ -96,6 +97,21 @@ pub(super) fn record_losses(record: &mut Record, stage: &Stage, step: &Step, fir
 
 pub(super) fn text(key: &Key) -> String {
     String::from_utf8_lossy(&key.partition).into_owned()
+}
+
+/// Pulls up to `max` changes, passes the key of each to `receive`, and acknowledges them.
+pub(super) async fn pull_and_ack(
+    consumer: &mut Consumer,
+    max: u32,
+    wait: Duration,
+    mut receive: impl FnMut(String),
+) -> Result<(), Error> {
+    let mut handles = Vec::new();
+    for delivery in consumer.pull(max, wait).await? {
+        receive(text(&delivery.change.key));
+        handles.push(delivery.handle);
+    }
+    consumer.ack(handles, Vec::new()).await.map(drop)
 }
 
 /// Returns the rows of a keyspace whose keys start with a prefix, by partition key.

@@ -109,10 +109,7 @@ impl Workload for Indexes {
             let scan = async || queries::scan(client, index, Consistency::Strong).await;
             rows.push(persist(scan).await?);
         }
-        stage
-            .cli()?
-            .succeed(&format!("backup create {BACKUP}"))
-            .await?;
+        stage.succeed(&format!("backup create {BACKUP}")).await?;
         races::check_names(client, &claims).await?;
         let summary = format!("{} claims", claims.len());
         self.saved.replace(Some(Saved { rows, claims }));

@@ -91,10 +91,7 @@ impl Workload for Streams {
             self.revoke_around_drop(stage).await?;
         } else if name == CREATE_BACKUP {
             lock(&self.record).backed_up = self.first_write.get();
-            stage
-                .cli()?
-                .succeed(&format!("backup create {BACKUP}"))
-                .await?;
+            stage.succeed(&format!("backup create {BACKUP}")).await?;
         }
         Ok(String::new())
     }

@@ -82,10 +82,8 @@ impl Stage {
     pub(in crate::features) async fn apply_rules(&mut self, more: &str) -> Result<()> {
         self.rules += more;
         fs::write(self.options.folder.join("access.toml"), &self.rules)?;
-        self.cli()?
-            .succeed("access apply access.toml --yes")
-            .await
-            .map(drop)
+        self.succeed("access apply access.toml --yes").await?;
+        Ok(())
     }
 
     pub(in crate::features) fn cluster(&self) -> &Cluster {
@@ -99,6 +97,11 @@ impl Stage {
     /// Returns the command line, connected to the first running node.
     pub(in crate::features) fn cli(&self) -> Result<Cli> {
         Cli::new(self.cluster(), &self.options.folder)
+    }
+
+    /// Repeats a command at the first running node until it succeeds.
+    pub(in crate::features) async fn succeed(&self, arguments: &str) -> Result<String> {
+        self.cli()?.succeed(arguments).await
     }
 
     /// Returns a client of the user `app` that prefers the region `home` and uses only these nodes.
@@ -240,8 +243,7 @@ impl Stage {
         let file = with_members(&self.cluster().topology_file()?, &names);
         let path = self.options.folder.join(NEXT_TOPOLOGY);
         fs::write(path, with_replicas(&file, self.replicas, replicas))?;
-        self.cli()?
-            .succeed(&format!("topology apply {NEXT_TOPOLOGY}"))
+        self.succeed(&format!("topology apply {NEXT_TOPOLOGY}"))
             .await?;
         // A node can join only a cluster whose topology has changed.
         self.target.cluster_mut().join_from_now_on();

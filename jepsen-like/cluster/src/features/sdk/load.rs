@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::checks::{Call, Failure, Outcome, Record, key};
 use super::plan::{Kind, Mix, ORDERS, Request, TOTALS};
 use crate::features::cli::RETRY_PAUSE;
-use crate::features::clients::lock;
+use crate::features::clients::{lock, pull_and_ack};
 
 /// The consumer of [`ORDERS`].
 pub(super) const CONSUMER: &str = "audit";
@@ -297,18 +297,12 @@ async fn pull_until_done(
     last_error: &mut Option<Error>,
 ) -> Result<(), Failure> {
     loop {
-        match pull_once(consumer).await {
+        match pull_and_ack(consumer, 100, CHANGE_WAIT, drop).await {
             Err(error) if Changes::goes_on_after(&error) => *last_error = Some(error),
             other => return other.map_err(failure),
         }
         sleep(RETRY_PAUSE).await;
     }
-}
-
-async fn pull_once(consumer: &mut Consumer) -> Result<(), Error> {
-    let deliveries = consumer.pull(100, CHANGE_WAIT).await?;
-    let handles: Vec<_> = deliveries.into_iter().map(|it| it.handle).collect();
-    consumer.ack(handles, Vec::new()).await.map(drop)
 }
 
 fn failure(error: Error) -> Failure {

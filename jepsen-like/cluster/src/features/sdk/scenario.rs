@@ -59,7 +59,7 @@ impl Scenario {
         let mut stall_probe = JoinSet::new();
         stall_probe.spawn_on(watch_stalls(Arc::clone(log), file), runtime);
         let command = format!("consumer create {CONSUMER} {ORDERS}");
-        stage.cli()?.succeed(&command).await?;
+        stage.succeed(&command).await?;
         let mut it = Scenario {
             client_runtime: runtime.clone(),
             log: Arc::clone(log),

@@ -317,7 +317,7 @@ impl Scenario {
                 command += &format!(" --endpoint {}", cluster.url(node));
             }
         }
-        let output = stage.cli()?.succeed(&command).await?;
+        let output = stage.succeed(&command).await?;
         let verdict = output.split(['|', '\n']).next().unwrap_or_default().trim();
         Ok(format!(
             "stable after {stable:.1?}; bounded reads succeed; {verdict}"

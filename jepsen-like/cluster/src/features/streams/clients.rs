@@ -1,6 +1,5 @@
 //! The clients of a feature run. Readers and probes run in background tasks, which stop when their owner is dropped.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -14,7 +13,7 @@ use super::plan::{CANARY, ORDERS, PATIENTS, nodes_serving};
 use crate::cluster::Cluster;
 use crate::features::checks::{self, Answer, Progress, Record, Scope, Violation};
 use crate::features::cli::{RETRY_PAUSE, retry};
-use crate::features::clients::{Shared, connect, lock, outcome, spawn, text};
+use crate::features::clients::{Shared, connect, lock, outcome, pull_and_ack, spawn, text};
 use crate::features::runner::{Control, Stage};
 
 /// The longest pause between two writes of one writer.
@@ -224,7 +223,10 @@ async fn follow(mut stream: Changes, progress: Shared<Progress>) {
 
 async fn consume(mut consumer: Consumer, progress: Shared<Progress>) {
     loop {
-        let Err(error) = pull(&mut consumer, &progress).await else {
+        let receive = |key: String| {
+            lock(&progress).keys.insert(key);
+        };
+        let Err(error) = pull_and_ack(&mut consumer, 100, PULL_WAIT, receive).await else {
             continue;
         };
         lock(&progress).last_error = Some(describe(&error));
@@ -235,14 +237,6 @@ async fn consume(mut consumer: Consumer, progress: Shared<Progress>) {
         }
         sleep(RETRY_PAUSE).await;
     }
-}
-
-async fn pull(consumer: &mut Consumer, progress: &Mutex<Progress>) -> Result<(), Error> {
-    let deliveries = consumer.pull(100, PULL_WAIT).await?;
-    let keys: Vec<_> = deliveries.iter().map(|it| text(&it.change.key)).collect();
-    lock(progress).keys.extend(keys);
-    let handles: Vec<_> = deliveries.into_iter().map(|it| it.handle).collect();
-    consumer.ack(handles, Vec::new()).await.map(drop)
 }
 
 /// A read that some nodes must deny.

@@ -13,7 +13,7 @@ use axum::Router;
 use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hansa_client::{Changes, Consumer, Error};
+use hansa_client::{Changes, Consumer};
 use hansa_consistency::unstable::availability::Feature;
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -24,7 +24,7 @@ use super::{Place, Probes, REGISTERS, SHARDS, Task, shard_of_key};
 use crate::cluster::Ports;
 use crate::cluster::process::Process;
 use crate::features::cli::{RETRY_PAUSE, retry};
-use crate::features::clients::{Shared, lock, spawn, text};
+use crate::features::clients::{Shared, lock, pull_and_ack, spawn, text};
 use crate::features::runner::{Control, Stage};
 use crate::features::sink;
 use crate::target::hansa::probes::sum;
@@ -81,7 +81,6 @@ impl Readers {
     pub(super) async fn start(stage: &Stage, place: &Place) -> Result<Readers> {
         let name = format!("worker-{}", place.region);
         stage
-            .cli()?
             .succeed(&format!("consumer create {name} {REGISTERS}"))
             .await?;
         let [eventual, stable, consumer] = [(); 3].map(|()| Shared::<Deliveries>::default());
@@ -125,17 +124,8 @@ async fn follow(mut stream: Changes, deliveries: Shared<Deliveries>) {
 
 async fn consume(mut worker: Consumer, deliveries: Shared<Deliveries>) {
     loop {
-        let pulled = async {
-            let pulled = worker.pull(1000, PULL_WAIT).await?;
-            pulled
-                .iter()
-                .for_each(|it| lock(&deliveries).add(&text(&it.change.key)));
-            worker
-                .ack(pulled.into_iter().map(|it| it.handle).collect(), Vec::new())
-                .await
-        };
-        let pulled: Result<_, Error> = pulled.await;
-        if let Err(error) = pulled {
+        let receive = |key: String| lock(&deliveries).add(&key);
+        if let Err(error) = pull_and_ack(&mut worker, 1000, PULL_WAIT, receive).await {
             lock(&deliveries).last_error = format!(" after {error}");
             sleep(RETRY_PAUSE).await;
         }
