@@ -784,4 +784,4 @@ fn failed(error: anyhow::Error) -> Refused {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -300,6 +300,7 @@ fn open_log(path: &Path) -> Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::tests::soon;
 
     /// Runs a shell script instead of a node, and waits until it has printed a line.
     async fn start(script: &str) -> (Process, tempfile::TempDir) {
@@ -316,11 +317,8 @@ mod tests {
             environment: Vec::new(),
         };
         let process = Process::spawn(launch).unwrap();
-        let give_up = Instant::now() + Duration::from_secs(30);
-        while !std::fs::read_to_string(&log).unwrap().contains("ready") {
-            assert!(Instant::now() < give_up, "the script does not run");
-            sleep(LOOK_EVERY).await;
-        }
+        let is_ready = || std::fs::read_to_string(&log).unwrap().contains("ready");
+        soon("the script does not run", is_ready).await;
         (process, folder)
     }
 
@@ -360,11 +358,7 @@ mod tests {
     #[tokio::test]
     async fn earlier_exit_is_not_attributed_to_sigterm() {
         let (mut process, _folder) = start("echo ready; exit 7").await;
-        let give_up = Instant::now() + Duration::from_secs(30);
-        while process.ended().is_none() {
-            assert!(Instant::now() < give_up, "it does not end");
-            sleep(LOOK_EVERY).await;
-        }
+        soon("it does not end", || process.ended().is_some()).await;
         process.terminate().await;
         match process.wait_or_kill(PAUSE_WITHIN).await {
             Termination::Itself(status) => assert_eq!(status.code(), Some(7)),

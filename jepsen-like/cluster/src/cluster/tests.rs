@@ -29,7 +29,7 @@ async fn cluster_of(script: &str) -> (Cluster, tempfile::TempDir) {
 }
 
 /// Polls a condition, because the processes do not notify the test.
-async fn soon(otherwise: &str, mut done: impl FnMut() -> bool) {
+pub(crate) async fn soon(otherwise: &str, mut done: impl FnMut() -> bool) {
     let give_up = tokio::time::Instant::now() + SOON;
     while !done() {
         assert!(tokio::time::Instant::now() < give_up, "{otherwise}");

@@ -101,20 +101,6 @@ pub(super) async fn carry_out<T: Target>(
     pressed: f64,
 ) -> InjectedFaults {
     let mut gauge = Gauge::new(until);
-    let struck = strike(plan, target, desk, clock, until, pressed, &mut gauge).await;
-    gauge.wait(target, desk, clock, until).await;
-    struck
-}
-
-async fn strike<T: Target>(
-    plan: &Plan,
-    target: &mut T,
-    desk: &RoundState,
-    clock: RunClock,
-    until: Duration,
-    pressed: f64,
-    gauge: &mut Gauge,
-) -> InjectedFaults {
     let layout = target.layout();
     let names = names(target, layout);
     let mut situation = Situation::new(layout);
@@ -127,6 +113,7 @@ async fn strike<T: Target>(
                 struck.not_here.insert(planned.of, why);
             }
         }
+        gauge.wait(target, desk, clock, until).await;
         return struck;
     }
     desk.record(line(None, false, &situation, &names, clock));
@@ -174,6 +161,7 @@ async fn strike<T: Target>(
         }
     }
     tally.close_all(&mut struck);
+    gauge.wait(target, desk, clock, until).await;
     struck
 }
 

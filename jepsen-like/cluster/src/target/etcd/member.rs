@@ -266,10 +266,9 @@ fn by_term(status: ExitStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{Instant, sleep};
-
     use super::*;
     use crate::cluster::process::in_path;
+    use crate::cluster::tests::soon;
 
     /// Returns a member that runs another program instead of etcd.
     fn member(program: &str) -> (Member, tempfile::TempDir) {
@@ -295,10 +294,7 @@ mod tests {
         // `echo` prints its arguments and exits.
         let (mut member, _folder) = member("echo");
         member.start().unwrap();
-        let give_up = Instant::now() + Duration::from_secs(30);
-        while member.runs() && Instant::now() < give_up {
-            sleep(Duration::from_millis(2)).await;
-        }
+        soon("it does not end", || !member.runs()).await;
         let deaths = member.deaths();
         assert_eq!(deaths.len(), 1);
         assert!(deaths[0].starts_with("etcd-0 ended, "), "{deaths:?}");
@@ -323,11 +319,8 @@ mod tests {
             let runs = fs::Permissions::from_mode(0o755);
             fs::set_permissions(&member.launch.program, runs).unwrap();
             member.start().unwrap();
-            let give_up = Instant::now() + Duration::from_secs(30);
-            let ready = || fs::read_to_string(member.launch.log()).unwrap_or_default();
-            while !ready().contains("ready") && Instant::now() < give_up {
-                sleep(Duration::from_millis(2)).await;
-            }
+            let log = || fs::read_to_string(member.launch.log()).unwrap_or_default();
+            soon("the script does not run", || log().contains("ready")).await;
             member.stop().await;
             let deaths = member.deaths();
             assert_eq!(deaths.len(), usize::from(wrong), "{ends}: {deaths:?}");
