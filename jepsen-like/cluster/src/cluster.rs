@@ -99,12 +99,12 @@ impl Node {
         let Some(process) = &mut self.process else {
             return Ok(());
         };
-        let done = match (self.paused, self.share) {
-            (true, _) => process.pause().await,
+        match (self.paused, self.share) {
+            (true, _) => process.pause().await.map_err(failed)?,
             (false, Some(share)) => process.throttle(share).await,
             (false, None) => process.resume().await,
-        };
-        done.map_err(|error| Refused::Failed(format!("{error:#}")))
+        }
+        Ok(())
     }
 }
 

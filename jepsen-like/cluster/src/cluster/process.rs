@@ -160,20 +160,13 @@ impl Process {
     }
 
     /// Resumes the process without throttling.
-    ///
-    /// # Errors
-    /// Never fails. The return type matches `pause`.
-    pub(crate) async fn resume(&mut self) -> Result<()> {
+    pub(crate) async fn resume(&mut self) {
         self.unthrottle().await;
         signal(&self.handle, Signal::CONT);
-        Ok(())
     }
 
     /// Limits the process to this percentage of the time, from 1 to 99, until it is paused or resumed.
-    ///
-    /// # Errors
-    /// Never fails. The return type matches `pause`.
-    pub(super) async fn throttle(&mut self, percent: u8) -> Result<()> {
+    pub(super) async fn throttle(&mut self, percent: u8) {
         self.unthrottle().await;
         let handle = self.handle.clone();
         let runs = TURN * u32::from(percent.clamp(1, 99)) / 100;
@@ -185,7 +178,6 @@ impl Process {
                 sleep(TURN - runs).await;
             }
         }));
-        Ok(())
     }
 
     /// Sends SIGTERM, and ends any pause or throttling.

@@ -279,7 +279,7 @@ impl EtcdTarget {
     /// # Errors
     /// Returns a description of the unmet condition after `within`.
     pub async fn catch_up(&self, within: Duration) -> Result<Duration, String> {
-        state::catch_up(&self.apis, within).await
+        state::await_agreement(&self.apis, within, false).await
     }
 
     fn member(&mut self, node: NodeIndex) -> Result<&mut Member, Refused> {
@@ -423,10 +423,7 @@ impl Target for EtcdTarget {
             Action::Data(node, Data::Wipe) => {
                 self.member(node)?.wipe().map_err(|it| failed(&it))?;
             }
-            Action::Resume(node) => {
-                let resumed = self.member(node)?.resume().await;
-                resumed.map_err(|it| failed(&it))?;
-            }
+            Action::Resume(node) => self.member(node)?.resume().await,
             Action::AwaitVote(_) => return Ok(Effect::Nothing),
             Action::Processor(..)
             | Action::Clock(..)
@@ -443,7 +440,7 @@ impl Target for EtcdTarget {
     async fn heal(&mut self) -> anyhow::Result<()> {
         self.network.heal()?;
         for member in &mut self.members {
-            member.resume().await?;
+            member.resume().await;
         }
         // Start members that lost their data last, because replacing them needs all other members.
         let mut order: Vec<NodeIndex> = (0..self.members.len()).collect();
@@ -455,7 +452,7 @@ impl Target for EtcdTarget {
     }
 
     async fn settle(&mut self, within: Duration) -> Result<Duration, String> {
-        let settled = state::settle(&self.apis, within).await;
+        let settled = state::await_agreement(&self.apis, within, true).await;
         settled.map_err(|missing| {
             let members = self.members.iter_mut();
             let down = members.filter_map(|it| (!it.runs()).then(|| it.launch.name.clone()));

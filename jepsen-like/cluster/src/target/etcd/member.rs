@@ -209,14 +209,10 @@ impl Member {
     }
 
     /// Resumes the process, if there is one.
-    ///
-    /// # Errors
-    /// Returns any error from resuming the process.
-    pub(super) async fn resume(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn resume(&mut self) {
         self.look();
-        match &mut self.process {
-            Some(process) => process.resume().await,
-            None => Ok(()),
+        if let Some(process) = &mut self.process {
+            process.resume().await;
         }
     }
 
@@ -336,7 +332,7 @@ mod tests {
         member.kill().await.unwrap();
         member.stop().await;
         member.pause().await.unwrap();
-        member.resume().await.unwrap();
+        member.resume().await;
         assert!(!member.runs());
         assert_eq!(member.usage(), None);
         assert!(member.deaths().is_empty());

@@ -41,26 +41,16 @@ async fn ask_all(members: &[Api], range: &RangeRequest) -> Result<Vec<RangeRespo
     try_join_all(all.map(|(member, api)| ask(api.clone(), member, range.clone()))).await
 }
 
-/// Waits until every member serves linearizable reads and all have the same data at the same revision. Returns the time
-/// taken.
+/// Waits until every member serves linearizable reads and has the newest revision. Compares the data, which may have millions of
+/// keys, only if `in_all` is set. Returns the time taken.
 ///
 /// # Errors
 /// Returns a description of the unmet condition after `within`.
-pub(super) async fn settle(members: &[Api], within: Duration) -> Result<Duration, String> {
-    until(members, within, true).await
-}
-
-/// Waits until every member serves linearizable reads and has the newest revision. Does not compare the data, which may
-/// have millions of keys. Returns the time taken.
-///
-/// # Errors
-/// Returns a description of the unmet condition after `within`.
-pub(super) async fn catch_up(members: &[Api], within: Duration) -> Result<Duration, String> {
-    until(members, within, false).await
-}
-
-/// Polls until all members agree: on all data if `in_all` is set, and otherwise only on their revisions.
-async fn until(members: &[Api], within: Duration, in_all: bool) -> Result<Duration, String> {
+pub(super) async fn await_agreement(
+    members: &[Api],
+    within: Duration,
+    in_all: bool,
+) -> Result<Duration, String> {
     let begun = Instant::now();
     loop {
         let missing = match agree(members, in_all).await {
