@@ -8,8 +8,9 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::random::Random;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 
+use super::interruptible;
 use crate::features::Options;
 use crate::features::bad_day::Selection;
 use crate::features::bad_day::case::{Case, Conditions, REPLICAS};
@@ -289,17 +290,8 @@ fn execute(
     };
     let (seed, folder) = (options.seed, options.folder.display());
     println!("seed {seed}; logs in {folder}");
-    let runtime = Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    let passed = runtime.block_on(async {
-        tokio::select! {
-            passed = run(&options) => passed,
-            // Dropping the run stops its processes.
-            _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-        }
-    })?;
+    let runtime = Runtime::new().context("cannot start the runtime")?;
+    let passed = runtime.block_on(interruptible(run(&options), "interrupted"))?;
     match passed {
         true => println!("clean (seed {seed})"),
         false => println!("FAILED (seed {seed}); logs in {folder}"),

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use hansa_jepsen_check::mutant_table::{MutantRow, MutantVerdict, print_summary};
 
+use super::interruptible;
 use crate::run::mutants::{Candidate, Search, Trial, all, check, known_to};
 
 /// Options for running mutants in real processes.
@@ -71,17 +72,8 @@ pub fn on_processes(
     if candidates.is_empty() {
         bail!("no mutant for real processes has a name that contains {only:?}");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("no runtime")?;
-    let rows = runtime.block_on(async {
-        tokio::select! {
-            rows = rows(&candidates, &trial) => rows,
-            // Dropping the run stops its processes and unmounts its disks.
-            _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-        }
-    })?;
+    let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
+    let rows = runtime.block_on(interruptible(rows(&candidates, &trial), "interrupted"))?;
     if let Some(file) = json {
         serde_json::to_writer_pretty(file, &rows)?;
     }

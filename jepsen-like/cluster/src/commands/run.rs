@@ -11,6 +11,7 @@ use hansa_jepsen_check::history::Level;
 use hansa_jepsen_check::nemesis::{Layout, Nemesis, Refused};
 use hansa_jepsen_check::workload::name_of;
 
+use super::interruptible;
 use super::self_check::SelfCheckArgs;
 use crate::cluster::{Spec, Wires};
 use crate::disk;
@@ -162,10 +163,7 @@ pub fn run(args: RunArgs) -> anyhow::Result<bool> {
         options.seed,
         options.folder.display()
     );
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("no runtime")?;
+    let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
     let told = |round: &Round| println!("{}", progress::line(round));
     let work = async {
         match args.target {
@@ -191,13 +189,8 @@ pub fn run(args: RunArgs) -> anyhow::Result<bool> {
             Kind::EtcdSerializable => args.on_etcd(&options, Reads::Serializable, told).await,
         }
     };
-    let outcome = runtime.block_on(async {
-        tokio::select! {
-            outcome = work => outcome,
-            // Dropping the run stops its processes and unmounts its disks.
-            _ = tokio::signal::ctrl_c() => bail!("interrupted; use --resume to continue the run"),
-        }
-    })?;
+    let work = interruptible(work, "interrupted; use --resume to continue the run");
+    let outcome = runtime.block_on(work)?;
     println!("{}", progress::closing(&outcome));
     let page = options.folder.join(report::FILE);
     let histories = report::in_folder(&options.folder);
