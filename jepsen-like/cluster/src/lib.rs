@@ -19,6 +19,8 @@
 
 #![forbid(unsafe_code)]
 
+use hansa_jepsen_check::nemesis::Layout;
+
 pub mod cluster;
 pub mod commands;
 pub mod disk;
@@ -38,5 +40,12 @@ pub mod unstable {
     /// A client of the DynamoDB endpoint.
     pub mod dynamodb {
         pub use crate::dynamodb::{Connection, Failure, keyspace, start};
+    }
+}
+
+const fn one_node_per_region(regions: usize) -> Layout {
+    Layout {
+        regions,
+        nodes_per_region: 1,
     }
 }

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use hansa_jepsen_check::nemesis::{Layout, Nemesis};
+use hansa_jepsen_check::nemesis::Nemesis;
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::{Levels, Workload};
 use tokio::time::Instant;
@@ -215,10 +215,7 @@ impl RunState<'_> {
     fn failed_start_round(&self, cell: &Cell, error: &anyhow::Error) -> Round {
         // The actual layout is unknown, so use the layout of the previous round, which always exists.
         let layout = self.outcome.rounds.last().map(|round| round.layout);
-        let layout = layout.unwrap_or(Layout {
-            regions: 1,
-            nodes_per_region: 1,
-        });
+        let layout = layout.unwrap_or(crate::one_node_per_region(1));
         let mut round = Round::new(self.number(), cell, layout, &InjectedFaults::default());
         let what = format!("the cluster for it cannot be started: {error:#}");
         round.findings.push(Finding::new("cluster_starts", what));

@@ -326,17 +326,12 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
-    use hansa_jepsen_check::nemesis::Layout;
-
     use super::*;
 
     #[test]
     fn nonempty_directory_is_rejected_and_kept_directory_remains() {
         let outer = tempfile::tempdir().unwrap();
-        let mut spec = Spec::new(Layout {
-            regions: 1,
-            nodes_per_region: 1,
-        });
+        let mut spec = Spec::new(crate::one_node_per_region(1));
         spec.folder = Some(outer.path().join("kept"));
         let files = Files::new(&spec).unwrap();
         fs::write(files.log("a"), "one\ntwo\n").unwrap();

@@ -14,10 +14,7 @@ async fn cluster_of(script: &str) -> (Cluster, tempfile::TempDir) {
     let program = folder.path().join("node");
     fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let layout = Layout {
-        regions: 3,
-        nodes_per_region: 1,
-    };
+    let layout = crate::one_node_per_region(3);
     let spec = Spec {
         program: Some(program),
         ..Spec::new(layout)

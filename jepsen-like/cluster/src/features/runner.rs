@@ -19,7 +19,6 @@ use anyhow::{Context as _, Result, anyhow};
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hansa_consistency::unstable::availability::Feature;
-use hansa_jepsen_check::nemesis::Layout;
 use tokio::time::{sleep, timeout};
 use tonic::async_trait;
 
@@ -416,10 +415,7 @@ pub(super) async fn check_restore(
     keyspaces: &str,
     check: impl AsyncFnOnce(&HansaTarget) -> Result<()>,
 ) -> Result<bool> {
-    let layout = Layout {
-        regions,
-        nodes_per_region: 1,
-    };
+    let layout = crate::one_node_per_region(regions);
     crate::cluster::data::wipe(&options.folder.join(RESTORED))?;
     let (spec, extras) = (
         options.spec(RESTORED, layout),

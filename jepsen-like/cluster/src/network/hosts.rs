@@ -285,10 +285,7 @@ fn try_one() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("hosts in network namespaces need root".to_owned());
     }
-    let layout = Layout {
-        regions: 1,
-        nodes_per_region: 1,
-    };
+    let layout = crate::one_node_per_region(1);
     let wan = Wan::start(layout, |_, _| Duration::ZERO, 0).map_err(|error| format!("{error:#}"))?;
     let nobody = SocketAddr::from((wan.host(0).address, 9));
     let tried = TcpStream::connect_timeout(&nobody, TRY);

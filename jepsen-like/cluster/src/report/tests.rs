@@ -18,10 +18,7 @@ use crate::run::outcome::{Figures, Finding};
 /// The bound that a run of 40 rounds and 100 000 operations has to stay below.
 const BYTES_MAX: usize = 5_000_000;
 
-const LAYOUT: Layout = Layout {
-    regions: 3,
-    nodes_per_region: 1,
-};
+const LAYOUT: Layout = crate::one_node_per_region(3);
 
 const REGIONS: [&str; 3] = ["eu-west", "us-east", "ap-south"];
 

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hansa_jepsen_check::nemesis::{Action, Disk, Layout, Nemesis, Plan, Planned, Refused};
+use hansa_jepsen_check::nemesis::{Action, Disk, Nemesis, Plan, Planned, Refused};
 use hansa_jepsen_check::workload::{Levels, Recipe, Workload};
 
 use super::outcome::Finding;
@@ -228,10 +228,7 @@ impl<'a> MutantRunner<'a> {
             keep: usize::MAX,
             done: None,
         };
-        let layout = Layout {
-            regions: 3,
-            nodes_per_region: 1,
-        };
+        let layout = crate::one_node_per_region(3);
         let kinds = &candidate.cell.nemeses;
         let spec = Spec {
             program: Some(trial.program.clone()),

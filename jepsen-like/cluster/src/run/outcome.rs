@@ -10,12 +10,12 @@ use anyhow::Context;
 use hansa_jepsen_check::checker::Verdict;
 use hansa_jepsen_check::checker::availability::{self, Gap};
 use hansa_jepsen_check::history::{History, Level, Record, Status};
-use hansa_jepsen_check::nemesis::Nemesis;
+use hansa_jepsen_check::nemesis::{Layout, Nemesis};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::strikes::InjectedFaults;
-use super::{Cell, Layout, Options};
+use super::{Cell, Options};
 
 /// The largest latency that the histograms record, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;

@@ -204,10 +204,7 @@ mod tests {
 
     use super::*;
 
-    const LAYOUT: Layout = Layout {
-        regions: 3,
-        nodes_per_region: 1,
-    };
+    const LAYOUT: Layout = crate::one_node_per_region(3);
     const SECOND: u64 = 1_000_000_000;
 
     /// Applies instantaneous actions, each at a time in tenths of a second.

@@ -6,17 +6,14 @@ use std::sync::{Arc, Mutex};
 use hansa_jepsen_check::history::{
     self, CONDITION_FAILED, Datum, Expect, Held, Level, Op, Record, Status,
 };
-use hansa_jepsen_check::nemesis::{Action, Effect, NodeIndex, Refused};
+use hansa_jepsen_check::nemesis::{Action, Effect, Layout, NodeIndex, Refused};
 use hansa_jepsen_check::workload::{COUNTERS, Intent, SETS, Tie, split_key};
 use serde_json::json;
 
 use super::*;
 use crate::target::{FINAL_PROCESS, RunClock, TargetClient, Usage};
 
-const LAYOUT: Layout = Layout {
-    regions: 3,
-    nodes_per_region: 1,
-};
+const LAYOUT: Layout = crate::one_node_per_region(3);
 
 /// The duration of an operation. Virtual time passes only during a sleep, and the checkers order operations by their times.
 const OPERATION_TIME: Duration = Duration::from_millis(1);

@@ -381,10 +381,7 @@ impl Target for EtcdTarget {
     type Client = EtcdClient;
 
     fn layout(&self) -> Layout {
-        Layout {
-            regions: self.members.len(),
-            nodes_per_region: 1,
-        }
+        crate::one_node_per_region(self.members.len())
     }
 
     fn region_name(&self, region: usize) -> String {
@@ -556,10 +553,7 @@ mod tests {
 
     #[test]
     fn a_kind_of_fault_is_possible_exactly_if_all_its_actions_are() {
-        let layout = Layout {
-            regions: 3,
-            nodes_per_region: 1,
-        };
+        let layout = crate::one_node_per_region(3);
         let refused = |action: &Action| match *action {
             Action::Wire(_, _, wire) => network::settings_for(wire, Duration::ZERO).is_err(),
             Action::Data(_, data) => data != Data::Wipe,

@@ -259,10 +259,7 @@ mod tests {
         }
     }
 
-    const ALONE: Layout = Layout {
-        regions: 3,
-        nodes_per_region: 1,
-    };
+    const ALONE: Layout = crate::one_node_per_region(3);
 
     /// Returns the first node's unmet condition in two cases: nodes that lost data can vote again, and they cannot.
     fn missing_each(harmed: &[NodeIndex], change: impl FnOnce(&mut StatusReply)) -> [String; 2] {
