@@ -1,33 +1,29 @@
 //! `hansa-jepsen check`: stored histories, the program itself, its exit codes.
 
 use std::fs;
-use std::io;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use hansa_jepsen::checker::ALL;
 
-fn check(files: &[&str]) -> io::Result<Output> {
+/// Checks these histories, asserts the exit code, and returns the standard output and the standard error.
+fn check(files: &[&str], code: i32) -> [String; 2] {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/histories");
     let files = files.iter().map(|file| format!("{folder}/{file}"));
-    Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"))
-        .arg("check")
-        .args(files)
-        .output()
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
+    let output = command.arg("check").args(files).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap())
 }
 
 #[test]
 fn a_clean_history_exits_with_0_and_names_every_property() {
-    let output = check(&["clean.jsonl"]).unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{text}");
+    let [text, _] = check(&["clean.jsonl"], 0);
     assert_eq!(text.matches("\n  ok  ").count(), ALL.len(), "{text}");
 }
 
 #[test]
 fn a_lost_write_exits_with_1_and_is_shown() {
-    let output = check(&["clean.jsonl", "lost_write.jsonl"]).unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{text}");
+    let [text, _] = check(&["clean.jsonl", "lost_write.jsonl"], 1);
     for property in ["read_your_writes", "durability", "convergence"] {
         assert!(text.contains(&format!("VIOLATED  {property}")), "{text}");
     }
@@ -37,9 +33,7 @@ fn a_lost_write_exits_with_1_and_is_shown() {
 #[test]
 fn a_malformed_history_exits_with_2() {
     for file in ["missing.jsonl", "../check.rs"] {
-        let output = check(&[file]).unwrap();
-        let text = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(2), "{text}");
+        let [_, text] = check(&[file], 2);
         assert!(text.contains(file), "{text}");
     }
 }
@@ -75,9 +69,7 @@ fn a_history_is_exported_as_edn() {
 
 #[test]
 fn check_shows_the_cycle_of_a_transaction_history() {
-    let output = check(&["write_skew.jsonl"]).unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{text}");
+    let [text, _] = check(&["write_skew.jsonl"], 1);
     assert!(
         text.contains("line 1 precedes line 2 (read-write on key 1)"),
         "{text}"

@@ -26,7 +26,11 @@ impl Bench {
     /// Sends a TCP packet of 1000 bytes, including headers.
     fn send(&mut self, from: usize, to: usize, sequence: u32, at: Duration) {
         let packet = tcp(flow(from, to), sequence, ACK_FLAG, 960);
-        self.engine.admit(from, &packet, self.start + at);
+        self.admit(from, &packet, at);
+    }
+
+    fn admit(&mut self, from: usize, packet: &[u8], at: Duration) {
+        self.engine.admit(from, packet, self.start + at);
     }
 
     /// Runs all events and returns the delivered packets.
@@ -52,6 +56,13 @@ fn flow(from: usize, to: usize) -> Flow {
     Flow {
         source: std::net::SocketAddrV4::new(address(from), 1000),
         destination: std::net::SocketAddrV4::new(address(to), 80),
+    }
+}
+
+fn limited(bytes: u64) -> WireState {
+    WireState {
+        bandwidth: NonZeroU64::new(bytes),
+        ..WireState::default()
     }
 }
 
@@ -142,10 +153,6 @@ fn bandwidth_is_exact_and_a_full_queue_drops_packets() {
 
 #[test]
 fn queued_packets_use_the_new_bandwidth() {
-    let limited = |bytes| WireState {
-        bandwidth: NonZeroU64::new(bytes),
-        ..WireState::default()
-    };
     let mut bench = Bench::new(limited(1));
     for sequence in 0..3 {
         bench.send(0, 1, sequence, Duration::ZERO);
@@ -165,10 +172,6 @@ fn queued_packets_use_the_new_bandwidth() {
 
 #[test]
 fn lowering_the_bandwidth_reschedules_the_current_packet() {
-    let limited = |bytes| WireState {
-        bandwidth: NonZeroU64::new(bytes),
-        ..WireState::default()
-    };
     let mut bench = Bench::new(limited(1000));
     bench.send(0, 1, 1, Duration::ZERO);
     bench.set(0, 1, limited(100), 500 * MS);
@@ -197,11 +200,11 @@ fn reset_cut_resets_both_ends_and_forwards_resets() {
     // The test's packets acknowledge 900.
     assert_eq!(bench.arrivals(), [(1.0, 0, 900, true), (1.0, 1, 500, true)]);
     let opening = tcp(flow(0, 1), 77, SYN_FLAG, 0);
-    bench.engine.admit(0, &opening, bench.start + 2 * MS);
+    bench.admit(0, &opening, 2 * MS);
     assert_eq!(bench.arrivals(), [(2.0, 0, 0, true)]);
     let own = Segment::of(&opening).unwrap().reset_for_sender();
     bench.set(1, 0, cut(Cut::Reset), 3 * MS);
-    bench.engine.admit(1, &own, bench.start + 4 * MS);
+    bench.admit(1, &own, 4 * MS);
     assert_eq!(bench.arrivals(), [(4.0, 0, 0, true)]);
 }
 
@@ -214,25 +217,17 @@ fn half_open_direction_permanently_breaks_affected_connections() {
     };
     bench.set(0, 1, cut(Cut::HalfOpen), Duration::ZERO);
     bench.send(0, 1, 1, MS);
-    bench
-        .engine
-        .admit(0, &tcp(other, 50, SYN_FLAG, 0), bench.start + MS);
+    bench.admit(0, &tcp(other, 50, SYN_FLAG, 0), MS);
     bench.set(0, 1, WireState::default(), 2 * MS);
     bench.send(0, 1, 2, 3 * MS);
     // A retransmitted SYN belongs to the broken connection.
-    bench
-        .engine
-        .admit(0, &tcp(other, 50, SYN_FLAG, 0), bench.start + 3 * MS);
+    bench.admit(0, &tcp(other, 50, SYN_FLAG, 0), 3 * MS);
     assert_eq!(bench.arrivals(), []);
     // The reverse direction, another pair of hosts, and a new connection on the old ports are not broken.
     bench.send(1, 0, 3, 4 * MS);
     bench.send(0, 2, 4, 5 * MS);
-    bench
-        .engine
-        .admit(0, &tcp(other, 51, SYN_FLAG, 0), bench.start + 6 * MS);
-    bench
-        .engine
-        .admit(0, &tcp(other, 52, ACK_FLAG, 9), bench.start + 7 * MS);
+    bench.admit(0, &tcp(other, 51, SYN_FLAG, 0), 6 * MS);
+    bench.admit(0, &tcp(other, 52, ACK_FLAG, 9), 7 * MS);
     let arrived = [(4.0, 0, 3), (5.0, 2, 4), (6.0, 1, 51), (7.0, 1, 52)];
     assert_eq!(
         bench.arrivals(),
@@ -256,12 +251,9 @@ fn engine_counts_delivery_lateness() {
 #[test]
 fn foreign_packets_are_counted_and_dropped() {
     let mut bench = Bench::new(WireState::default());
-    let start = bench.start;
-    bench.engine.admit(0, &[0x60; 48], start);
-    bench
-        .engine
-        .admit(0, &tcp(flow(0, 7), 1, ACK_FLAG, 0), start);
-    bench.engine.admit(0, &[], start);
+    bench.admit(0, &[0x60; 48], Duration::ZERO);
+    bench.admit(0, &tcp(flow(0, 7), 1, ACK_FLAG, 0), Duration::ZERO);
+    bench.admit(0, &[], Duration::ZERO);
     assert_eq!(bench.arrivals(), []);
     assert_eq!(bench.engine.counters.foreign, 3);
 }
