@@ -7,7 +7,6 @@ use anyhow::Result;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::BACKUP;
 use super::runner::{Stage, permanent_nodes};
 use crate::cluster::process::{Process, mortal};
 
@@ -21,8 +20,15 @@ pub(super) fn command(program: &Path, folder: &Path, arguments: &[&str]) -> Comm
     command
 }
 
-/// Starts a continuous backup. `before` and `after` surround the backup's section in the configuration. Dropping the process kills it.
-pub(super) fn start(program: &Path, stage: &Stage, before: &str, after: &str) -> Result<Process> {
+/// Starts a continuous backup into the directory `backup`. `before` and `after` surround the backup's section in the configuration.
+/// Dropping the process kills it.
+pub(super) fn start(
+    program: &Path,
+    stage: &Stage,
+    backup: &str,
+    before: &str,
+    after: &str,
+) -> Result<Process> {
     let (cluster, folder) = (stage.cluster(), stage.options.folder.canonicalize()?);
     let mut text = format!(
         "format = 1\nuser = \"root\"\ncerts = {}\n",
@@ -32,7 +38,7 @@ pub(super) fn start(program: &Path, stage: &Stage, before: &str, after: &str) ->
         let (name, url) = (cluster.spec().region_name(region), cluster.url(node));
         text += &format!("endpoints.{name} = \"{url}\"\n");
     }
-    let to = json!(format!("file://{}", folder.join(BACKUP).display()));
+    let to = json!(format!("file://{}", folder.join(backup).display()));
     text += &format!("{before}[[backup]]\nname = \"backup\"\nto = {to}\nevery = \"2s\"\n{after}");
     fs::write(folder.join(CONFIGURATION), text)?;
     fs::write(folder.join(LOG), "")?;

@@ -1,8 +1,15 @@
 //! The cells that fail today. Remove an entry together with its fault. The manual lists the causes, so they are written for users.
 
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::unstable::availability::Feature::{
+    self, Consumer, ContinuousBackup, Regional, Session, Sink, Stream, StrongInSession,
+    TableExpiry, TableStream, Transaction,
+};
 
-use super::case::{Case, Condition};
+use super::case::Case;
+use super::case::Condition::{
+    self, Eviction, FullDisk, MajorityClocks, NodeDown, RegionCut, RegionDown, RestartsInCut,
+    SlowLink, ZoneDown,
+};
 use crate::features::runner::Subject;
 
 /// A fault of the product, and the cells that it can fail.
@@ -11,23 +18,96 @@ pub(super) struct Expected {
     pub(super) features: &'static [Feature],
     /// The checks that fail.
     pub(super) checks: &'static [&'static str],
-    pub(super) replicas: &'static [usize],
-    /// The fault occurs in a case that has all conditions of one of these lists.
-    pub(super) conditions: &'static [&'static [Condition]],
+    /// The fault can occur in a case that has one of these numbers of replicas, and all conditions next to it.
+    pub(super) cases: &'static [(&'static [usize], &'static [Condition])],
     /// Whether the features can also stay stopped after the conditions have ended.
     pub(super) is_lasting: bool,
-    /// Whether the first feature fails in every case with one condition. The test then also fails if that cell passes.
-    pub(super) is_certain: bool,
+    /// The first feature always stops under each of these conditions alone, so the test fails if such a cell passes.
+    pub(super) certain_with: &'static [Condition],
     pub(super) cause: &'static str,
 }
 
-pub(super) const EXPECTED: &[Expected] = &[];
+const ONE: &[usize] = &[1];
+const ANY: &[usize] = &[1, 3];
+
+const NOTHING: Expected = Expected {
+    features: &[],
+    checks: &[],
+    cases: &[],
+    is_lasting: false,
+    certain_with: &[],
+    cause: "",
+};
+
+/// With one replica, a node is the only replica of some shards in its region.
+const NODE_FAILS: &[(&[usize], &[Condition])] =
+    &[(ONE, &[NodeDown]), (ONE, &[ZoneDown]), (ONE, &[FullDisk])];
+
+/// Some region does not have a majority of some shard, or cannot be reached.
+const REGION_FAILS: &[(&[usize], &[Condition])] = &[
+    (ONE, &[NodeDown]),
+    (ONE, &[ZoneDown]),
+    (ONE, &[FullDisk]),
+    (ANY, &[RegionDown]),
+    (ANY, &[RegionCut]),
+    (ANY, &[RestartsInCut]),
+    (ANY, &[Eviction]),
+];
+
+pub(super) const EXPECTED: &[Expected] = &[
+    Expected {
+        features: &[Session, StrongInSession],
+        cases: NODE_FAILS,
+        certain_with: &[NodeDown, ZoneDown],
+        cause: "A session token has one timestamp per region. With one replica, even a new session waits for a failed node whose region keeps writing.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[Stream, Consumer, Sink],
+        cases: NODE_FAILS,
+        cause: "A change stream has one position in time per region. With one replica, a failed node holds back the writes of the other nodes in its region.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[Session, Stream, Regional],
+        cases: &[(ANY, &[RestartsInCut])],
+        cause: "A node that restarts in an isolated region waits for other regions to confirm its store. Sessions and streams wait for that node, and so does `regional` with several replicas.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[TableStream],
+        cases: REGION_FAILS,
+        certain_with: &[RegionDown, RegionCut],
+        cause: "The stream of a DynamoDB table reads at `stable`, so it stops everywhere while any region lacks a majority of a shard.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[ContinuousBackup],
+        cases: REGION_FAILS,
+        cause: "A continuous backup waits for a missing region for 15 seconds before its restorable time advances again.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[Transaction],
+        cases: &[(ANY, &[SlowLink])],
+        cause: "Transactions on the same rows take no turns, so faster regions can keep a region with slow links from committing.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[TableExpiry],
+        cases: &[(ANY, &[MajorityClocks])],
+        is_lasting: true,
+        cause: "The cluster follows a jump of a majority's clocks, and stays ahead after they are corrected. DynamoDB items then expire early.",
+        ..NOTHING
+    },
+];
 
 impl Expected {
     pub(super) fn occurs_in(&self, case: &Case) -> bool {
-        let mut lists = self.conditions.iter();
-        self.replicas.contains(&case.replicas)
-            && lists.any(|all| all.iter().all(|it| case.has(*it)))
+        let mut cases = self.cases.iter();
+        cases.any(|(replicas, all)| {
+            replicas.contains(&case.replicas) && all.iter().all(|it| case.has(*it))
+        })
     }
 
     fn fails(&self, subject: Subject, is_during_fault: bool) -> bool {

@@ -149,7 +149,7 @@ impl Table {
         }
         for (position, entry) in self.expected.iter().enumerate() {
             let subject = entry.features.first().map(|it| Subject::Feature(*it));
-            if entry.is_certain
+            if entry.certain_with.iter().any(|it| case.has(*it))
                 && !case.is_pair()
                 && entry.occurs_in(case)
                 && let Some(subject) = subject
@@ -240,10 +240,9 @@ mod tests {
     const LIST: &[Expected] = &[Expected {
         features: &[Feature::Session],
         checks: &[],
-        replicas: &[1],
-        conditions: &[&[Condition::NodeDown]],
+        cases: &[(&[1], &[Condition::NodeDown])],
         is_lasting: false,
-        is_certain: true,
+        certain_with: &[Condition::NodeDown],
         cause: "Tokens are too coarse.",
     }];
 

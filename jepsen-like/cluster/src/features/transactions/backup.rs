@@ -56,7 +56,13 @@ impl Backup {
         restores: &Restores,
         log: &Arc<Log>,
     ) -> Result<(Backup, Process)> {
-        let process = sink::start(&restores.program, stage, "", "full_every = \"30s\"\n")?;
+        let process = sink::start(
+            &restores.program,
+            stage,
+            BACKUP,
+            "",
+            "full_every = \"30s\"\n",
+        )?;
         let backup = Backup {
             options: stage.options.clone(),
             restores: restores.clone(),

@@ -171,7 +171,7 @@ impl Sink {
         });
         let keyspaces = format!("keyspaces = [\"{REGISTERS}\"]\n");
         Ok(Sink {
-            _process: sink::start(program, stage, &settings, &keyspaces)?,
+            _process: sink::start(program, stage, "continuous-backup", &settings, &keyspaces)?,
             deliveries,
             ports,
             restorable: Cell::default(),
