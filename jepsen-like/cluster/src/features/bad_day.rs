@@ -45,7 +45,7 @@ const STALL_MAX: Duration = Duration::from_secs(15);
 /// The longest time without progress after all faults have ended.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
-/// Each workload can saturate a small machine on its own, which would look like an outage. The factor is per replica.
+/// Each workload can saturate a small machine on its own, which would look like an outage.
 const SLOWDOWN: u32 = 12;
 
 /// The part of the test to run.
@@ -126,7 +126,8 @@ async fn start(options: &Options, selection: &Selection, case: &Case) -> Result<
     plan.extras.keyspaces = Some(keyspaces.concat());
     (plan.extras.has_dynamodb, plan.extras.has_zones) = (true, true);
     plan.rules = [streams::plan::RULES, probes::RULES].concat();
-    (plan.replicas, plan.slowdown) = (case.replicas, SLOWDOWN * case.replicas as u32);
+    // The messages of a write grow with the square of the replicas.
+    (plan.replicas, plan.slowdown) = (case.replicas, SLOWDOWN * case.replicas.pow(2) as u32);
     (plan.stall_max, plan.recovery_max) = (STALL_MAX, RECOVERY_MAX);
     let mut run = Run::start(&options, plan).await?;
     let added = add_workloads(&mut run, selection).await;

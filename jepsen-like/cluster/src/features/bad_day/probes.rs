@@ -50,10 +50,10 @@ pub(super) const SHARDS: u16 = 4;
 const PLACES: [usize; 2] = [0, 1];
 
 /// The pause between two rounds is between this time and twice this time, for each node of a region.
-const ROUND_PAUSE_MS: u64 = 750;
+const ROUND_PAUSE_MS: u64 = 1000;
 
 /// The pause between two attempts of a task.
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(800);
 
 /// The number of rejected writes that a check reads at once.
 const CONCURRENT_READS: usize = 32;
@@ -111,6 +111,8 @@ struct Task<'a> {
     /// The task's number within its round. For most probes, this is a shard.
     slot: u16,
     round: u16,
+    /// The number of shards that the probes use.
+    shards: u16,
     /// The number of recorded writes, and the time, at the start of the round.
     first_write: usize,
     began_at: SystemTime,
@@ -133,7 +135,7 @@ impl Task<'_> {
 
     /// Returns a shard that changes with each round, for probes that do not use all shards in one round.
     fn rotating_shard(&self) -> u16 {
-        self.slot.wrapping_add(self.round) % SHARDS
+        self.slot.wrapping_add(self.round) % self.shards
     }
 }
 
@@ -150,6 +152,8 @@ pub(super) struct Probes {
     missed: RefCell<Vec<String>>,
     places: Vec<Place>,
     round_pause_ms: u64,
+    /// The number of shards to use. One is enough if every node holds every shard.
+    shards: u16,
     /// The address of each node's HTTP API, and the token for it.
     http: (Vec<SocketAddr>, String),
     readers: Vec<Readers>,
@@ -198,6 +202,11 @@ impl Probes {
             record: Shared::default(),
             first_write: Cell::default(),
             missed: RefCell::default(),
+            shards: if stage.replicas == layout.nodes_per_region {
+                1
+            } else {
+                SHARDS
+            },
             places,
             round_pause_ms: ROUND_PAUSE_MS * layout.nodes_per_region as u64,
             http: (addresses.collect(), stage.token.clone()),
@@ -240,12 +249,13 @@ impl Probes {
         {
             activity.begin();
             let (first_write, began_at) = (lock(&self.record).writes.len(), SystemTime::now());
-            let tasks = (0..tasks).map(async |slot| {
+            let tasks = (0..tasks.min(self.shards)).map(async |slot| {
                 let task = Task {
                     control,
                     place,
                     slot,
                     round,
+                    shards: self.shards,
                     first_write,
                     began_at,
                 };

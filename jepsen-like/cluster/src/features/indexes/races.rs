@@ -3,7 +3,6 @@
 //! A *racer* takes, releases and swaps a few names in rows that all regions share. A *claim* takes a new name in a row of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -100,14 +99,13 @@ impl Load {
 
     /// Lets all regions claim a new name at once, until the keyspace is full.
     pub(super) async fn keep_claiming(&self, control: &Control) -> Result<()> {
-        while control
-            .sleep(Duration::from_millis(self.below(CLAIM_PAUSE_MAX_MS)))
-            .await
-            && all_rows(&self.claims.borrow()).len() + REGIONS <= ROWS_MAX
-        {
+        while all_rows(&self.claims.borrow()).len() + REGIONS <= ROWS_MAX {
             let name = format!("new-{}", self.next_serial());
             try_join_all((0..REGIONS).map(|it| self.claim(it, &name))).await?;
             checks::one_claim_wins(&self.claims.borrow())?;
+            if !control.pause(CLAIM_PAUSE_MAX_MS).await {
+                break;
+            }
         }
         Ok(())
     }

@@ -15,6 +15,12 @@ use super::Situation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A client with shorter pauses is limited by the time of its requests, so a slowdown starts from this time.
+const REQUEST_MS: u64 = 300;
+
+/// The bound of a lengthened pause, so that a client still acts in most steps.
+const PAUSE_MAX_MS: u64 = 40_000;
+
 /// The feature of an activity that has made no progress, and a description.
 pub(super) type Stall = (Option<Feature>, String);
 
@@ -100,8 +106,12 @@ impl Control {
 
     /// Like [`Control::sleep`], for a random time. Its bound is `max_ms` if the workload runs alone.
     pub(in crate::features) async fn pause(&self, max_ms: u64) -> bool {
-        let time = Duration::from_millis(self.below(max_ms));
-        self.sleep(time * self.slowdown).await
+        let bound_ms = match self.slowdown {
+            1 => max_ms,
+            factor => (max_ms.max(REQUEST_MS) * u64::from(factor)).min(PAUSE_MAX_MS),
+        };
+        self.sleep(Duration::from_millis(self.below(bound_ms)))
+            .await
     }
 
     /// Starts to check an activity. [`Situation::requires`] defines when it must make progress.

@@ -34,7 +34,7 @@ const PULL_WAIT: Duration = Duration::from_secs(2);
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between two requests of a reader, which lets it receive several changes at once.
-const READ_PAUSE: Duration = Duration::from_millis(300);
+const READ_PAUSE: Duration = Duration::from_millis(800);
 
 /// The sink requires a secret, although the webhook does not verify signatures.
 const SECRET_FILE: &str = "hook.secret";

@@ -201,7 +201,7 @@ impl Probes {
     /// A new session has seen nothing from before the fault, so it must not wait for a failed node.
     async fn use_session(&self, task: Task<'_>) -> Result<()> {
         let (session, mut keys) = (task.client().session(), Vec::new());
-        for shard in 0..SHARDS {
+        for shard in 0..task.shards {
             let put = |key: &str| session.put(REGISTERS, key, value(key));
             keys.push(
                 self.write(task, (REGISTERS, shard), Consistency::Session, put)
@@ -223,10 +223,10 @@ impl Probes {
         self.transact(task, session.transact()).await
     }
 
-    /// Writes a row in every shard.
+    /// Writes a row in every shard that the probes use, and in at least two.
     async fn transact(&self, task: Task<'_>, mut transaction: Transact) -> Result<()> {
         let (prefix, mut indexes) = (task.place.region.to_string(), Vec::new());
-        for shard in 0..SHARDS {
+        for shard in 0..task.shards.max(2) {
             let (index, key) = self.begin_write(LEDGER, &prefix, shard, true);
             transaction = transaction.add(LEDGER, key, 1);
             indexes.push(index);
