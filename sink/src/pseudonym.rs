@@ -22,8 +22,6 @@ const SECRET_BYTES_MIN: usize = 32;
 /// The secret from which a sink derives its pseudonyms.
 pub(crate) struct Pseudonyms {
     secret: hmac::Key,
-    #[cfg(feature = "delta")]
-    cursor_cipher: aws_lc_rs::aead::LessSafeKey,
 }
 
 impl Pseudonyms {
@@ -41,11 +39,7 @@ impl Pseudonyms {
              `openssl rand -hex 32`"
         );
         let secret = hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes());
-        Ok(Pseudonyms {
-            #[cfg(feature = "delta")]
-            cursor_cipher: cursor::derive_cipher(&secret)?,
-            secret,
-        })
+        Ok(Pseudonyms { secret })
     }
 
     /// Each use has its own label, so that no key has the same HMAC as a value of another use.

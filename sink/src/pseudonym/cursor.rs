@@ -19,18 +19,18 @@ fn fixed_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
-pub(super) fn derive_cipher(secret: &hmac::Key) -> anyhow::Result<LessSafeKey> {
-    let key = hmac::sign(secret, b"cursor:");
-    let key = UnboundKey::new(&AES_256_GCM_SIV, key.as_ref())
-        .ok()
-        .context("internal error: cannot derive the key for cursors")?;
-    Ok(LessSafeKey::new(key))
-}
-
 impl Pseudonyms {
+    fn cursor_cipher(&self) -> anyhow::Result<LessSafeKey> {
+        let key = hmac::sign(&self.secret, b"cursor:");
+        let key = UnboundKey::new(&AES_256_GCM_SIV, key.as_ref())
+            .ok()
+            .context("internal error: cannot derive the key for cursors")?;
+        Ok(LessSafeKey::new(key))
+    }
+
     pub(crate) fn encrypt_cursor(&self, cursor: &str) -> anyhow::Result<String> {
         let mut bytes = cursor.as_bytes().to_vec();
-        self.cursor_cipher
+        self.cursor_cipher()?
             .seal_in_place_append_tag(fixed_nonce(), Aad::empty(), &mut bytes)
             .ok()
             .context("internal error: cannot encrypt the cursor")?;
@@ -40,7 +40,7 @@ impl Pseudonyms {
     /// Returns `None` if the cursor is damaged, or was not encrypted with this secret.
     pub(crate) fn decrypt_cursor(&self, text: &str) -> Option<String> {
         let mut bytes = STANDARD.decode(text.strip_prefix(ENCRYPTED)?).ok()?;
-        let cipher = &self.cursor_cipher;
+        let cipher = self.cursor_cipher().ok()?;
         let cursor = cipher.open_in_place(fixed_nonce(), Aad::empty(), &mut bytes);
         String::from_utf8(cursor.ok()?.to_vec()).ok()
     }
