@@ -1,15 +1,9 @@
 //! The cells that fail today. Remove an entry together with its fault. The manual lists the causes, so they are written for users.
 
-use hansa_consistency::unstable::availability::Feature::{
-    self, Consumer, ContinuousBackup, Regional, Session, Sink, Stream, StrongInSession,
-    TableExpiry, TableStream, Transaction,
-};
+use hansa_consistency::unstable::availability::Feature::{self, *};
 
 use super::case::Case;
-use super::case::Condition::{
-    self, Eviction, FullDisk, MajorityClocks, NodeDown, RegionCut, RegionDown, RestartsInCut,
-    SlowLink, ZoneDown,
-};
+use super::case::Condition::{self, *};
 use crate::features::runner::Subject;
 
 /// A fault of the product, and the cells that it can fail.
@@ -28,6 +22,7 @@ pub(super) struct Expected {
 }
 
 const ONE: &[usize] = &[1];
+const THREE: &[usize] = &[3];
 const ANY: &[usize] = &[1, 3];
 
 const NOTHING: Expected = Expected {
@@ -98,6 +93,36 @@ pub(super) const EXPECTED: &[Expected] = &[
         cases: &[(ANY, &[MajorityClocks])],
         is_lasting: true,
         cause: "The cluster follows a jump of a majority's clocks, and stays ahead after they are corrected. DynamoDB items then expire early.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[Sink, Stream, Consumer],
+        cases: &[(ANY, &[FullDisk])],
+        cause: "A sink or stream reader that uses a node with a full disk can stop receiving changes, instead of moving to another node.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[
+            Session,
+            BoundedRead,
+            Regional,
+            Strong,
+            StrongInSession,
+            Lock,
+            Transaction,
+            UniqueWrite,
+            Stream,
+            StableStream,
+            Consumer,
+            Sink,
+            TableWrite,
+            TableStream,
+            TableExpiry,
+        ],
+        checks: &["dynamodb"],
+        cases: &[(THREE, &[HeavyNeighbor])],
+        is_lasting: true,
+        cause: "On overloaded nodes with several replicas per region, the replicas that recover an interrupted transaction keep preempting each other. Its rows can stay locked for minutes, and the extra load delays other requests.",
         ..NOTHING
     },
 ];

@@ -26,7 +26,11 @@ pub(crate) const FEATURES: [(Feature, &str, &str); 23] = [
     (Feature::Session, "session", "`session` requests"),
     (Feature::BoundedRead, "bounded", "`bounded` reads"),
     (Feature::Regional, "regional", "`regional` requests"),
-    (Feature::Strong, "strong", "`strong` requests"),
+    (
+        Feature::Strong,
+        "strong",
+        "`strong` requests, and uploads of an edge site",
+    ),
     (
         Feature::StrongInSession,
         "strong-in-session",
@@ -66,11 +70,7 @@ pub(crate) const FEATURES: [(Feature, &str, &str); 23] = [
         "DynamoDB: time to live",
     ),
     (Feature::SiteRequest, "site", "Requests at an edge site"),
-    (
-        Feature::SiteLink,
-        "site-link",
-        "Uploads and downloads of an edge site",
-    ),
+    (Feature::SiteLink, "site-link", "Downloads of an edge site"),
 ];
 
 /// The longest part of a finding that the line of an expected failure shows.

@@ -68,7 +68,7 @@ impl Situation {
                 .is_some()
     }
 
-    fn is_cut(&self, region: usize) -> bool {
+    pub(in crate::features) fn is_cut(&self, region: usize) -> bool {
         self.cut.contains(&region)
     }
 
