@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
-use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Written};
+use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Session, Written};
 use hansa_consistency::key::{KeyspaceId, shard_of};
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::nemesis::NodeIndex;
@@ -111,6 +111,8 @@ struct Task<'a> {
     /// The task's number within its round. For most probes, this is a shard.
     slot: u16,
     round: u16,
+    /// A random number that selects the node for all HTTP requests of this attempt.
+    draw: u64,
     /// The number of shards that the probes use.
     shards: u16,
     /// The number of recorded writes, and the time, at the start of the round.
@@ -126,10 +128,18 @@ impl Task<'_> {
         }
     }
 
+    /// Starts a session that stays in its region while any node there works. Failing over would hide a wait for a failed node.
+    fn session(&self) -> Session {
+        match self.control.situation().is_region_down(self.place.region) {
+            true => self.client().session(),
+            false => self.place.local.session(),
+        }
+    }
+
     /// Chooses a node, as a load balancer would.
     fn server(&self) -> Result<NodeIndex> {
         let nodes = self.control.situation().servers(self.place.region);
-        let chosen = self.control.below(nodes.len().max(1) as u64) as usize;
+        let chosen = self.draw as usize % nodes.len().max(1);
         nodes.get(chosen).copied().context("no node is reachable")
     }
 
@@ -250,7 +260,8 @@ impl Probes {
             activity.begin();
             let (first_write, began_at) = (lock(&self.record).writes.len(), SystemTime::now());
             let tasks = (0..tasks.min(self.shards)).map(async |slot| {
-                let task = Task {
+                let task = || Task {
+                    draw: control.below(u64::MAX),
                     control,
                     place,
                     slot,
@@ -259,7 +270,7 @@ impl Probes {
                     first_write,
                     began_at,
                 };
-                while let Err(error) = attempt(task).await {
+                while let Err(error) = attempt(task()).await {
                     activity.fail(error);
                     if !control.sleep(ATTEMPT_PAUSE).await {
                         break;

@@ -68,6 +68,12 @@ impl Situation {
                 .is_some()
     }
 
+    pub(in crate::features) fn is_region_down(&self, region: usize) -> bool {
+        self.layout
+            .nodes_of(region)
+            .all(|it| self.down.contains(&it))
+    }
+
     pub(in crate::features) fn is_cut(&self, region: usize) -> bool {
         self.cut.contains(&region)
     }

@@ -200,7 +200,7 @@ impl Probes {
 
     /// A new session has seen nothing from before the fault, so it must not wait for a failed node.
     async fn use_session(&self, task: Task<'_>) -> Result<()> {
-        let (session, mut keys) = (task.client().session(), Vec::new());
+        let (session, mut keys) = (task.session(), Vec::new());
         for shard in 0..task.shards {
             let put = |key: &str| session.put(REGISTERS, key, value(key));
             keys.push(
@@ -218,7 +218,7 @@ impl Probes {
     }
 
     async fn check_out(&self, task: Task<'_>) -> Result<()> {
-        let session = task.client().session();
+        let session = task.session();
         self.transact(task, session.transact()).await?;
         self.transact(task, session.transact()).await
     }
