@@ -95,8 +95,9 @@ impl Options {
         }
     }
 
-    /// Makes sure that the output directory does not have these entries.
+    /// Makes sure that the output directory does not have these entries. A wrong binary must not cost the previous results.
     fn clear(&self, names: &[impl AsRef<str>]) -> Result<()> {
+        self.spec(CLUSTER, LAYOUT).binary()?;
         for name in names {
             let path = self.folder.join(name.as_ref());
             ensure!(

@@ -63,6 +63,13 @@ pub(crate) struct Selection {
 /// Fails if the output directory cannot be used, or a cluster cannot be set up.
 pub(crate) async fn run(options: &Options, mut selection: Selection) -> Result<bool> {
     let names = Vec::from_iter(selection.cases.iter().map(Case::folder));
+    for folder in names.iter().map(|it| options.folder.join(it)) {
+        ensure!(
+            !folder.exists() || folder.join(CLUSTER).is_dir(),
+            "{} is not the result of an earlier test: move it, or choose another directory with --out",
+            folder.display()
+        );
+    }
     options.clear(&names)?;
     if selection.sink.is_none() && selection.features.is_empty() {
         println!(
@@ -85,9 +92,11 @@ pub(crate) async fn run(options: &Options, mut selection: Selection) -> Result<b
         let case_began = Instant::now();
         let mut run = match running.take() {
             Some(run) => run,
-            None => start(options, &selection, case)
-                .await
-                .inspect_err(|_| println!("\n{table}"))?,
+            None => start(options, &selection, case).await.inspect_err(|_| {
+                if position > 0 {
+                    println!("\n{table}");
+                }
+            })?,
         };
         let mut report = play(&mut run, case).await;
         let next = selection.cases.get(position + 1);

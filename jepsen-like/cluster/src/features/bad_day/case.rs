@@ -117,7 +117,7 @@ impl Conditions {
                 format!("`{region}` is not a region: use a number from 1 to {REGIONS}")
             })?;
             ensure!(
-                number == 1 || condition.has_region(),
+                condition.has_region() || !text.contains('@'),
                 "{condition} does not take a region: remove @{number}"
             );
             Ok((condition, number - 1))
@@ -260,7 +260,7 @@ mod tests {
             ("node-down@4", "from 1 to 3"),
             ("node-down+node-down@2", "together"),
             ("eviction+rebalancing", "together"),
-            ("eviction@2", "remove @2"),
+            ("eviction@1", "remove @1"),
             ("node-down+zone-down+slow-link", "one or two"),
         ] {
             let error = Conditions::parse(text).unwrap_err().to_string();
