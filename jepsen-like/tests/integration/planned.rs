@@ -109,6 +109,12 @@ fn fault_lines(history: &[Record]) -> Option<Vec<FaultLine>> {
     lines.map(read).collect()
 }
 
+fn has_bounds(record: &Record) -> bool {
+    ["max_staleness_ms", "deadline_ms"]
+        .iter()
+        .any(|it| record.extra.contains_key(*it))
+}
+
 #[test]
 fn an_isolated_region_is_named_and_serves_eventual_but_no_strong_operations() {
     let mut isolations = 0;
@@ -147,8 +153,10 @@ fn an_isolated_region_is_named_and_serves_eventual_but_no_strong_operations() {
             for record in history.iter().filter(inside) {
                 let ok = record.status == Status::Ok;
                 match record.level {
-                    // A write that asks for another region's acknowledgment must wait for the link.
-                    Some(Level::Eventual) if record.ack_regions.is_none() => {
+                    // A write that asks for another region's acknowledgment must wait for the link, and a bound can be unreachable.
+                    Some(Level::Eventual)
+                        if record.ack_regions.is_none() && !has_bounds(record) =>
+                    {
                         assert!(ok, "{}", record.describe());
                     }
                     // An isolated region has no quorum, so every strong operation fails.

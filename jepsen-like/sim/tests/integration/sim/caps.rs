@@ -43,11 +43,11 @@ fn start(seed: u64, setup: Setup) -> World {
 fn shape_for(cap: &Cap) -> (Shape, u64) {
     match cap.name {
         "uncommitted_entries" | "uncommitted_bytes" => (Shape::Neighbours, 1),
-        "served_forwards" | "session_pulls" | "early_pushes" => (Shape::Torn, 1),
+        "served_forwards" | "session_pulls" => (Shape::Torn, 1),
         "recent_answers" | "recent_sessions" => (Shape::Away, 1),
         "pulls" | "lagging_shards" | "conflict_log_bytes" => (Shape::Away, 1),
         "early_messages" => (Shape::Moving, 1),
-        "reserved_ballots" => (Shape::Wide, 1),
+        "reserved_ballots" | "early_pushes" => (Shape::Wide, 1),
         // Every sixth seed of this shape writes quotas.
         "spread_queue" => (Shape::Types, 6),
         _ => (Shape::Contended, 1),
