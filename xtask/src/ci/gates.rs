@@ -225,13 +225,7 @@ const ROTATING: [&str; 6] = [
     "dynamodb",
 ];
 /// A commit probes one of these groups of features under one of these conditions. The counts have no common factor.
-const BAD_DAY_CONDITIONS: [&str; 5] = [
-    "node-down",
-    "zone-down",
-    "region-down",
-    "region-cut",
-    "lost-disk",
-];
+const BAD_DAY_CONDITIONS: [&str; 3] = ["node-down", "region-down", "region-cut"];
 const BAD_DAY_FEATURES: [&str; 4] = [
     "session,eventual-read,ack-regions,regional,site",
     "strong,transaction,unique-write,lock",

@@ -125,6 +125,25 @@ pub(super) const EXPECTED: &[Expected] = &[
         cause: "On overloaded nodes with several replicas per region, the replicas that recover an interrupted transaction keep preempting each other. Its rows can stay locked for minutes, and the extra load delays other requests.",
         ..NOTHING
     },
+    Expected {
+        features: &[SiteLink],
+        cases: &[(ANY, &[ZoneDown])],
+        cause: "An edge site can need more than 15 seconds to leave a hub node that has gone silent.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[Consumer, Sink],
+        cases: &[
+            (ANY, &[NodeDown]),
+            (ANY, &[ZoneDown]),
+            (ANY, &[RegionDown]),
+            (ANY, &[RegionCut]),
+            (ANY, &[RestartsInCut]),
+            (ANY, &[LostDisk]),
+        ],
+        cause: "If a failed node held slices of a consumer or sink, other nodes take them over only after its lease of 15 seconds.",
+        ..NOTHING
+    },
 ];
 
 impl Expected {

@@ -26,11 +26,7 @@ pub(crate) const FEATURES: [(Feature, &str, &str); 23] = [
     (Feature::Session, "session", "`session` requests"),
     (Feature::BoundedRead, "bounded", "`bounded` reads"),
     (Feature::Regional, "regional", "`regional` requests"),
-    (
-        Feature::Strong,
-        "strong",
-        "`strong` requests, and uploads of an edge site",
-    ),
+    (Feature::Strong, "strong", "`strong` requests"),
     (
         Feature::StrongInSession,
         "strong-in-session",
@@ -70,7 +66,11 @@ pub(crate) const FEATURES: [(Feature, &str, &str); 23] = [
         "DynamoDB: time to live",
     ),
     (Feature::SiteRequest, "site", "Requests at an edge site"),
-    (Feature::SiteLink, "site-link", "Downloads of an edge site"),
+    (
+        Feature::SiteLink,
+        "site-link",
+        "Downloads of an edge site; uploads need a majority of regions",
+    ),
 ];
 
 /// The longest part of a finding that the line of an expected failure shows.

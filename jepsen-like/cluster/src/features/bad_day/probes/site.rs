@@ -76,7 +76,7 @@ impl Probes {
                 control,
                 place,
                 (
-                    Feature::Strong,
+                    Feature::SiteLink,
                     "the site's uploads, seen from the clients",
                     2
                 ),
@@ -116,8 +116,15 @@ impl Probes {
         }
     }
 
-    /// The hub applies an upload with strong operations.
     async fn upload(&self, task: Task<'_>, sent: &Sent) -> Result<()> {
+        // The hub applies an upload with strong operations, so without a majority, only the downloads must work.
+        if !task
+            .control
+            .situation()
+            .requires(Some(Feature::Strong), None)
+        {
+            return Ok(());
+        }
         let task = self.outside_cut(task);
         let keys = remember(sent, task, self.sell(task).await?);
         has_any(task.client(), UPLOADS, keys).await
