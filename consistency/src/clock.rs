@@ -11,7 +11,7 @@
 //! Two rules protect the clock:
 //!
 //! * It rejects a remote timestamp that is more than [`CLOCK_AHEAD_MAX_MS`] ahead ([`ClockAhead`]), so that one wrong
-//!   clock cannot pull all nodes into the future. `replica/sessions/time.rs` decides which time counts as the present.
+//!   clock cannot pull all nodes into the future. `replica/sessions/time.rs` derives the wall time that a step uses.
 //! * The node stores a *reserved* upper bound before values up to that bound leave the node. After a restart, the clock
 //!   resumes at the bound, so it never issues a timestamp twice.
 

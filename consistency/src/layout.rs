@@ -34,9 +34,10 @@ use crate::version::{Origin, Seq};
 
 /// The key of the upper bound on the timestamps that this node has issued. The clock resumes there after a restart.
 pub const CLOCK: &[u8] = b"clock";
-/// The key of the *agreed time*: the latest time that the clocks of a majority of regions have shown. It is written together with
-/// [`CLOCK`].
+/// The key of the *agreed time*: the latest cluster time that this node knows to be established. It is written together with [`CLOCK`].
 pub const AGREED: &[u8] = b"agreed";
+/// The key of the milliseconds by which this node's wall clock has jumped ahead of cluster time. Versions before 0.4.0 ignore it.
+pub(crate) const WALL_LEAD: &[u8] = b"wall-lead";
 /// The key of the newest stored format that all nodes have reported that they can read.
 pub const FORMAT: &[u8] = b"format";
 /// The key of the newest configuration that is known to be chosen.

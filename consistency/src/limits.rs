@@ -72,12 +72,22 @@ pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
 /// How far a remote timestamp may be ahead of this node's time, in milliseconds.
 ///
 /// A message or token beyond the limit is rejected, so that one wrong clock cannot pull all nodes into the future. If a
-/// node's wall clock differs from the clocks of a majority by more than this limit, the node uses their time instead.
+/// node's time differs from the time of a majority by more than this limit, the node uses their time instead.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 500;
 
-/// After a wall clock is set back, the node's time keeps advancing, but more slowly, until the wall clock has caught up. This divisor
-/// sets the slowdown: 10 means one tenth. A time to live of one hour then lasts seven minutes longer.
+/// Between observations, the *agreed time*, a lower bound of cluster time, advances more slowly than a clock. This divisor sets the
+/// slowdown: 10 means one tenth. It covers a time daemon that speeds up one machine's monotonic clock, which chrony does by up to 8.3%.
 pub const CLOCK_SLOWED: i64 = 10;
+
+/// Cluster time approaches calendar time by running faster or slower. This divisor sets the difference: 100 means one hundredth.
+pub const CLOCK_SLEW: i64 = 100;
+
+/// If calendar time is more than this many milliseconds ahead of cluster time, the wall clocks have *jumped*, and cluster time keeps its
+/// exact rate. A node that has not run for this long no longer trusts its monotonic clock.
+pub const CLOCK_JUMP_MS: u64 = 60_000;
+
+/// Cluster time adopts a jump that has lasted for this many milliseconds.
+pub const CLOCK_JUMP_ADOPTED_MS: u64 = 3_600_000;
 
 /// How long writes wait after startup for a majority of regions to report their clocks, in milliseconds. The wait is long enough for a
 /// second heartbeat, in case the first is lost.

@@ -217,9 +217,9 @@ pub struct Heartbeat {
     pub more: bool,
     /// Whether the sender's version of Hansa supports the field `more`.
     pub takes_more: bool,
-    /// The sender's uncorrected wall clock, in milliseconds since 1970. `None` from older versions.
+    /// The sender's cluster time, in milliseconds since 1970. Versions before 0.4.0 send their wall clock, or `None`.
     pub clock_ms: Option<u64>,
-    /// The agreed time, as far as the sender knows: the latest time that the clocks of a majority of regions have shown. It is in
+    /// The agreed time, as far as the sender knows: the latest cluster time that a majority of regions has reached. It is in
     /// milliseconds since 1970, or 0 if unknown.
     pub agreed_ms: u64,
     /// The newest rebalancing stage that the sender has completed.

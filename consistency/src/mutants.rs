@@ -261,8 +261,8 @@ rules! {
     FastestClockRules: Simulator, Script("a_clock_ten_minutes_ahead_is_overruled");
     /// A node's time moves backward when its wall clock is set back.
     TimeSetBack: Simulator, Script("clocks_that_were_all_ahead_can_be_corrected");
-    /// A node reports a time that it adopted from its peers as its own wall clock.
-    TakenOverTold: Script("a_drifting_clock_does_not_drag_the_others_along");
+    /// A node reports cluster time as its own wall clock.
+    TakenOverTold: Script("a_short_jump_of_all_clocks_changes_nothing");
     /// A register write from another region gets a new timestamp when it arrives.
     StampedAtReceipt: Simulator;
     /// A strong read or a failed condition gives the row a new version.
@@ -407,7 +407,7 @@ rules! {
     WitnessForgets: Script("a_third_region_detects_the_old_disk_of_one_of_two_replicas"), Script("a_peer_that_saw_a_node_vote_detects_its_older_disk_after_a_crash");
     /// A voting node never checks its store sequence with a peer that was unreachable at startup.
     LateWitnessUnasked: Script("replicas_converge_although_an_old_disk_is_detected_late");
-    /// A node follows a clock that jumps ahead before the clocks of a majority of regions have reached that time.
+    /// A node's time follows a large step of its own wall clock.
     LeapBelieved: Script("a_clock_jump_in_one_of_two_regions_is_ignored");
     /// A node does not adopt the agreed time that its peers report.
     AgreedTimeKept: Script("an_agreed_time_seen_by_one_node_counts_for_all");
@@ -1071,6 +1071,16 @@ rules! {
     ForwardedOnlyWithinRegion: Simulator;
     /// A retry of the last batch of tombstones abandons the search in another shard.
     RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
+    /// Cluster time adopts a jump of a majority's wall clocks at once.
+    JumpFollowed: Script("a_short_jump_of_all_clocks_changes_nothing");
+    /// A node forgets at a restart that its wall clock has jumped.
+    JumpForgotten: Script("a_jump_is_ignored_across_restarts");
+    /// A node that starts takes the time from the wall clocks of a majority, although a running peer ignores their jump.
+    RunningPeerIgnored: Script("nodes_that_start_during_a_jump_follow_a_running_node");
+    /// A node that starts alone issues timestamps from its wall clock, although no client writes.
+    GuessCommitted: Script("a_node_that_starts_alone_commits_to_no_time");
+    /// A node trusts its monotonic clock after a long interval without a step.
+    SuspensionTrusted: Script("a_machine_that_resumes_with_wrong_clocks_affects_no_other_node");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -235,6 +235,8 @@ pub struct Replica {
     batches: BatchSizes,
     clock: Clock,
     time: time::Time,
+    /// The value of the record [`layout::WALL_LEAD`](crate::layout::WALL_LEAD).
+    stored_wall_lead_ms: u64,
     random: Random,
     store_sequence: u64,
     bookkeeping: bookkeeping::Bookkeeping,
@@ -286,7 +288,8 @@ impl Replica {
         let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = first_number(opened.start);
         let replica = Replica {
-            time: time::Time::new(me.node, clocks, rules, stored.clock, stored.agreed, now),
+            time: time::Time::new(me.node, clocks, rules, stored.time(), now),
+            stored_wall_lead_ms: stored.wall_lead_ms,
             clock: stored.resumed_clock(rules),
             strong: strong::StrongState::open(stored.resumed_clock(rules).last(), stored.sequence),
             eventual: eventual::EventualState::new(stored.clock),
@@ -375,6 +378,8 @@ impl Replica {
     }
 
     fn envelope(&mut self, turn: &Turn<'_>, message: Message) -> Envelope {
+        let is_heartbeat = matches!(message, Message::Heartbeat(_));
+        let sent = is_heartbeat.then(|| self.time.heartbeat_time(turn.now.monotonic));
         Envelope {
             cluster: self.topology.cluster,
             from: self.me.node,
@@ -383,6 +388,7 @@ impl Replica {
             store_sequence: self.reported_sequence(turn),
             configuration: self.version(),
             hlc: self.clock.read(turn.now),
+            clocks: sent.and_then(|it| it.report),
             also: Vec::new(),
             message,
         }

@@ -35,6 +35,7 @@ mod request;
 mod request_ids;
 pub mod site;
 mod task;
+mod time;
 pub mod transaction;
 
 pub use crate::register::batches::{Batch, Batches, Combined, Executed};
@@ -52,3 +53,4 @@ pub use request::{Answer, Command, Reply, Request, Scan};
 pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use task::BackgroundTask;
 pub(crate) use task::TaskKind;
+pub use time::{ClockReport, TimeStatus};

@@ -126,7 +126,7 @@ use hansa_consistency::limits::OPEN_REQUESTS_MAX;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::replica::{Config, Opened, Replica, Status, digest};
 use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Command, Envelope, Event, Reason, Refusal, Reply, Request};
+use hansa_consistency::unstable::{Command, Envelope, Event, Reason, Refusal, Reply, Request, TimeStatus};
 use tokio::sync::{oneshot, watch};
 
 use self::intents::IntentReports;
@@ -263,6 +263,7 @@ fn start_with(parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Result<
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
+    *crate::lock::lock(&progress.time) = parts.replica.time_status();
     let shared = PipelineShared {
         node: parts.config.node,
         store: Arc::clone(&parts.store),
@@ -731,9 +732,32 @@ impl DriverHandle {
         Ok(view)
     }
 
-    /// The node's current time. Use it to measure request deadlines and to compare with timestamps in requests.
+    /// The current *cluster time*, which runs steadily. Use it to measure durations and to compare with timestamps in requests.
     pub fn now(&self) -> Now {
         self.status.borrow().time(now())
+    }
+
+    /// How cluster time relates to *calendar time*, which the clocks of a majority of regions show. At least as recent as [`Self::status`].
+    pub(crate) fn time_status(&self) -> TimeStatus {
+        *crate::lock::lock(&self.progress.time)
+    }
+
+    /// The current calendar time, in milliseconds since 1970. Use it for dates that users state. It can go back.
+    pub(crate) fn calendar_ms(&self) -> u64 {
+        let lead_ms = self.time_status().lead_ms;
+        self.now().wall_ms.saturating_add_signed(-lead_ms)
+    }
+
+    /// The latest date that has certainly passed, in milliseconds since 1970. Use it before an irreversible action.
+    pub(crate) fn passed_ms(&self) -> u64 {
+        let unconfirmed_ms = self.time_status().unconfirmed_ms;
+        self.now().wall_ms.saturating_sub(unconfirmed_ms)
+    }
+
+    /// Reports that an operator has confirmed this calendar time. [`Self::time_status`] shows whether the core has adopted it.
+    pub(crate) fn confirm_time(&self, calendar_ms: u64) {
+        self.mailbox
+            .put(Mail::Event(Event::ConfirmTime(calendar_ms)));
     }
 
     /// The monotonic part of [`Self::now`], which is cheaper to read alone.

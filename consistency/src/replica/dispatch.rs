@@ -34,16 +34,12 @@ mod prefetch_reader;
 mod requests;
 
 use crate::clock::{Hlc, Now};
-use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, is_index_entry};
-use crate::layout;
-use crate::mutants::Mutant;
-use crate::port::{Damaged, Family, Reader};
+use crate::port::{Damaged, Reader};
 use crate::unstable::{BackgroundTask, Effect, Envelope, Event, History, Message, TaskKind};
 
 use super::internal_events::InternalEvent;
-use super::sessions::time::HeartbeatTime;
 use super::step::Turn;
 use super::{Replica, Timer};
 
@@ -110,9 +106,12 @@ impl Replica {
         effects: &mut Vec<Effect>,
         tasks: Option<&mut Vec<BackgroundTask>>,
     ) {
-        let now = self.time_of(now, &event);
+        let (now, has_jumped) = self.time_of(now, &event);
         let mut turn = Turn::new(now, reader);
         turn.reuse(std::mem::take(&mut self.buffers));
+        if has_jumped {
+            self.announce_time(&mut turn);
+        }
         if let Event::Task(task) = &event {
             self.on_timer(&mut turn, Timer::Task(task.0.clone()));
         }
@@ -124,7 +123,7 @@ impl Replica {
             Event::Received(envelope) => self.on_received(&mut turn, envelope),
             Event::LinkUp(node) => self.on_link_up(&mut turn, node),
             Event::LinkDown(node) => self.on_link_down(&mut turn, node),
-            Event::Tick | Event::Task(_) => {}
+            Event::Tick | Event::Task(_) | Event::ConfirmTime(_) => {}
             Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
             Event::Listening(listens) => self.on_listening(&mut turn, listens),
             Event::Evict(region) => self.on_evict(&mut turn, region),
@@ -148,53 +147,13 @@ impl Replica {
         self.stamp_dependencies(&mut effects[first..]);
     }
 
-    /// Determines the time of a step. A peer's clock report is processed first. Otherwise, a wrong local clock could cause
-    /// this node to reject the heartbeat that would correct it.
-    fn time_of(&mut self, now: Now, event: &Event) -> Now {
-        if let Event::Received(envelope) = event
-            && let Message::Heartbeat(heartbeat) = &envelope.message
-            && envelope.cluster == self.topology.cluster
-            && let Some(peer) = self.peers.get_mut(&envelope.from)
-        {
-            let report = (envelope.start, heartbeat.ping);
-            let is_outdated = report <= peer.newest_clock_report;
-            peer.newest_clock_report = report.max(peer.newest_clock_report);
-            let trip = peer.trip_of(heartbeat.echo, now.monotonic);
-            // Older releases do not report their clock in heartbeats, so use the message's timestamp.
-            let told = HeartbeatTime {
-                clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
-                agreed_ms: heartbeat.agreed_ms,
-            };
-            // The echo of an outdated heartbeat is often forgotten, so `trip` can be far too short. The delay would then look like a
-            // clock that was set back.
-            let is_ignored = is_outdated
-                && self.time.is_contradicted(envelope.from, told, trip, now)
-                && !self.rules.broken(Mutant::OutdatedClockBelieved);
-            if !is_ignored && self.time.record_peer_time(envelope.from, told, trip, now) {
-                self.set_timer(now.monotonic, Timer::Answered);
-            }
-        }
-        let (now, present) = self.time.step_time(now);
-        let unsure = self.time.is_unsure(now.monotonic);
-        self.clock.set_bounds(present, unsure);
-        now
-    }
-
     /// Adds the writes that every step needs, and emits the step's effects.
     fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
         self.tally.count_later(turn.moved());
         // Make the first step on a new store always write. An empty store then proves data loss if peers have heard from this node before.
         let begins = self.store_sequence == 0;
-        if (turn.has_written() || turn.has_effects() || begins || self.sessions.listens())
-            && let Some((bound, urgent)) = self.clock.reserve()
-        {
-            turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
-            let agreed = Hlc::from_ms(self.time.heartbeat_time(turn.now.monotonic).agreed_ms);
-            turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
-            if urgent {
-                turn.make_replies_wait();
-            }
-        }
+        let may_issue = turn.has_written() || turn.has_effects() || begins || self.sessions.listens();
+        self.store_time(&mut turn, may_issue);
         if turn.has_written() {
             self.store_closed_timestamps(&mut turn);
             self.store_sequence += 1;
@@ -367,9 +326,11 @@ impl Replica {
         self.advance_recovery(turn);
         self.recover_due_rows(turn);
         self.spread_shares(turn);
-        self.shorten_conflict_log(turn);
-        self.truncate_next_logs(turn);
-        self.shorten_history(turn);
+        if !self.time.is_guess() {
+            self.shorten_conflict_log(turn);
+            self.truncate_next_logs(turn);
+            self.shorten_history(turn);
+        }
         self.advance_repairs(turn);
         self.maintain_indexes(turn);
         self.advance_chain(turn);

@@ -635,18 +635,25 @@ impl Peer {
         }
     }
 
-    /// Records a pull as in flight. Returns `false` if the limit is reached or the shard is already being pulled.
+    /// Whether a pull of this shard may start: the limit is not reached, and the shard is not being pulled.
+    pub(crate) fn may_pull_shard(
+        &mut self,
+        shard: ShardId,
+        now: Duration,
+        purpose: PullPurpose,
+        caps: &Caps,
+    ) -> bool {
+        self.may_pull(now, purpose, caps) && !self.pulls.contains_key(&shard)
+    }
+
+    /// Records a pull as in flight.
     pub(crate) fn begin_pull(
         &mut self,
         shard: ShardId,
         have: &[Prefix],
         now: Duration,
         purpose: PullPurpose,
-        caps: &Caps,
-    ) -> bool {
-        if !self.may_pull(now, purpose, caps) || self.pulls.contains_key(&shard) {
-            return false;
-        }
+    ) {
         self.pulled += 1;
         let pull = Pull {
             number: self.pulled,
@@ -655,7 +662,6 @@ impl Peer {
             have: have.to_vec(),
         };
         self.pulls.insert(shard, pull);
-        true
     }
 
     /// Whether a pull in flight requests this entry.

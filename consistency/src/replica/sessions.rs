@@ -68,7 +68,7 @@
 //! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
 //! 5. `stable.rs`: the stable timestamp, which extends them to the other replicas. `progress.rs` exchanges their reports.
 //! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
-//! 7. `time.rs`: protection against wrong wall clocks.
+//! 7. `time.rs`: protection against wrong wall clocks. `timekeeping.rs` applies it to the replica.
 //! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
 
 pub(super) mod heartbeat;
@@ -79,6 +79,7 @@ mod relaying;
 pub(super) mod resolved;
 mod stable;
 pub(super) mod time;
+mod timekeeping;
 mod vouching;
 mod waiters;
 pub(super) mod waiting;

@@ -3,7 +3,15 @@
 //! The rules are a specification: no replica consults them. The harness checks progress against them, the manual's table of
 //! available features is generated from them, and `hansa tune --what-if` applies them to an assumed outage.
 
+use std::time::Duration;
+
 use crate::quorum::majority;
+
+/// The longest time without progress while a feature's requirement is met.
+pub const STALL_MAX: Duration = Duration::from_secs(15);
+
+/// The longest time without progress after all faults have ended.
+pub const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// The replicas of one shard in one region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

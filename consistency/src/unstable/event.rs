@@ -66,6 +66,9 @@ pub enum Event {
     /// Evict a region, so that tombstone collection can continue without it. Ignored if any node of the region is
     /// responding.
     Evict(RegionId),
+    /// An operator confirms that this calendar time, in milliseconds since 1970, is right. Cluster time then jumps ahead to calendar time.
+    /// Ignored unless the clocks of a majority of regions are within [`CLOCK_JUMP_MS`](crate::limits::CLOCK_JUMP_MS) of the given time.
+    ConfirmTime(u64),
     /// After this node's region was evicted, the caller has merged the writes that only the node's old store had, or found that there were
     /// none. See [`Effect::Outdated`](crate::unstable::Effect::Outdated).
     LateMerged,

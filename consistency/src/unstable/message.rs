@@ -31,6 +31,7 @@ use crate::message::{
 use crate::register::{Promise, ReadAnswer, StrongValue};
 use crate::roster::{Decree, Version};
 use crate::tombstone::{Collect, Collected};
+use crate::unstable::ClockReport;
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 /// A message, with the header fields that all messages have.
@@ -56,6 +57,8 @@ pub struct Envelope {
     pub configuration: u64,
     /// The sender's clock.
     pub hlc: Hlc,
+    /// The sender's wall clock. Only heartbeats have it, and only from version 0.4.0 on.
+    pub clocks: Option<ClockReport>,
     /// The other nodes in the receiver's region to which the receiver must relay the message.
     pub also: Vec<Receiver>,
     /// The message.
@@ -73,6 +76,7 @@ impl Envelope {
             store_sequence: 0,
             configuration: 0,
             hlc: Hlc::ZERO,
+            clocks: None,
             also: Vec::new(),
             message,
         }

@@ -107,6 +107,7 @@ fn said(from: NodeId, start: u64, message: Message) -> Envelope {
         store_sequence: 0,
         configuration: 0,
         hlc: Hlc::ZERO,
+        clocks: None,
         also: Vec::new(),
         message,
     }

@@ -600,6 +600,7 @@ mod tests {
             store_sequence: 0,
             configuration: 0,
             hlc: Hlc::ZERO,
+            clocks: None,
             also: Vec::new(),
             message: Message::StartAsk,
         };

@@ -39,7 +39,7 @@ use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::port::Write;
 use hansa_consistency::unstable::index::IndexProgress;
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::unstable::{Reason, Refusal, TimeStatus};
 
 use self::release::{BatchCopy, Releaser};
 use super::failure::{DiskTrouble, Failure};
@@ -75,6 +75,8 @@ pub(super) struct GroupProgress {
     pub(super) gaps: Mutex<Vec<Gap>>,
     /// The state of each index. The driver updates it together with `unrecoverable`.
     pub(super) indexes: Mutex<Vec<IndexProgress>>,
+    /// How cluster time relates to calendar time. The driver updates it together with `unrecoverable`.
+    pub(super) time: Mutex<TimeStatus>,
     /// The replica's reports about the locks of transactions.
     pub(super) intents: super::intents::IntentReports,
     /// The most recent failure that ended a *life* of the replica: the period from opening the replica until a disk failure.

@@ -600,6 +600,7 @@ impl Turns {
             *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
             *crate::lock::lock(&self.shared.progress.gaps) = replica.own_gaps();
             *crate::lock::lock(&self.shared.progress.indexes) = replica.index_progress();
+            *crate::lock::lock(&self.shared.progress.time) = replica.time_status();
             self.shared.progress.intents.set_held(replica.intents());
             let mut status = replica.status(at);
             status.open_requests += self.prefetch.waiting_requests();

@@ -98,6 +98,7 @@ fn restricted_rows_do_not_leave_inside_a_relayed_message() {
             store_sequence: 0,
             configuration: 0,
             hlc: Hlc::ZERO,
+            clocks: None,
             also: Vec::new(),
             message,
         }))

@@ -9,7 +9,7 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{Append, Place, Prefix, Receiver, Run, Statement, Vote};
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
-use hansa_consistency::unstable::{Batches, Delegate, Delegated, Envelope, Message, Progress};
+use hansa_consistency::unstable::{ClockReport, Batches, Delegate, Delegated, Envelope, Message, Progress};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1;
 use hansa_proto::v1::envelope::Message as Body;
@@ -48,6 +48,8 @@ pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
     let mut message = body_to(envelope.message);
     if let Some(Body::Heartbeat(heartbeat)) = &mut message {
         heartbeat.configuration = envelope.configuration;
+        heartbeat.wall_ms = envelope.clocks.map(|it| it.wall_ms);
+        heartbeat.is_time_established = envelope.clocks.is_some_and(|it| it.is_established);
     }
     v1::Envelope {
         cluster: envelope.cluster.0,
@@ -71,6 +73,13 @@ pub(crate) fn decode_envelope(envelope: v1::Envelope) -> Result<Envelope, WireEr
         Some(Body::Heartbeat(heartbeat)) => envelope.configuration.max(heartbeat.configuration),
         _ => envelope.configuration,
     };
+    let clocks = match &envelope.message {
+        Some(Body::Heartbeat(heartbeat)) => heartbeat.wall_ms.map(|wall_ms| ClockReport {
+            wall_ms,
+            is_established: heartbeat.is_time_established,
+        }),
+        _ => None,
+    };
     Ok(Envelope {
         cluster: ClusterId(envelope.cluster),
         from: node(envelope.from)?,
@@ -79,6 +88,7 @@ pub(crate) fn decode_envelope(envelope: v1::Envelope) -> Result<Envelope, WireEr
         store_sequence: envelope.store_sequence,
         configuration,
         hlc: Hlc(envelope.hlc),
+        clocks,
         also: envelope
             .also
             .into_iter()

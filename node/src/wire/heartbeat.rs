@@ -45,6 +45,8 @@ pub(super) fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
         stage_done: heartbeat.stage_done,
         applied_hlc: heartbeat.applied.map(|it| it.0),
         store: heartbeat.store,
+        wall_ms: None,
+        is_time_established: false,
     }
 }
 

@@ -30,7 +30,7 @@ use hansa_consistency::unstable::range::{
     RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
 };
 use hansa_consistency::unstable::transaction::{IntentAnswer, IntentStep};
-use hansa_consistency::unstable::{
+use hansa_consistency::unstable::{ClockReport, 
     Action, Answer, Batch, Combined, Delegate, Delegated, Envelope, Executed, Message, Operation,
     Outcome, Reason, Refusal, Reply, Scan,
 };
@@ -859,6 +859,10 @@ fn envelope(message: Message) -> Envelope {
         store_sequence: 4,
         configuration: 0,
         hlc: Hlc(5),
+        clocks: matches!(message, Message::Heartbeat(_)).then_some(ClockReport {
+            wall_ms: 6,
+            is_established: true,
+        }),
         also: receivers.into(),
         message,
     }

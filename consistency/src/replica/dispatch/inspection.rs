@@ -147,12 +147,14 @@ pub fn assume_equal_clocks(replica: &mut Replica, now: Now) {
     let time = HeartbeatTime {
         clock_ms: now.wall_ms,
         agreed_ms: 0,
+        report: None,
     };
     for peer in replica.peers.keys() {
         replica
             .time
             .record_peer_time(*peer, time, Duration::ZERO, now);
     }
+    replica.time.step(now);
 }
 
 /// Lets writes proceed although the peers have not confirmed that this node's store has lost no data.

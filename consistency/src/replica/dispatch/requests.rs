@@ -42,16 +42,24 @@ impl Replica {
         }
         let issued = job.request.request_id.map(|request| request.issued);
         let admitted = self.admit(&job.request);
-        // Advance the clock to the request's issue time, so that the upper bound that the node stores for its clock covers that time. After
-        // a restart, the node can then tell from the issue time that it may already have served the request.
+        let now = turn.now.monotonic;
+        if self.time.is_guess() && admitted.is_ok() && self.needs_timestamp(now, &job.request) {
+            self.commit_time(now);
+        }
+        // Advance the hybrid clock to the request's issue time, so that the upper bound that the node stores for that clock covers it. After
+        // a restart, the node can then tell from the issue time that it may already have served the request. While the time is a guess,
+        // the client may have that time from this node, and the request is not served yet.
         let known = match issued {
-            Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
+            Some(issued) if admitted.is_ok() && !self.time.is_guess() => self.clock.adopt(issued),
             _ => Ok(()),
         };
         if let Err(refusal) = admitted.and(known.map_err(|ahead| from_the_future(&ahead))) {
             self.finish(turn, id, Err(refusal));
             return;
         }
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
         let shard = job.request.command.shard();
         let (first, is_retry) = (
             self.node_of_first_attempt(&job.request),

@@ -235,10 +235,13 @@ impl Replica {
             return;
         }
         let now = self.pull_clock(turn);
-        let have = self.prefixes(shard);
         let (peer, caps) = (self.peers.get_mut(&from), &self.batches.caps);
-        if !peer.is_some_and(|peer| peer.begin_pull(shard, &have, now, purpose, caps)) {
+        if !peer.is_some_and(|peer| peer.may_pull_shard(shard, now, purpose, caps)) {
             return;
+        }
+        let have = self.prefixes(shard);
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.begin_pull(shard, &have, now, purpose);
         }
         turn.note(Note::Pulled);
         let after = self.page_wanted(turn, shard, from);

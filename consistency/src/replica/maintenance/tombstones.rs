@@ -146,7 +146,9 @@ impl CollectionRound {
 impl Replica {
     /// Continues the collections and the searches.
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
-        if let Err(damage) = self.advance_collection(turn) {
+        if !self.time.is_guess()
+            && let Err(damage) = self.advance_collection(turn)
+        {
             self.handle_damage(turn, damage);
         }
         let rounds_max = self.batches.collection_rounds;

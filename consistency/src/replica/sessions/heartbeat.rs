@@ -157,7 +157,7 @@ impl Replica {
         let (since, (assigned, continues_at)) = self.statement_to(to);
         self.sessions.next_ping += 1;
         let (evicted, renewed) = self.heartbeat_evictions();
-        let mut heartbeat = Heartbeat {
+        let heartbeat = Heartbeat {
             evicted,
             renewed,
             remembers: self.membership.evicted().remembers,
@@ -182,9 +182,6 @@ impl Replica {
             store: self.membership.deciding().store(),
             applied: self.applied_everywhere(),
         };
-        if self.rules.broken(Mutant::TakenOverTold) {
-            heartbeat.clock_ms = Some(self.clock.last().ms());
-        }
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {
             peer.sent_ping(ping, continues_at, now);

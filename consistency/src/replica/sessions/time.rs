@@ -1,411 +1,500 @@
-//! Selects the time that a node uses: its wall clock, unless that was set back or a majority of regions contradicts it.
+//! Derives *cluster time*, which orders writes and measures durations, and *calendar time*, which a majority of wall clocks shows.
 //!
-//! A hybrid clock never moves backward, and peers reject timestamps that are far ahead. A node that uses a future time for a single *step*,
-//! the handling of one event, is therefore shut out until that time arrives, unless all other nodes follow it. These rules prevent that:
+//! A hybrid clock never moves backward, and peers reject timestamps that are far ahead. A node must therefore never use a wrong time,
+//! not even for a single *step*, the handling of one event. These rules ensure that:
 //!
-//! * The *agreed time* is the latest time that the clocks of a majority of regions have shown. Nodes store it and send
-//!   it to each other, so one node's observation counts for all. If clocks are set back, the agreed time keeps
-//!   advancing, a little more slowly, until they catch up.
-//! * A node whose clock is far behind the agreed time uses the agreed time.
-//! * A node distrusts its clock if the clock is far ahead of a majority of regions, not counting the node itself.
-//! * A node ignores a forward jump of its clock until the agreed time has jumped too. The exception is a node that has
-//!   not heard from a majority since startup, which has only its own clock.
-//! * A node reports its own clock, never a time adopted from peers, so one wrong clock cannot gradually pull all others
-//!   ahead.
+//! 1. **Cluster time is steady.** It runs on the monotonic clock, and approaches calendar time by running 1% faster or slower. Only while
+//!    it equals a right wall clock does it follow the small corrections of that clock.
+//! 2. **A jump needs proof.** If calendar time is more than a minute ahead, cluster time keeps its exact rate. It adopts the jump after an
+//!    hour, or when an operator confirms it.
+//! 3. **Nodes stay together.** A node that is far ahead of a majority of the others falls back to their time. A node that is far behind
+//!    the *agreed time* advances to it. The agreed time is the latest cluster time that a majority has reached, and in a tie the later one.
+//!    Nodes store it and send it to each other, so one node's observation counts for all. It runs 10% slower between observations, so that
+//!    one fast monotonic clock cannot pull it ahead.
+//! 4. **After startup or suspension, the time is a guess.** It is *established* by a peer whose time is established, or else by the
+//!    guesses of a majority. Until then, the node issues no timestamp from its guess, unless it has to serve a write.
 //!
-//! Heartbeats carry the sender's clock. The transit time is unknown, but at most one round trip, so each heartbeat
-//! gives a lower and an upper bound for that clock. This file represents each wall clock as an offset from the local
-//! monotonic clock, so a reading remains usable as time passes.
+//! Requests and the timestamps of messages never change either time.
 //!
-//! Safety does not depend on this file. It decides which timestamps writes get, and which remote timestamps are
-//! accepted.
+//! Safety does not depend on this file. It decides which timestamps writes get, and which remote timestamps are accepted.
+//! `time/model.rs` checks the rules alone, under random faults.
 
-use std::collections::BTreeMap;
+mod readings;
+
 use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
 use crate::key::NodeId;
 use crate::limits::{
-    CLOCK_AHEAD_MAX_MS, CLOCK_RESERVE_MS, CLOCK_SLOWED, CLOCK_TRUSTED_MS, CLOCK_WAITED_MS,
-    CLOCKS_HEARD_MS,
+    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_ADOPTED_MS, CLOCK_JUMP_MS, CLOCK_RESERVE_MS, CLOCK_SLEW,
+    CLOCK_SLOWED, CLOCK_TRUSTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_IDLE_MS,
 };
 use crate::mutants::{Mutant, Rules};
-use crate::quorum::majority;
 use crate::topology::Topology;
+use crate::unstable::{ClockReport, TimeStatus};
 
-use crate::replica::Replica;
+pub(crate) use readings::HeartbeatTime;
+use readings::{Bounds, Reading, Readings};
 
-/// How far a wall clock is ahead of this node's monotonic clock, in milliseconds.
+/// How far a time is ahead of this node's monotonic clock, in milliseconds.
 type Offset = i64;
 
 /// The largest difference between two clocks at which neither counts as wrong.
 const APART_MAX: Offset = CLOCK_AHEAD_MAX_MS as Offset;
+const JUMP: Offset = CLOCK_JUMP_MS as Offset;
+const TRUSTED: Offset = CLOCK_TRUSTED_MS as Offset;
 
 /// The longest time in which a running node is expected to handle an event and to hear from every reachable peer.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
 
-/// The rounding error between two nodes that count in whole milliseconds. It is subtracted from a peer's agreed time,
-/// so that passing the time back and forth does not advance it.
+/// The rounding error between two clocks that count in whole milliseconds. It is subtracted from a peer's agreed time, so that passing
+/// the time back and forth does not advance it.
 const ROUNDED: Offset = 2;
 
-/// The bounds of a peer's clock, derived from its heartbeats.
+/// The times that a node stores.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoredTime {
+    /// The upper bound of the hybrid clock.
+    pub(crate) reserved: Hlc,
+    /// The last established time.
+    pub(crate) agreed: Hlc,
+    /// How far the wall clock had jumped ahead of cluster time, in milliseconds, or 0.
+    pub(crate) wall_lead_ms: u64,
+}
+
+/// How well a node knows cluster time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct ClockReading {
-    least: Offset,
-    most: Offset,
-    /// When the last heartbeat arrived.
+enum Phase {
+    /// The time follows the wall clock, and no timestamp is issued from it. Only the time `floor` has certainly been reached.
+    Guess { floor: Offset },
+    /// The node uses its guess, but no peer relies on it.
+    Committed,
+    /// The node shares its time with other nodes.
+    Established,
+}
+
+/// The conclusions from the recent readings. They are cached, because most steps bring no new reading.
+#[derive(Clone, Copy, Debug)]
+struct Survey {
     at: Duration,
+    /// The wall clocks of a majority, counting this node's clock.
+    wall_clocks: Option<Bounds>,
+    /// The cluster time that a majority does not exceed, not counting this node.
+    others: Option<Bounds>,
 }
 
-impl ClockReading {
-    /// The reading from a heartbeat that was sent at most `trip` ago.
-    fn new(told: HeartbeatTime, trip: Duration, now: Now) -> ClockReading {
-        let wall_ms = told.clock_ms;
-        let least = offset(Now { wall_ms, ..now });
-        ClockReading {
-            least,
-            most: least.saturating_add(millis(trip) + 1),
-            at: now.monotonic,
-        }
-    }
-
-    /// Combines two readings. If they contradict each other, the clock was set in between, and the newer reading wins.
-    fn then(self, newer: ClockReading) -> ClockReading {
-        let both = ClockReading {
-            least: self.least.max(newer.least),
-            most: self.most.min(newer.most),
-            at: newer.at,
-        };
-        match both.least <= both.most {
-            true => both,
-            false => newer,
-        }
-    }
-}
-
-/// The bounds of the clocks of a majority of regions, not counting this node's clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct MajorityClocks {
-    /// The lower bound.
-    least: Offset,
-    /// The upper bound, assuming that the heartbeats arrived without delay.
-    soonest: Offset,
-    /// The upper bound, assuming that the heartbeats took a whole round trip to arrive.
-    most: Offset,
-}
-
-/// A time that was observed at the monotonic time `at`. From then on, it advances a little more slowly than a clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct ReachedTime {
-    offset: Offset,
-    at: Duration,
-}
-
-impl ReachedTime {
-    fn new(now: Now) -> ReachedTime {
-        ReachedTime {
-            offset: offset(now),
-            at: now.monotonic,
-        }
-    }
-
-    fn slowed(self, now: Duration) -> Offset {
-        self.offset - millis(now.saturating_sub(self.at)) / CLOCK_SLOWED
-    }
-}
-
-/// The times in a heartbeat, in milliseconds since the Unix epoch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct HeartbeatTime {
-    /// The sender's own clock.
-    pub(crate) clock_ms: u64,
-    /// The agreed time, or 0 if the sender does not know it.
-    pub(crate) agreed_ms: u64,
+/// A calendar time far ahead of cluster time.
+#[derive(Clone, Copy, Debug)]
+struct Jump {
+    to: Offset,
+    adopted_at: Duration,
 }
 
 /// The clocks of a cluster as one node knows them.
 #[derive(Clone, Debug)]
 pub(crate) struct Time {
-    me: NodeId,
     rules: Rules,
-    /// The nodes of each region.
-    regions: Vec<Vec<NodeId>>,
-    readings: BTreeMap<NodeId, ClockReading>,
-    others: Option<MajorityClocks>,
-    /// Whether a majority, counting this node, has been heard since startup.
-    has_seen_majority: bool,
-    opened: Duration,
-    /// How long after startup writes wait for the peers' clocks.
-    patience: Duration,
-    /// This node's wall clock, as read at `checked_at`.
-    shown: Offset,
-    checked_at: Duration,
-    /// The time that this node used in the last step in which it trusted its wall clock and that clock had not been set back.
-    reached: ReachedTime,
-    /// The latest time that a majority has shown.
-    agreed: ReachedTime,
-    /// The upper bound of the current time, as far as this node knows.
-    present: Offset,
-    /// How far the time of the last step was behind the wall clock, in milliseconds.
-    lag_ms: u64,
+    readings: Readings,
+    survey: Option<Survey>,
+    phase: Phase,
+    /// Whether the guess is so close to the last known time that a wrong guess does little harm.
+    is_guess_plausible: bool,
+    /// When the node stops waiting for its peers' clocks after startup or suspension.
+    wait_ends_at: Duration,
+    /// When `wall` was read.
+    read_at: Duration,
+    wall: Offset,
+    /// See [`StoredTime::wall_lead_ms`].
+    wall_lead: Offset,
+    calendar: Offset,
+    jump: Option<Jump>,
+    /// Cluster time.
+    time: Offset,
+    /// The moment up to which `time` has been moved toward `calendar`.
+    slewed_at: Duration,
+    /// The agreed time, as observed at `agreed_at`.
+    agreed: Offset,
+    agreed_at: Duration,
 }
 
 impl Time {
-    /// Creates the state at startup. `reserved` is the upper bound of its clock that the previous process stored, and `agreed` is the
-    /// agreed time that it stored.
+    /// Creates the state at startup.
     pub(crate) fn new(
         me: NodeId,
         topology: &Topology,
         rules: Rules,
-        reserved: Hlc,
-        agreed: Hlc,
+        stored: StoredTime,
         now: Now,
     ) -> Time {
-        let stored = |wall_ms| ReachedTime::new(Now { wall_ms, ..now });
-        // The stored bound was up to `CLOCK_RESERVE_MS` ahead of the actual time, so subtract that margin.
-        let reached = stored(reserved.ms().saturating_sub(CLOCK_RESERVE_MS));
-        let forgets = rules.broken(Mutant::AgreedTimeForgotten);
+        let (wall, now) = (offset(now.wall_ms, now.monotonic), now.monotonic);
+        let unless = |mutant, value| if rules.broken(mutant) { 0 } else { value };
+        let wall_lead_ms = unless(Mutant::JumpForgotten, stored.wall_lead_ms);
+        let agreed = offset(unless(Mutant::AgreedTimeForgotten, stored.agreed.ms()), now);
         let mut time = Time {
-            me,
             rules,
-            regions: topology.regions.values().cloned().collect(),
-            readings: BTreeMap::new(),
-            others: None,
-            has_seen_majority: false,
-            opened: now.monotonic,
-            patience: Duration::ZERO,
-            shown: offset(now),
-            checked_at: now.monotonic,
-            reached,
-            agreed: stored(if forgets { 0 } else { agreed.ms() }),
-            present: offset(now).max(reached.offset),
-            lag_ms: 0,
+            readings: Readings::new(me, topology, rules),
+            survey: None,
+            phase: Phase::Guess { floor: agreed },
+            is_guess_plausible: false,
+            wait_ends_at: now + CONTACT_INTERVAL,
+            read_at: now,
+            wall,
+            wall_lead: offset(wall_lead_ms, Duration::ZERO),
+            calendar: wall,
+            jump: None,
+            time: wall,
+            slewed_at: now,
+            agreed,
+            agreed_at: now,
         };
-        // Trust a wall clock that is close to its value before the restart. Otherwise, writes wait for the peers' clocks, provided that the
-        // peers form a majority that could overrule this clock.
-        let away_ms = now.wall_ms.abs_diff(reserved.ms());
-        let can_be_overruled = time.of_majority(|node| (node != me).then_some(0)).is_some();
-        match away_ms > CLOCK_TRUSTED_MS && can_be_overruled {
-            true => time.patience = CONTACT_INTERVAL,
-            false => time.reached.offset = time.present,
-        }
+        time.raise_floor(stored.reserved, now);
+        time.update(now);
         time
     }
 
     /// Uses the clocks of this topology's nodes from now on.
     pub(crate) fn set_regions(&mut self, topology: &Topology) {
-        self.regions = topology.regions.values().cloned().collect();
+        self.readings.set_regions(topology);
+        self.survey = None;
     }
 
-    /// Whether a heartbeat that was sent at most `trip` ago contradicts the known bounds of the peer's clock.
+    /// Whether a heartbeat that was sent at most `trip` ago contradicts the known bounds of the peer's clocks.
     pub(crate) fn is_contradicted(
         &self,
         peer: NodeId,
-        told: HeartbeatTime,
+        sent: HeartbeatTime,
         trip: Duration,
         now: Now,
     ) -> bool {
-        let reading = ClockReading::new(told, trip, now);
-        let known = self.readings.get(&peer);
-        known.is_some_and(|it| reading.most < it.least || it.most < reading.least)
+        let reading = Reading::new(sent, trip, now.monotonic);
+        self.readings.is_contradicted(peer, reading)
     }
 
-    /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. Returns whether this node now knows
-    /// the clocks of a majority for the first time.
+    /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. They take effect with the next call of `step`.
     pub(crate) fn record_peer_time(
         &mut self,
         peer: NodeId,
-        told: HeartbeatTime,
+        sent: HeartbeatTime,
         trip: Duration,
         now: Now,
-    ) -> bool {
-        let offset_of = |wall_ms| offset(Now { wall_ms, ..now });
-        let newer = ClockReading::new(told, trip, now);
-        let known = self.readings.entry(peer).or_insert(newer);
-        *known = known.then(newer);
-        self.read_clocks(now);
-        self.agree(peer, offset_of(told.agreed_ms) - ROUNDED, now.monotonic);
-        let of = |value: fn(&ClockReading) -> Offset| {
-            self.of_majority(|node| self.readings.get(&node).map(value))
-        };
-        let others = || {
-            Some(MajorityClocks {
-                least: of(|clock| clock.least)?,
-                soonest: -of(|clock| -clock.least)?,
-                most: -of(|clock| -clock.most)?,
-            })
-        };
-        let others = others();
-        std::mem::replace(&mut self.others, others).is_none() && others.is_some()
-    }
-
-    /// Reads this node's clocks. A long interval without a step may be a jump of the monotonic clock, for example when a machine
-    /// resumes with a wrong clock. Such an interval does not advance the agreed time, because all other nodes would adopt the result.
-    fn read_clocks(&mut self, now: Now) {
-        self.shown = offset(now);
-        let last = std::mem::replace(&mut self.checked_at, now.monotonic);
-        let unseen = now.monotonic.saturating_sub(last + CONTACT_INTERVAL);
-        self.agreed.offset -= millis(unseen);
-        self.agreed.at += unseen;
-    }
-
-    /// Advances the agreed time to the time that a majority now shows, or to the peer's agreed time if that is later.
-    fn agree(&mut self, peer: NodeId, of_peer: Offset, now: Duration) {
-        // The clock of a node without a recent heartbeat may have been changed since. Count its old reading only up to `borne_out`, a time
-        // that both this node's monotonic clock and the clock of `peer` confirm. The clock of a peer in this node's region confirms nothing
-        // if there are other regions, because the two nodes may share a time source.
-        let is_near = |nodes: &Vec<NodeId>| nodes.contains(&peer) && nodes.contains(&self.me);
-        let is_far = self.regions.len() == 1 || !self.regions.iter().any(is_near);
-        let borne_out = match self.readings.get(&peer).filter(|_| is_far) {
-            Some(clock) => clock.least.min(self.agreed.offset),
-            None => self.agreed.slowed(now),
-        };
-        let shown = self.of_majority(|node| match self.readings.get(&node) {
-            Some(clock)
-                if now > clock.at + CONTACT_INTERVAL
-                    && !self.rules.broken(Mutant::SilentClockCounts) =>
-            {
-                Some(clock.least.min(borne_out))
-            }
-            Some(clock) => Some(clock.least),
-            None => (node == self.me).then(|| self.own(now)),
-        });
-        self.has_seen_majority |= shown.is_some();
-        let set_back = self.rules.broken(Mutant::TimeSetBack);
-        let of_peer = (!set_back && !self.rules.broken(Mutant::AgreedTimeKept)).then_some(of_peer);
-        if let Some(offset) = shown.max(of_peer)
-            && (offset > self.agreed.slowed(now) || set_back)
-        {
-            self.agreed = ReachedTime { offset, at: now };
-        }
-    }
-
-    /// The highest value that a majority of regions reaches, each with a majority of its nodes.
-    fn of_majority(&self, value: impl Fn(NodeId) -> Option<Offset>) -> Option<Offset> {
-        let of = |node: &NodeId| value(*node);
-        let region = |nodes: &Vec<NodeId>| reached_by_most(nodes.iter().map(of).collect());
-        if self.rules.broken(Mutant::FastestClockRules) {
-            return self.regions.iter().flatten().filter_map(of).max();
-        }
-        reached_by_most(self.regions.iter().map(region).collect())
-    }
-
-    /// The clock that this node reports to its peers: its wall clock, or the value that the wall clock would have if it had not been set
-    /// back. Once those two values are within `APART_MAX`, the wall clock is used directly, and the hybrid clock pauses until the wall
-    /// clock catches up.
-    fn own(&self, now: Duration) -> Offset {
-        let kept = self.reached.slowed(now);
-        if kept > self.shown + APART_MAX && !self.rules.broken(Mutant::TimeSetBack) {
-            return kept;
-        }
-        self.shown
-    }
-
-    /// Takes the clock readings of a step. Returns the time that the step uses, and the upper bound of the current time.
-    pub(crate) fn step_time(&mut self, now: Now) -> (Now, Now) {
+    ) {
         self.read_clocks(now);
         let now = now.monotonic;
-        let (own, agreed) = (self.own(now), self.agreed.slowed(now));
-        let mut gone = match self.others {
-            Some(others) if own > others.soonest + APART_MAX => own.min(others.most).max(agreed),
-            _ if self.shown < agreed - APART_MAX => own.max(agreed),
-            _ => own,
-        };
+        self.readings.record(peer, Reading::new(sent, trip, now));
+        self.survey = None;
+        if !self.rules.broken(Mutant::AgreedTimeKept) {
+            self.agree(offset(sent.agreed_ms, now) - ROUNDED, now);
+        }
+    }
+
+    /// Takes the clock readings of a step, and returns the cluster time that the step uses.
+    pub(crate) fn step(&mut self, now: Now) -> Now {
+        self.read_clocks(now);
+        self.update(now.monotonic);
+        at(now.monotonic, self.time)
+    }
+
+    /// Adopts calendar time with the next call of `step`, if a majority of wall clocks shows about the time that an operator has confirmed.
+    pub(crate) fn confirm(&mut self, calendar_ms: u64, now: Now) {
+        let now = self.step(now).monotonic;
+        if let Some(shown) = self.survey.and_then(|it| it.wall_clocks)
+            && (shown.least - offset(calendar_ms, now)).abs() <= JUMP
+            && self.is_established()
+        {
+            self.agree(shown.least, now);
+        }
+    }
+
+    /// Starts to issue timestamps from the guess.
+    pub(crate) fn commit(&mut self) {
+        if self.is_guess() {
+            self.phase = Phase::Committed;
+        }
+    }
+
+    /// Notes that the hybrid clock has reached a value. After a restart, that clock can be up to `CLOCK_RESERVE_MS` ahead.
+    pub(crate) fn raise_floor(&mut self, reached: Hlc, now: Duration) {
+        if let Phase::Guess { floor } = &mut self.phase {
+            *floor = offset(reached.ms().saturating_sub(CLOCK_RESERVE_MS), now).max(*floor);
+        }
+    }
+
+    fn read_clocks(&mut self, now: Now) {
+        let (wall, now) = (offset(now.wall_ms, now.monotonic), now.monotonic);
+        let gap = now.saturating_sub(std::mem::replace(&mut self.read_at, now));
+        let moved = (wall - self.wall).abs();
+        let is_on_wall = self.time == self.wall && self.calendar == self.wall;
+        if is_on_wall && (moved <= APART_MAX || self.rules.broken(Mutant::LeapBelieved)) {
+            self.time = wall;
+        }
+        self.wall = wall;
+        let is_old = |it: &Survey| now >= it.at + Duration::from_millis(HEARTBEAT_IDLE_MS);
+        self.survey.take_if(|it| moved > ROUNDED || is_old(it));
+        // A long interval without a step may be a jump of the monotonic clock, for example when a machine resumes with a wrong clock.
+        if gap > CONTACT_INTERVAL && !self.rules.broken(Mutant::SuspensionTrusted) {
+            let unseen = gap - CONTACT_INTERVAL;
+            self.agreed = self.agreed(now - unseen) - millis(unseen);
+            self.agreed_at = now;
+            if millis(gap) > JUMP {
+                let floor = self.floor() - millis(unseen);
+                self.phase = Phase::Guess { floor };
+                self.wait_ends_at = now + CONTACT_INTERVAL;
+            }
+        }
+    }
+
+    fn update(&mut self, now: Duration) {
+        self.update_guess();
+        if self.survey.is_none() || self.is_guess() {
+            self.establish(now);
+            self.survey = Some(self.take_survey(now));
+        }
+        self.update_calendar(now);
+        self.slew(now);
+        self.stay_together(now);
+        if !self.is_guess() {
+            let lead = self.wall - self.time;
+            self.wall_lead = if lead > JUMP { lead } else { 0 };
+        }
         if self.rules.broken(Mutant::OwnClockRules) {
-            gone = own;
+            self.time = self.wall;
         }
-        if self.is_unsure(now) {
-            // The hybrid clock stands still while the time is uncertain, so `reached` does not advance.
-        } else if self.is_leap(gone, now) {
-            gone = self.reached.slowed(now).max(agreed);
-        } else if own == self.shown || gone < own {
-            let offset = own.min(gone);
-            self.reached = ReachedTime { offset, at: now };
-        }
-        self.lag_ms = u64::try_from(self.shown - gone).unwrap_or(0);
-        self.present = gone.max(self.reached.offset);
-        if !self.rules.broken(Mutant::OwnClockRules) {
-            self.present = self.present.max(agreed);
-        }
-        (at(now, gone), at(now, self.present))
-    }
-
-    /// Whether a time is an unconfirmed jump: it is far ahead of the agreed time, and of every time that this node has
-    /// used. Always false if this node has stopped waiting for its first majority, because it then has only its own clock.
-    fn is_leap(&self, time: Offset, now: Duration) -> bool {
-        let is_alone = !self.has_seen_majority && now >= self.opened + CONTACT_INTERVAL;
-        let is_far = time > self.reached.offset.max(self.agreed.slowed(now)) + APART_MAX;
-        is_far
-            && !is_alone
-            && !self.rules.broken(Mutant::LeapBelieved)
-            && !self.rules.broken(Mutant::OwnClockRules)
-    }
-
-    /// The upper bound of the current time.
-    pub(crate) fn present_ms(&self) -> Offset {
-        self.present
-    }
-
-    /// The times that this node puts in a heartbeat.
-    pub(crate) fn heartbeat_time(&self, now: Duration) -> HeartbeatTime {
-        HeartbeatTime {
-            clock_ms: at(now, self.own(now)).wall_ms,
-            agreed_ms: at(now, self.agreed.slowed(now)).wall_ms,
+        if self.rules.broken(Mutant::TimeSetBack) && self.calendar < self.time - APART_MAX {
+            (self.time, self.agreed) = (self.calendar, self.calendar);
         }
     }
 
-    /// Whether peers may soon contradict this node's clock, because the node has just started and has not heard from a majority. If
-    /// the clock has been ahead since boot, a write would get a timestamp in the future.
+    /// Guesses the time from the wall clock. A jump from before the restart is subtracted, unless the clock has been corrected since. The
+    /// node commits to a guess that the hybrid clock has already reached.
+    fn update_guess(&mut self) {
+        let Phase::Guess { floor } = self.phase else {
+            return;
+        };
+        let unjumped = Some(self.wall - self.wall_lead).filter(|it| *it >= floor - TRUSTED);
+        let guess = unjumped.unwrap_or(self.wall);
+        self.time = self.prefer_wall(guess.max(floor));
+        self.is_guess_plausible = (guess - floor).abs() <= TRUSTED;
+        if (guess - floor).abs() <= APART_MAX {
+            self.commit();
+        }
+    }
+
+    /// Takes the time of a running peer. Such a peer may be ignoring a jump, so the guesses of a majority count only if no such peer is
+    /// likely to report.
+    fn establish(&mut self, now: Duration) {
+        if self.is_established() {
+            return;
+        }
+        let running = self.readings.latest_established(now);
+        let running = running.filter(|_| !self.rules.broken(Mutant::RunningPeerIgnored));
+        let has_waited = now >= self.wait_ends_at || self.readings.is_complete(now);
+        let Some(found) = running.or_else(|| {
+            let guess = |it: &Reading| has_waited.then_some(it.time.least);
+            let least = self.readings.majority_floor(now, Some(self.time), guess)?;
+            Some(Bounds { least, most: least })
+        }) else {
+            return;
+        };
+        let right = found.least - APART_MAX..=found.most.max(found.least + APART_MAX);
+        if !right.contains(&self.time) {
+            self.time = self.prefer_wall(found.least);
+        }
+        (self.phase, self.agreed_at) = (Phase::Established, now);
+    }
+
+    /// Evaluates the readings, and advances the agreed time. The time of an older version follows its wall clock, so it can only hold
+    /// this node back.
+    fn take_survey(&mut self, now: Duration) -> Survey {
+        let ceiling = |own, value: fn(&Reading) -> Option<Offset>| {
+            self.readings.majority_ceiling(now, own, value)
+        };
+        fn settled(reading: &Reading) -> Option<Bounds> {
+            (reading.is_established != Some(false)).then_some(reading.time)
+        }
+        let others = ceiling(None, |it| Some(settled(it)?.least))
+            .zip(ceiling(None, |it| Some(settled(it)?.most)))
+            .map(|(least, most)| Bounds { least, most });
+        let own = self.is_established().then_some(self.time);
+        if let Some(reached) = ceiling(own, |it| it.is_established?.then_some(it.time.least)) {
+            self.agree(reached, now);
+        }
+        Survey {
+            at: now,
+            wall_clocks: self.readings.wall_clocks(now, Some(self.wall)),
+            others,
+        }
+    }
+
+    /// Follows the wall clocks of a majority, and adopts a jump that has lasted. If the known clocks do not decide between this node's
+    /// clock and the last calendar time, the one that is closer to cluster time wins.
+    fn update_calendar(&mut self, now: Duration) {
+        let shown = self.survey.and_then(|it| it.wall_clocks);
+        let is_own_closer = (self.wall - self.time).abs() <= (self.calendar - self.time).abs();
+        let likely = match is_own_closer || (self.is_guess() && shown.is_none()) {
+            true => self.wall,
+            false => self.calendar,
+        };
+        self.calendar = self.prefer_wall(shown.map_or(likely, |it| it.nearest(likely)));
+        if self.calendar <= self.time + JUMP || !self.is_established() {
+            self.jump = None;
+        } else if let Some(Bounds { least: to, .. }) = shown {
+            let lasts = Duration::from_millis(CLOCK_JUMP_ADOPTED_MS);
+            let same = self.jump.filter(|it| (it.to - to).abs() <= JUMP);
+            let adopted_at = now + lasts;
+            let jump = self.jump.insert(same.unwrap_or(Jump { to, adopted_at }));
+            if now >= jump.adopted_at || self.rules.broken(Mutant::JumpFollowed) {
+                self.agree(to, now);
+            }
+        }
+    }
+
+    fn slew(&mut self, now: Duration) {
+        let most = millis(now.saturating_sub(self.slewed_at)) / CLOCK_SLEW;
+        self.slewed_at += Duration::from_millis((most * CLOCK_SLEW).unsigned_abs());
+        let behind = self.calendar - self.time;
+        if behind.abs() <= ROUNDED {
+            self.time = self.calendar;
+        } else if behind <= JUMP && !self.is_guess() {
+            self.time += behind.clamp(-most, most);
+        }
+    }
+
+    fn stay_together(&mut self, now: Duration) {
+        let agreed = self.agreed(now);
+        if let Some(others) = self.survey.and_then(|it| it.others)
+            && self.time > others.least + APART_MAX
+        {
+            self.time = self.time.min(others.most.max(agreed));
+        }
+        if self.time < agreed - APART_MAX {
+            self.time = self.prefer_wall(agreed);
+        }
+    }
+
+    /// This node's wall clock if it is close to `time`, because it is then the more precise value. Otherwise `time`.
+    fn prefer_wall(&self, time: Offset) -> Offset {
+        match (self.wall - time).abs() <= APART_MAX {
+            true => self.wall,
+            false => time,
+        }
+    }
+
+    /// The agreed time. Until the time is established, it is the only record of the cluster's time, so it runs at the full rate.
+    fn agreed(&self, now: Duration) -> Offset {
+        match self.is_established() {
+            true => self.agreed - millis(now.saturating_sub(self.agreed_at)) / CLOCK_SLOWED,
+            false => self.agreed,
+        }
+    }
+
+    fn agree(&mut self, reached: Offset, now: Duration) {
+        if reached > self.agreed(now) {
+            (self.agreed, self.agreed_at) = (reached, now);
+        }
+    }
+
+    /// The cluster time that has certainly been reached.
+    fn floor(&self) -> Offset {
+        match self.phase {
+            Phase::Guess { floor } => floor,
+            Phase::Committed | Phase::Established => self.time,
+        }
+    }
+
+    /// The latest value that the hybrid clock may take while the time is a guess.
+    pub(crate) fn certain(&self, now: Duration) -> Hlc {
+        Hlc::from_ms(at(now, self.floor()).wall_ms)
+    }
+
+    pub(crate) fn is_established(&self) -> bool {
+        self.phase == Phase::Established
+    }
+
+    /// Whether the time may be far off. The node must then not issue a timestamp from it, or delete anything because of its age.
+    pub(crate) fn is_guess(&self) -> bool {
+        matches!(self.phase, Phase::Guess { .. })
+    }
+
+    /// Whether writes should wait for the clocks of peers, which may still arrive.
     pub(crate) fn is_unsure(&self, now: Duration) -> bool {
-        self.others.is_none() && now < self.clock_wait_ends_at()
+        self.is_guess() && !self.is_guess_plausible && now < self.wait_ends_at
     }
 
     /// When this node stops waiting for its peers' clocks.
     pub(crate) fn clock_wait_ends_at(&self) -> Duration {
-        self.opened + self.patience
+        self.wait_ends_at
+    }
+
+    /// The upper bound of cluster time in the last step.
+    pub(crate) fn present_ms(&self) -> Offset {
+        match self.rules.broken(Mutant::OwnClockRules) {
+            true => self.time,
+            false => self.time.max(self.agreed(self.read_at)),
+        }
+    }
+
+    /// How far cluster time was behind the wall clock in the last step, in milliseconds.
+    pub(crate) fn lag_ms(&self) -> u64 {
+        u64::try_from(self.wall - self.time).unwrap_or(0)
+    }
+
+    /// The times that this node puts in a heartbeat.
+    pub(crate) fn heartbeat_time(&self, now: Duration) -> HeartbeatTime {
+        let wall = match self.rules.broken(Mutant::TakenOverTold) {
+            true => self.time,
+            false => self.wall,
+        };
+        HeartbeatTime {
+            clock_ms: at(now, self.time).wall_ms,
+            agreed_ms: at(now, self.agreed(now)).wall_ms,
+            report: Some(ClockReport {
+                wall_ms: at(now, wall).wall_ms,
+                is_established: self.is_established(),
+            }),
+        }
+    }
+
+    /// The value for [`StoredTime::agreed`].
+    pub(crate) fn last_established(&self, now: Duration) -> Hlc {
+        let reached = match self.is_established() {
+            true => self.present_ms(),
+            false => self.agreed,
+        };
+        Hlc::from_ms(at(now, reached).wall_ms)
+    }
+
+    /// The value for [`StoredTime::wall_lead_ms`].
+    pub(crate) fn wall_lead_ms(&self) -> u64 {
+        self.wall_lead.unsigned_abs()
     }
 
     /// How far this node's wall clock is from the clocks of a majority of regions, in milliseconds: positive if it is ahead, and negative
     /// if it is behind. Those clocks are known only within bounds, so the result is the smallest possible difference.
     ///
-    /// If the peers whose clocks are known do not form a majority without this node, compares the wall clock with `present_ms` instead.
-    /// The result is then `None` if the difference is at most `APART_MAX`, or if this node has not heard from a majority since startup.
+    /// If the peers whose clocks are known do not form a majority without this node, compares the wall clock with calendar time instead.
+    /// The result is then `None` if the two agree.
     pub(crate) fn off_ms(&self) -> Option<i64> {
-        let Some(MajorityClocks { least, most, .. }) = self.others else {
-            let off = self.shown - self.present;
-            return (self.has_seen_majority && off.abs() > APART_MAX).then_some(off);
-        };
-        Some(self.shown - self.shown.clamp(least.min(most), most))
-    }
-}
-
-impl Replica {
-    /// How far the time of the last step was behind the wall clock, in milliseconds. Zero if this node used its wall clock or a later time.
-    #[doc(hidden)]
-    pub fn time_lag_ms(&self) -> u64 {
-        self.time.lag_ms
-    }
-
-    /// Whether writes are rejected because this node's clock is so far ahead that they would wait too long.
-    pub(crate) fn is_far_ahead(&self) -> bool {
-        self.clock.ahead() > Duration::from_millis(CLOCK_WAITED_MS)
-    }
-
-    /// The time until which writes must wait. Either this node is not yet sure of the time, or a quick restart has left its clock
-    /// slightly ahead, so that peers would reject its writes.
-    pub(crate) fn early_until(&self, now: Duration) -> Option<Duration> {
-        let ahead = self.clock.ahead();
-        match self.time.is_unsure(now) {
-            true => Some(self.time.clock_wait_ends_at()),
-            false => (ahead > Duration::ZERO).then(|| now + ahead),
+        match self.readings.wall_clocks(self.read_at, None) {
+            Some(others) => Some(self.wall - others.nearest(self.wall)),
+            None => Some(self.wall - self.calendar).filter(|off| *off != 0),
         }
     }
-}
 
-/// The highest value that more than half of `values` reach. `None` is lower than any value.
-fn reached_by_most(mut values: Vec<Option<Offset>>) -> Option<Offset> {
-    values.sort_unstable_by(|a, b| b.cmp(a));
-    values.get(majority(values.len()) - 1).copied().flatten()
+    pub(crate) fn status(&self) -> TimeStatus {
+        let shown = self.survey.and_then(|it| it.wall_clocks);
+        let shown = shown.map_or(self.wall, |it| it.least);
+        let passed = self.floor().min(self.calendar).min(shown);
+        let lead_ms = self.present_ms() - self.calendar;
+        let slewed_ms = lead_ms.saturating_mul(CLOCK_SLEW).unsigned_abs();
+        TimeStatus {
+            lead_ms,
+            unconfirmed_ms: (self.present_ms() - passed).unsigned_abs(),
+            jump_adopted_in: (self.jump.filter(|_| -lead_ms > JUMP))
+                .map(|it| it.adopted_at.saturating_sub(self.read_at)),
+            converges_in: Duration::from_millis(slewed_ms),
+            is_established: self.is_established(),
+        }
+    }
 }
 
 /// Converts a duration to an offset. An overflow gives a value well below the maximum, so that sums stay in range.
@@ -413,9 +502,10 @@ fn millis(time: Duration) -> Offset {
     Offset::try_from(time.as_millis()).unwrap_or(Offset::MAX / 4)
 }
 
-fn offset(now: Now) -> Offset {
-    let wall = Offset::try_from(now.wall_ms).unwrap_or(Offset::MAX);
-    wall.min(Offset::MAX / 4) - millis(now.monotonic)
+/// The offset of a clock that shows `wall_ms` at the time `monotonic`.
+fn offset(wall_ms: u64, monotonic: Duration) -> Offset {
+    let wall = Offset::try_from(wall_ms).unwrap_or(Offset::MAX);
+    wall.min(Offset::MAX / 4) - millis(monotonic)
 }
 
 /// The clock readings at time `monotonic` for a wall clock with this offset.
@@ -424,5 +514,7 @@ pub(crate) fn at(monotonic: Duration, offset: Offset) -> Now {
     Now { monotonic, wall_ms }
 }
 
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

@@ -146,6 +146,7 @@ fn relayed() -> Message {
         store_sequence: 1,
         configuration: 0,
         hlc: Hlc(1),
+        clocks: None,
         also: Vec::new(),
         message: append(),
     }))

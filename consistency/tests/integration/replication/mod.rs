@@ -237,6 +237,7 @@ impl Fixture {
             store_sequence: 1,
             configuration: 0,
             hlc: Hlc::from_ms(self.now.wall_ms),
+            clocks: None,
             also: Vec::new(),
             message,
         };

@@ -40,7 +40,7 @@ use super::processes::Processes;
 use super::words::{self, ClusterSize};
 
 /// Wall clock at the beginning, milliseconds since 1970.
-const WALL_MS: u64 = 1_700_000_000_000;
+pub(super) const WALL_MS: u64 = 1_700_000_000_000;
 
 /// One node.
 pub(crate) struct Machine {
@@ -51,6 +51,8 @@ pub(crate) struct Machine {
     copy: Option<(Disk, u64)>,
     /// The offset of the node's wall clock.
     pub(crate) skew_ms: i64,
+    /// How far the node's monotonic clock has jumped ahead.
+    pub(super) monotonic_lead: Duration,
     /// Whether syncs are suspended until the script's `sync` command.
     pub(crate) frozen: bool,
     /// The batch sizes with which the node starts, unless they are the defaults.
@@ -83,6 +85,7 @@ impl Machine {
             disk: Disk::default(),
             copy: None,
             skew_ms: 0,
+            monotonic_lead: Duration::ZERO,
             frozen: false,
             sizes: None,
             suspended: BTreeMap::new(),
@@ -271,7 +274,7 @@ impl Cluster {
     pub(crate) fn now_at(&self, node: NodeId) -> Now {
         let wall = WALL_MS + self.now.as_millis() as u64;
         Now {
-            monotonic: self.now,
+            monotonic: self.now + self.machines[&node].monotonic_lead,
             wall_ms: wall.saturating_add_signed(self.machines[&node].skew_ms),
         }
     }
@@ -549,7 +552,7 @@ impl Cluster {
                 upto,
             } if !machine.disk.is_pending() => machine.disk.drop_entries(shard, origin, upto),
             Effect::Recover(attempt) => self.recover(node, attempt),
-            Effect::Wake(at) => machine.wake = Some(at),
+            Effect::Wake(at) => machine.wake = Some(at.saturating_sub(machine.monotonic_lead)),
             Effect::Note(note) => *self.notes.entry(note).or_default() += 1,
             Effect::Reply { id, result, waits }
                 if !machine.disk.is_pending() || !(waits || used_pending) =>

@@ -21,6 +21,7 @@
 //! | `words.rs` | Parsing of commands |
 //! | `render.rs` | Formatting of replies and rows |
 
+mod clocks;
 pub(crate) mod cluster;
 mod configure;
 mod disk;

@@ -50,7 +50,7 @@
 //! discard NODE KEY, discard_log NODE KEY   the stopped node discards the key's damaged shard, or only the shard's logs
 //! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
 //! restore NODE                             like `rewind`, but also restores the start number, which increases with each restart
-//! clock NODE +TIME, clock NODE -TIME       sets the offset of the wall clock
+//! clock, leap, confirm, time               see `clocks.rs`
 //! evict NODE REGION                        asks a node to evict another region, so that tombstones are collected without it
 //! epoch NODE KEY N                         sets the node's epoch (the version of the set of voters) for the key's shard to N
 //! lose NODE KEY, damage NODE KEY           silently removes the row from the disk; makes it unreadable
@@ -95,7 +95,7 @@ use hansa_consistency::version::{Origin, ShardEpoch};
 use super::cluster::{Cluster, Outcome};
 use super::readers::{self, Readers};
 use super::words::{self, ClusterSize, Words};
-use super::{indexes, ranges, render, steps, transactions};
+use super::{clocks, indexes, ranges, render, steps, transactions};
 
 /// The timeout of a request without the option `within`.
 const DEFAULT_WITHIN: Duration = Duration::from_secs(5);
@@ -193,9 +193,10 @@ impl Play {
                 self.mail(&words)
             }
             "freeze" | "sync" | "crash" | "start" | "destroy" | "wipe" | "copy" | "rewind"
-            | "restore" | "clock" | "epoch" | "evict" | "discard" | "discard_log" => {
+            | "restore" | "epoch" | "evict" | "discard" | "discard_log" => {
                 self.machine(&words)
             }
+            "clock" | "leap" | "confirm" | "time" => clocks::run(&mut self.cluster, self.size, &words),
             "lose" | "damage" | "revert" | "repair" | "compare" | "repairs" => self.rows(&words),
             "show" | "conflicts" | "logs" | "stored" | "status" | "digests" | "notes" => {
                 self.look(&words)
@@ -762,11 +763,6 @@ impl Play {
                 let region = region.first().map(|node| self.cluster.region_of(*node));
                 let region = region.expect("a region");
                 self.cluster.feed(node, Event::Evict(region));
-            }
-            "clock" => {
-                let (sign, by) = words.at(2).split_at(1);
-                let by = words::duration(by).as_millis() as i64;
-                machine.skew_ms = if sign == "-" { -by } else { by };
             }
             _ => {
                 let shard = words::row(words.at(2), None).expect("a key").shard();

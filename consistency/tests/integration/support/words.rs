@@ -93,6 +93,7 @@ pub(crate) fn duration(word: &str) -> Duration {
         "ms" => Duration::from_millis(number),
         "s" => Duration::from_secs(number),
         "m" => Duration::from_secs(60 * number),
+        "h" => Duration::from_secs(3600 * number),
         _ => panic!("no time: {word}"),
     }
 }

@@ -260,6 +260,7 @@ mod tests {
             store_sequence: 7,
             configuration: 0,
             hlc: Hlc(1),
+            clocks: None,
             also: Vec::new(),
             message,
         }

@@ -46,6 +46,7 @@ pub(super) fn from_peer(message: Message) -> Envelope {
         store_sequence: 0,
         configuration: 0,
         hlc: Hlc::from_ms(now().wall_ms),
+        clocks: None,
         also: Vec::new(),
         message,
     }

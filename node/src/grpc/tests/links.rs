@@ -35,6 +35,7 @@ fn message(node: &Running, from: u16) -> Body {
         store_sequence: 0,
         configuration: 0,
         hlc: Hlc(1),
+        clocks: None,
         also: Vec::new(),
         message: Message::StartAsk,
     }))

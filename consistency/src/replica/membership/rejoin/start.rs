@@ -57,6 +57,7 @@ use crate::replica::membership::reconfigure::moving::{
 };
 use crate::replica::peer::Peer;
 use crate::replica::pending::JobId;
+use crate::replica::sessions::time::StoredTime;
 use crate::replica::shard::{LogStates, Shard};
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
@@ -141,6 +142,7 @@ pub(crate) struct StoredState {
     pub(crate) clock: Hlc,
     /// The *agreed time*, the latest time that the clocks of a majority of regions had shown, at the moment when `clock` was stored.
     pub(crate) agreed: Hlc,
+    pub(crate) wall_lead_ms: u64,
     /// The timestamp of this node's newest entry in any shard.
     pub(crate) newest: Hlc,
     pub(crate) sequence: u64,
@@ -159,6 +161,14 @@ impl StoredState {
     pub(crate) fn lost_since(&self, opened: Opened) -> bool {
         let readmitted = self.readmitted == Some(opened.incarnation.into());
         self.lost || (opened.lost && !readmitted)
+    }
+
+    pub(crate) fn time(&self) -> StoredTime {
+        StoredTime {
+            reserved: self.clock,
+            agreed: self.agreed,
+            wall_lead_ms: self.wall_lead_ms,
+        }
     }
 
     /// Resumes the clock from the upper bound that the previous start stored, regardless of the machine's clock.
@@ -224,6 +234,7 @@ impl StoredState {
         Ok(StoredState {
             clock: read_meta(reader, layout::CLOCK)?.unwrap_or(Hlc::ZERO),
             agreed: read_meta(reader, layout::AGREED)?.unwrap_or(Hlc::ZERO),
+            wall_lead_ms: read_meta(reader, layout::WALL_LEAD)?.unwrap_or(0),
             newest,
             sequence: read_meta(reader, layout::SEQUENCE)?.unwrap_or(0),
             sure: read_meta(reader, layout::SURE)?.unwrap_or(VerifiedPrefix::ALL),
@@ -462,11 +473,7 @@ impl Replica {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && self.logs.fresh_origin().is_none()
             && !self.rules.broken(Mutant::LogResumedInDoubt);
-        let logs = match request.level {
-            Level::Strong => self.quorum_reachable(now, request.command.shard()),
-            Level::Eventual | Level::Session => !request.command.is_read(),
-        };
-        let answered = in_doubt && now < self.membership.held_back.until && logs;
+        let answered = in_doubt && now < self.membership.held_back.until && self.needs_timestamp(now, request);
         let needs_start_time = self.time.is_unsure(now)
             && request.command.row().is_some_and(Row::is_internal)
             && !self.rules.broken(Mutant::TransactionStartsBeforeClock);

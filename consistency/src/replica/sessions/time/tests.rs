@@ -1,218 +1,176 @@
-//! Tests of the time that nodes use, driven only by their heartbeats.
+//! Scenarios for the rules of time, on the model.
 
-use std::sync::Arc;
-
+use super::model::{DAY, HOUR, Model};
 use super::*;
-use crate::key::{ClusterId, RegionId};
 
-const WALL_MS: u64 = 1_700_000_000_000;
-const HOUR: i64 = 3_600_000;
+const LAYOUTS: [&[u16]; 5] = [&[1, 1], &[1, 1, 1], &[3], &[3, 3, 3], &[1, 1, 1, 1, 1]];
 
-/// Nodes that exchange their clocks once a second, over links with a delay of 50 ms.
-struct Clocks {
-    nodes: Vec<Time>,
-    seconds: u64,
-}
-
-impl Clocks {
-    /// `regions` has the number of nodes in each region.
-    fn new(regions: &[u16]) -> Clocks {
-        let mut next = 0;
-        let regions = (0..).map(RegionId).zip(regions.iter().map(|count| {
-            next += count;
-            (next - count..next).map(NodeId).collect()
-        }));
-        let topology = Arc::new(Topology {
-            cluster: ClusterId(1),
-            regions: regions.collect(),
-            system: None,
-            former: Default::default(),
-            read_only: [].into(),
-            keyspaces: Vec::new(),
-        });
-        let now = at(Duration::ZERO, WALL_MS as i64);
-        let time = |node| {
-            Time::new(
-                NodeId(node),
-                &topology,
-                Rules::default(),
-                Hlc::ZERO,
-                Hlc::ZERO,
-                now,
-            )
-        };
-        Clocks {
-            nodes: (0..next).map(time).collect(),
-            seconds: 0,
-        }
-    }
-
-    /// Runs for `seconds` with each node's clock off by `wrong`. Returns the error of the time that each node then uses.
-    fn run(&mut self, seconds: u64, wrong: impl Fn(usize) -> i64) -> Vec<i64> {
-        let mut gone = Vec::new();
-        for _ in 0..seconds {
-            self.seconds += 1;
-            let monotonic = Duration::from_secs(self.seconds);
-            let now = |node| at(monotonic, WALL_MS as i64 + wrong(node));
-            let step = |(node, time): (usize, &mut Time)| {
-                time.step_time(now(node)).0.wall_ms as i64 - now(node).wall_ms as i64 + wrong(node)
-            };
-            gone = self.nodes.iter_mut().enumerate().map(step).collect();
-            let told: Vec<HeartbeatTime> = self
-                .nodes
-                .iter()
-                .map(|time| time.heartbeat_time(monotonic))
-                .collect();
-            for (node, time) in self.nodes.iter_mut().enumerate() {
-                for (peer, told) in told.iter().enumerate().filter(|(peer, _)| *peer != node) {
-                    let told = HeartbeatTime {
-                        clock_ms: told.clock_ms - 50,
-                        agreed_ms: told.agreed_ms.saturating_sub(50),
-                    };
-                    let trip = Duration::from_millis(100);
-                    time.record_peer_time(NodeId(peer as u16), told, trip, now(node));
-                }
-            }
-        }
-        gone
+/// Asserts that cluster time and calendar time are this far from the true time on all running nodes, within a round trip.
+#[track_caller]
+fn assert_times(model: &Model, cluster_time: i64, calendar: i64) {
+    for node in model.running() {
+        let found = (model.cluster_time(node), model.calendar(node));
+        let is_close = (found.0 - cluster_time).abs() <= 110 && (found.1 - calendar).abs() <= 110;
+        assert!(is_close, "node {node}: {found:?}");
     }
 }
 
 #[test]
-fn one_wrong_clock_is_overruled_and_affects_no_other_node() {
-    for regions in [&[1, 1, 1][..], &[3], &[3, 3, 3], &[1, 1, 1, 1, 1]] {
-        for wrong in [-HOUR, -2000, 2000, HOUR] {
-            let gone = Clocks::new(regions).run(5, |node| if node == 0 { wrong } else { 0 });
-            assert!(gone[0].abs() <= 150, "{regions:?} {wrong}: {gone:?}");
-            assert!(gone[1..].iter().all(|it| *it == 0), "{gone:?}");
+fn one_wrong_clock_changes_no_time_and_is_reported() {
+    for regions in LAYOUTS {
+        for wrong in [-DAY, -2000, 2000, DAY] {
+            let mut model = Model::new(regions, 0);
+            model.set_clocks([0], wrong);
+            model.run(100);
+            assert_times(&model, 0, 0);
+            let off = |node| model.node(node).off_ms().unwrap_or(0);
+            assert!((off(0) - wrong).abs() <= 60 && off(1) == 0, "{regions:?}");
         }
     }
 }
 
 #[test]
 fn a_region_with_a_wrong_source_of_time_is_overruled() {
-    let gone = Clocks::new(&[3, 1, 1]).run(5, |node| if node < 3 { HOUR } else { 0 });
-    assert!(gone.iter().all(|it| it.abs() <= 150), "{gone:?}");
+    let mut model = Model::new(&[3, 1, 1], 0);
+    model.all().for_each(|node| model.stop(node));
+    model.skip(DAY);
+    model.set_clocks(0..3, HOUR);
+    model.all().for_each(|node| model.start(node));
+    model.run(3);
+    assert_times(&model, 0, 0);
 }
 
 #[test]
-fn each_node_uses_its_own_clock_without_a_majority() {
-    let mut clocks = Clocks::new(&[1, 1]);
-    for ahead in (0..20).map(|second| second * 100) {
-        assert_eq!(clocks.run(1, |node| node as i64 * ahead), [0, ahead]);
+fn a_jump_is_adopted_after_an_hour() {
+    for regions in [&[1][..], &[1, 1, 1]] {
+        let mut model = Model::new(regions, 0);
+        model.set_clocks(model.all(), DAY);
+        model.run(3590);
+        assert_times(&model, 0, DAY);
+        assert!(model.passed(0) <= 0);
+        model.run(15);
+        assert_times(&model, DAY, DAY);
     }
-    // A gradual drift is followed, but node 1 ignores a sudden jump of its clock by an hour.
-    let gone = clocks.run(5, |node| node as i64 * HOUR);
-    assert!(gone[0] == 0 && gone[1] < 2000, "{gone:?}");
 }
 
 #[test]
-fn time_slows_down_until_clocks_that_were_set_back_catch_up() {
-    let mut clocks = Clocks::new(&[1, 1, 1]);
-    assert_eq!(clocks.run(60, |_| HOUR), [HOUR; 3]);
-    // Correct the clocks one at a time, a minute apart.
-    for right in 1..=3 {
-        let gone = clocks.run(60, |node| if node < right { 0 } else { HOUR });
-        let (least, most) = (gone.iter().min().unwrap(), gone.iter().max().unwrap());
-        assert!(most - least <= APART_MAX, "{gone:?}");
-        assert!(*least > HOUR - 20_000, "{gone:?}");
-    }
-    let gone = clocks.run(5 * 3600, |_| 0);
-    assert!((HOUR / 3..HOUR * 2 / 3).contains(&gone[0]), "{gone:?}");
-    assert_eq!(clocks.run(6 * 3600, |_| 0), [0; 3]);
+fn the_hour_starts_again_if_the_clocks_jump_again() {
+    let mut model = Model::new(&[1], 0);
+    model.set_clocks([0], DAY);
+    model.run(3000);
+    model.set_clocks([0], 365 * DAY);
+    model.run(3000);
+    assert_times(&model, 0, 365 * DAY);
 }
 
 #[test]
-fn a_drifting_clock_affects_no_other_node() {
-    let mut clocks = Clocks::new(&[1, 1, 1]);
-    for second in 0..100 {
-        let gone = clocks.run(1, |node| if node == 0 { second * 100 } else { 0 });
-        assert!(gone[0] <= APART_MAX && gone[1..] == [0, 0], "{gone:?}");
+fn a_confirmation_needs_a_majority_that_shows_the_confirmed_time() {
+    let mut model = Model::new(&[1, 1, 1], 0);
+    model.set_clocks([0], DAY);
+    model.run(3);
+    model.confirm(0, DAY);
+    model.set_clocks([1], DAY);
+    model.run(3);
+    model.confirm(0, HOUR);
+    model.run(3);
+    assert_times(&model, 0, DAY);
+    model.confirm(2, DAY);
+    model.run(3);
+    assert_times(&model, DAY, DAY);
+}
+
+#[test]
+fn cluster_time_approaches_calendar_time_by_one_percent() {
+    for off in [-30_000, 30_000] {
+        let mut model = Model::new(&[1, 1, 1], 0);
+        model.set_clocks(model.all(), off);
+        model.run(1000);
+        assert_times(&model, off / 3, off);
+        model.run(2010);
+        assert_eq!(model.cluster_time(0), off);
     }
+}
+
+#[test]
+fn a_cluster_in_the_future_uses_the_right_calendar_and_blames_no_clock() {
+    let mut model = Model::new(&[1, 1, 1], DAY);
+    model.set_clocks(model.all(), 0);
+    model.run(100);
+    assert_times(&model, DAY - 1000, 0);
+    assert!(model.passed(0) <= 0);
+    assert_eq!(model.node(0).off_ms(), Some(0));
+    model.machines[0].is_cut_off = true;
+    model.run(600);
+    assert_times(&model, DAY - 7000, 0);
+}
+
+#[test]
+fn the_last_node_to_stop_sets_the_time_of_a_cluster_in_the_future() {
+    let mut model = Model::new(&[1, 1, 1], DAY);
+    model.set_clocks(model.all(), 0);
+    model.run(3);
+    (1..3).for_each(|node| model.stop(node));
+    model.run(600);
+    let reached = model.cluster_time(0);
+    model.all().for_each(|node| model.start(node));
+    model.run(3);
+    assert_times(&model, reached - 60, 0);
+}
+
+#[test]
+fn a_cluster_that_was_stopped_or_suspended_for_a_week_needs_no_operator() {
+    for regions in [&[1][..], &[1, 1, 1]] {
+        let mut model = Model::new(regions, 0);
+        model.skip(7 * DAY);
+        model.run(3);
+        assert_times(&model, 0, 0);
+        model.all().for_each(|node| model.stop(node));
+        model.skip(7 * DAY);
+        model.all().take(2).for_each(|node| model.start(node));
+        model.run(3);
+        assert_times(&model, 0, 0);
+        assert!(model.node(0).is_established());
+    }
+}
+
+#[test]
+fn a_machine_whose_clocks_stood_still_follows_the_others() {
+    for regions in LAYOUTS {
+        let mut model = Model::new(regions, 0);
+        model.machines[0].is_cut_off = true;
+        for _ in 0..300 {
+            model.machines[0].monotonic_off -= 1000;
+            model.machines[0].wall_off -= 1000;
+            model.run(1);
+        }
+        model.machines[0].is_cut_off = false;
+        model.run(3);
+        for node in model.all() {
+            assert!(model.cluster_time(node).abs() <= 110, "{regions:?} {node}");
+        }
+    }
+}
+
+#[test]
+fn a_machine_whose_clocks_run_fast_affects_no_other_node() {
+    let mut model = Model::new(&[1, 1, 1], 0);
+    for second in 0..600 {
+        model.machines[0].monotonic_off += 83;
+        model.machines[0].wall_off += 83;
+        model.machines[0].is_cut_off = (200..400).contains(&second);
+        model.run(1);
+        assert_eq!([1, 2].map(|node| model.cluster_time(node)), [0, 0]);
+    }
+    assert!(model.cluster_time(0).abs() <= APART_MAX);
 }
 
 #[test]
 fn an_isolated_node_ignores_a_jump_of_its_clock() {
-    let mut clocks = Clocks::new(&[1, 1, 1]);
-    clocks.run(5, |_| 0);
-    let alone = &mut clocks.nodes[0];
-    for (second, jump) in [(60, HOUR), (120, -HOUR), (180, 0)] {
-        let monotonic = Duration::from_secs(second);
-        let (gone, _) = alone.step_time(at(monotonic, WALL_MS as i64 + jump));
-        let right = at(monotonic, WALL_MS as i64);
-        assert!(gone.wall_ms.abs_diff(right.wall_ms) <= 20_000, "{second}");
+    let mut model = Model::new(&[1, 1, 1], 0);
+    model.machines[0].is_cut_off = true;
+    for jump in [HOUR, -HOUR, 5000, 0] {
+        model.set_clocks([0], jump);
+        model.run(60);
+        assert_times(&model, 0, 0);
     }
-}
-
-/// Two nodes exchange their times over a link without delay, each with its own clock readings.
-fn exchange(nodes: &mut [Time], pair: [(usize, Now); 2]) {
-    for [(from, left), (to, came)] in [pair, [pair[1], pair[0]]] {
-        nodes[from].step_time(left);
-        let told = nodes[from].heartbeat_time(left.monotonic);
-        nodes[to].record_peer_time(NodeId(from as u16), told, Duration::ZERO, came);
-    }
-}
-
-/// The difference in milliseconds between the time that a node uses and the correct time. The node's monotonic clock must be correct.
-fn wrong_by(time: &mut Time, now: Now) -> i64 {
-    offset(time.step_time(now).0) - WALL_MS as i64
-}
-
-#[test]
-fn a_monotonic_clock_jump_affects_no_other_node() {
-    let mut clocks = Clocks::new(&[1, 1, 1]);
-    clocks.run(5, |_| 0);
-    for second in 6..20 {
-        let right = at(Duration::from_secs(second), WALL_MS as i64);
-        let monotonic = right.monotonic + Duration::from_secs(3600);
-        exchange(
-            &mut clocks.nodes,
-            [(0, Now { monotonic, ..right }), (1, right)],
-        );
-        exchange(&mut clocks.nodes, [(2, right), (1, right)]);
-        assert_eq!(wrong_by(&mut clocks.nodes[1], right), 0, "{second}");
-    }
-}
-
-#[test]
-fn a_fast_clock_affects_no_other_node_while_one_node_is_down() {
-    let mut clocks = Clocks::new(&[1, 1, 1]);
-    clocks.run(5, |_| 0);
-    for second in 6..600 {
-        let right = at(Duration::from_secs(second), WALL_MS as i64);
-        let fast = at(
-            right.monotonic + Duration::from_millis(80 * (second - 5)),
-            WALL_MS as i64,
-        );
-        exchange(&mut clocks.nodes, [(0, fast), (1, right)]);
-        assert_eq!(wrong_by(&mut clocks.nodes[1], right), 0, "{second}");
-    }
-}
-
-#[test]
-fn a_node_whose_clock_is_behind_uses_the_correct_time_while_another_node_is_down() {
-    let mut clocks = Clocks::new(&[1, 1, 1]);
-    clocks.run(5, |_| 0);
-    for second in 6..600 {
-        let right = at(Duration::from_secs(second), WALL_MS as i64);
-        let behind = at(right.monotonic, WALL_MS as i64 - HOUR);
-        exchange(&mut clocks.nodes, [(0, behind), (1, right)]);
-        assert!(
-            wrong_by(&mut clocks.nodes[0], behind).abs() <= 150,
-            "{second}"
-        );
-    }
-}
-
-#[test]
-fn an_isolated_region_stays_close_to_the_others_after_all_clocks_are_set_back() {
-    let mut clocks = Clocks::new(&[2, 1, 1]);
-    clocks.run(5, |_| HOUR);
-    let right = |second| at(Duration::from_secs(second), WALL_MS as i64);
-    for now in (6..600).map(right) {
-        exchange(&mut clocks.nodes, [(0, now), (1, now)]);
-        exchange(&mut clocks.nodes, [(2, now), (3, now)]);
-    }
-    let [near, far] = [0, 2].map(|node| wrong_by(&mut clocks.nodes[node], right(600)));
-    assert!((near - far).abs() <= APART_MAX, "{near} {far}");
 }

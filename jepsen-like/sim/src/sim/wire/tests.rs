@@ -123,6 +123,7 @@ impl Cluster {
             store_sequence: 0,
             configuration: self.version,
             hlc: Hlc(self.clock),
+            clocks: None,
             also: Vec::new(),
             message,
         };

@@ -73,6 +73,7 @@ impl Promise {
         });
         [accept, delegated, Message::Prepare { vote, ballot }].map(|message| Envelope {
             configuration: self.configuration,
+            clocks: None,
             also: Vec::new(),
             message,
             ..*current
@@ -153,6 +154,7 @@ mod tests {
             store_sequence: 0,
             configuration,
             hlc: Hlc(9),
+            clocks: None,
             also: Vec::new(),
             message: Message::StartAsk,
         }

@@ -1,0 +1,151 @@
+//! Applies the rules of `time.rs` to a replica: gives each step its time, bounds the hybrid clock, and stores the times.
+
+use std::time::Duration;
+
+use crate::clock::Now;
+use crate::codec::Encode;
+use crate::key::NodeId;
+use crate::layout;
+use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_WAITED_MS};
+use crate::mutants::Mutant;
+use crate::port::Family;
+use crate::request::Level;
+use crate::unstable::{Envelope, Event, Message, Request, TimeStatus};
+
+use super::time::{self, HeartbeatTime};
+use crate::replica::step::Turn;
+use crate::replica::{Replica, Timer};
+
+/// The stored lead of the wall clock is rewritten if it differs by more than this many milliseconds.
+const WALL_LEAD_PRECISION_MS: u64 = 50;
+
+impl Replica {
+    /// Determines the time of a step, and whether established time has jumped ahead. A peer's clock report is processed first. Otherwise,
+    /// a wrong local clock could cause this node to reject the heartbeat that would correct it.
+    pub(crate) fn time_of(&mut self, now: Now, event: &Event) -> (Now, bool) {
+        let (before, was_established) = (self.time.present_ms(), self.time.is_established());
+        self.time.raise_floor(self.clock.last(), now.monotonic);
+        match event {
+            Event::Received(envelope) => self.record_peer_time(envelope, now),
+            Event::ConfirmTime(calendar_ms) => self.time.confirm(*calendar_ms, now),
+            _ => {}
+        }
+        let now = self.time.step(now);
+        let moved = self.time.present_ms() - before;
+        let has_jumped = moved.unsigned_abs() > CLOCK_AHEAD_MAX_MS;
+        if !was_established && has_jumped {
+            self.eventual.recent_mut().begin_start(now);
+        }
+        if !was_established && self.time.is_established() {
+            self.set_timer(now.monotonic, Timer::Answered);
+        }
+        self.bound_clock(now.monotonic);
+        (now, was_established && has_jumped && moved > 0)
+    }
+
+    fn record_peer_time(&mut self, envelope: &Envelope, now: Now) {
+        if let Message::Heartbeat(heartbeat) = &envelope.message
+            && envelope.cluster == self.topology.cluster
+            && let Some(peer) = self.peers.get_mut(&envelope.from)
+        {
+            let report = (envelope.start, heartbeat.ping);
+            let is_outdated = report <= peer.newest_clock_report;
+            peer.newest_clock_report = report.max(peer.newest_clock_report);
+            let trip = peer.trip_of(heartbeat.echo, now.monotonic);
+            // Older releases do not report their clock in heartbeats, so use the message's timestamp.
+            let sent = HeartbeatTime {
+                clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
+                agreed_ms: heartbeat.agreed_ms,
+                report: envelope.clocks,
+            };
+            // The echo of an outdated heartbeat is often forgotten, so `trip` can be far too short. The delay would then look like a
+            // clock that was set back.
+            let is_ignored = is_outdated
+                && self.time.is_contradicted(envelope.from, sent, trip, now)
+                && !self.rules.broken(Mutant::OutdatedClockBelieved);
+            if !is_ignored {
+                self.time.record_peer_time(envelope.from, sent, trip, now);
+            }
+        }
+    }
+
+    /// While the time is a guess, the hybrid clock ignores it. After the wait for peers, that clock runs on from its stored value.
+    fn bound_clock(&mut self, now: Duration) {
+        let present = time::at(now, self.time.present_ms());
+        self.clock.set_bounds(present, self.time.is_guess());
+        if self.time.is_guess() && !self.time.is_unsure(now) {
+            if self.rules.broken(Mutant::GuessCommitted) {
+                self.time.commit();
+            }
+            self.clock.raise(self.time.certain(now));
+        }
+    }
+
+    /// Sends a heartbeat to every peer, so that the peers adopt a jump before they receive a timestamp from after it.
+    pub(crate) fn announce_time(&mut self, turn: &mut Turn<'_>) {
+        let connected = self.peers.iter().filter(|(_, peer)| peer.up);
+        for node in connected.map(|(node, _)| *node).collect::<Vec<NodeId>>() {
+            self.send_heartbeat(turn, node);
+        }
+    }
+
+    /// Commits to the guessed time, unless writes still wait for the clocks of peers.
+    pub(crate) fn commit_time(&mut self, now: Duration) {
+        if !self.time.is_unsure(now) {
+            self.time.commit();
+            self.bound_clock(now);
+        }
+    }
+
+    /// Whether this node would issue a timestamp for a request now.
+    pub(crate) fn needs_timestamp(&self, now: Duration, request: &Request) -> bool {
+        match request.level {
+            Level::Strong => self.quorum_reachable(now, request.command.shard()),
+            Level::Eventual | Level::Session => !request.command.is_read(),
+        }
+    }
+
+    /// Stores a new upper bound of the hybrid clock if one is due, and the times with which the node resumes after a restart.
+    pub(crate) fn store_time(&mut self, turn: &mut Turn<'_>, may_issue: bool) {
+        let lead_ms = self.time.wall_lead_ms();
+        if lead_ms.abs_diff(self.stored_wall_lead_ms) > WALL_LEAD_PRECISION_MS {
+            self.stored_wall_lead_ms = lead_ms;
+            turn.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
+        }
+        if may_issue && let Some((bound, urgent)) = self.clock.reserve() {
+            turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
+            let agreed = self.time.last_established(turn.now.monotonic);
+            turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
+            if urgent {
+                turn.make_replies_wait();
+            }
+        }
+    }
+
+    /// How cluster time related to calendar time in the last step.
+    #[doc(hidden)]
+    pub fn time_status(&self) -> TimeStatus {
+        self.time.status()
+    }
+
+    /// How far the time of the last step was behind the wall clock, in milliseconds. Zero if this node used its wall clock or a later time.
+    #[doc(hidden)]
+    pub fn time_lag_ms(&self) -> u64 {
+        self.time.lag_ms()
+    }
+
+    /// Whether writes are rejected because this node's clock is so far ahead that they would wait too long.
+    pub(crate) fn is_far_ahead(&self) -> bool {
+        self.clock.ahead() > Duration::from_millis(CLOCK_WAITED_MS)
+    }
+
+    /// The time until which writes must wait. Either this node is not yet sure of the time, or a quick restart has left its clock
+    /// slightly ahead, so that peers would reject its writes.
+    pub(crate) fn early_until(&self, now: Duration) -> Option<Duration> {
+        let ahead = self.clock.ahead();
+        match self.time.is_unsure(now) {
+            true => Some(self.time.clock_wait_ends_at()),
+            false => (ahead > Duration::ZERO).then(|| now + ahead),
+        }
+    }
+}
