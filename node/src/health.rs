@@ -9,12 +9,13 @@
 //! quorums.
 //!
 //! `health/hub.rs` finds the problems of an edge site's link, which the site includes in its status. `health/domains.rs`
-//! finds lost regions and zones.
+//! finds lost regions and zones. `health/durations.rs` formats the durations in messages about clocks.
 //!
 //! A rebalancing has three stages. In `learning`, only the old voters count. In `joint`, requests need a quorum of both the old and the new
 //! voters. In `moved`, only the new voters count.
 
 mod domains;
+mod durations;
 mod hub;
 mod membership;
 
@@ -27,6 +28,8 @@ use hansa_proto::v1::{KeyspaceStatus, Standing, StatusReply};
 
 use self::membership::{NodesByName, reaches_majority};
 
+#[doc(hidden)]
+pub use self::durations::{readable_difference, readable_duration};
 pub(crate) use self::hub::{HubProblems, SITE_ID_PREFIX, is_site_id};
 pub use self::membership::{Membership, Role};
 
@@ -116,6 +119,7 @@ impl Health {
             }
         }
         findings.extend(membership.newest.and_then(number_shortage));
+        findings.extend(time_trouble(&members));
         let is_site = membership
             .newest
             .is_some_and(|it| is_site_id(&it.cluster_id));
@@ -304,6 +308,15 @@ fn spare_of(voters: &NodesByName<'_>) -> Option<usize> {
 /// cluster, so one reply is enough.
 fn number_shortage(reply: &StatusReply) -> Option<(Severity, String)> {
     let trouble = &reply.node_numbers_trouble;
+    (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
+}
+
+/// Returns the warning that cluster time differs from the clocks. It concerns the whole cluster, so it is taken from one reply. A node that
+/// is cut off from a majority does not know the current clocks, and counts only if all nodes are cut off.
+fn time_trouble(members: &[&StatusReply]) -> Option<(Severity, String)> {
+    let aware = members.iter().filter(|it| it.time_lead_ms.is_some());
+    let reply = aware.max_by_key(|it| (reaches_majority(it), !it.time_trouble.is_empty()))?;
+    let trouble = &reply.time_trouble;
     (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
 }
 

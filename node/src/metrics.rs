@@ -182,6 +182,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_index_incomplete_shards", "gauge", "shards", "keyspace, index", "Shards on this node whose existing rows are not all indexed yet. The index is ready on this node at 0"),
     row("hansa_index_backfilled_rows_total", "counter", "rows", "keyspace, index", "Existing rows that this node has read to build an index"),
     row("hansa_move_copied_bytes", "gauge", "bytes", "", "Rows and change history that this node has copied for the current rebalancing since it started"),
+    row("hansa_time_lead_seconds", "gauge", "seconds", "", "How far cluster time is ahead of the clocks of a majority of regions. It is negative if those clocks have jumped ahead and the cluster has not followed"),
 ];
 
 /// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
@@ -384,6 +385,7 @@ pub struct Metrics {
     standing: Family<Labels<1>, Gauge>,
     writable: Gauge,
     clock_off: Seconds,
+    time_lead: Seconds,
     strong_available: Gauge,
     format_written: Gauge,
     open_requests: Gauge,
@@ -476,6 +478,7 @@ impl Metrics {
             standing: Family::default(),
             writable: Gauge::default(),
             clock_off: Seconds::default(),
+            time_lead: Seconds::default(),
             strong_available: Gauge::default(),
             format_written: Gauge::default(),
             open_requests: Gauge::default(),
@@ -563,6 +566,7 @@ impl Metrics {
         put(registry, "hansa_standing", &self.standing);
         put(registry, "hansa_writable", &self.writable);
         put(registry, "hansa_clock_off_seconds", &self.clock_off);
+        put(registry, "hansa_time_lead_seconds", &self.time_lead);
         put(registry, "hansa_strong_available", &self.strong_available);
         put(registry, "hansa_format_written", &self.format_written);
         put(registry, "hansa_topology_epoch", &self.topology_epoch);
@@ -717,6 +721,11 @@ impl Metrics {
     /// Records the size of the store on disk.
     pub(crate) fn set_store_bytes(&self, bytes: u64) {
         self.store_bytes.set(bytes as i64);
+    }
+
+    /// Records how far cluster time is ahead of calendar time.
+    pub(crate) fn set_time_lead(&self, lead_ms: i64) {
+        self.time_lead.set(lead_ms as f64 / 1000.0);
     }
 
     /// How long the disk has gone without an expected sync. Zero while no link is up, because the node may then have nothing to write.

@@ -148,6 +148,15 @@ impl Admin for NodeAdmin {
         ))
     }
 
+    async fn confirm_time(
+        &self,
+        request: Request<v1::ConfirmTimeRequest>,
+    ) -> Result<Response<v1::ConfirmTimeReply>, Status> {
+        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let reply = self.edge.serve_confirm_time(&principal, &request).await;
+        self.edge.answer(reply)
+    }
+
     async fn restore_progress(
         &self,
         request: Request<v1::RestoreProgressRequest>,

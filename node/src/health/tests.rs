@@ -63,6 +63,34 @@ fn a_wrong_clock_is_not_reported_as_a_disk_problem() {
 }
 
 #[test]
+fn a_problem_of_cluster_time_is_reported_once_and_by_a_node_with_a_majority() {
+    let timed = |(url, reply): Answer, trouble: &str| -> Answer {
+        let reply = reply.map(|it| StatusReply {
+            time_lead_ms: Some(0),
+            time_trouble: trouble.to_owned(),
+            ..it
+        });
+        (url, reply)
+    };
+    let jumped = [
+        timed(says(0, &[1, 2]), "jumped, 59 minutes left"),
+        timed(says(1, &[0, 2]), "jumped, 58 minutes left"),
+        // An older version does not report cluster time.
+        says(2, &[0, 1]),
+    ];
+    let expected = (Severity::Warning, "jumped, 58 minutes left".to_owned());
+    assert_eq!(Health::of(&jumped, STALE).findings, [expected]);
+
+    let reports_jump = |answers: &[Answer]| {
+        let found = Health::of(answers, STALE).findings;
+        found.iter().any(|(_, what)| what == "jumped")
+    };
+    let cut = [timed(says(0, &[1]), ""), timed(says(2, &[]), "jumped")];
+    assert!(!reports_jump(&cut));
+    assert!(reports_jump(&cut[1..]));
+}
+
+#[test]
 fn a_partitioned_region_counts_as_down_even_if_its_node_answers() {
     let cut = [says(0, &[1]), says(1, &[0]), says(2, &[])];
     assert_eq!(health(&cut), (Severity::Warning, Some(0), 2));

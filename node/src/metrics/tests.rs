@@ -42,6 +42,7 @@ fn fill(metrics: &Metrics) {
         took: Duration::from_millis(1),
     });
     metrics.status(&status());
+    metrics.set_time_lead(-90_500);
     metrics.count_batch_write_items("ok", 2);
     metrics.transactions.count_call("committed", 1);
     metrics.transactions.count_recovery("released");
@@ -160,6 +161,7 @@ fn counts_carry_their_labels() {
         "standing=\"voting\"} 1",
         "standing=\"lost\"} 0",
         "hansa_clock_off_seconds{region=\"us-east\",node=\"us-east-1\"} -2.0",
+        "hansa_time_lead_seconds{region=\"us-east\",node=\"us-east-1\"} -90.5",
         "hansa_peer_rtt_seconds{region=\"us-east\",node=\"us-east-1\",peer=\"eu-central-1\",peer_region=\"eu-central\"} 0.09",
         "hansa_peer_staleness_seconds{region=\"us-east\",node=\"us-east-1\",peer=\"eu-central-1\",peer_region=\"eu-central\"} -1.0",
     ] {

@@ -10,6 +10,8 @@
 //! - `admin/backup.rs`: reading shards for a backup, and merging them back in.
 //! - `admin/repair.rs`: starting a repair and reporting its progress.
 //! - `admin/compact.rs`: starting a compaction and reporting its progress.
+//! - `admin/clocks.rs`: describing wrong clocks.
+//! - `admin/confirm_time.rs`: adopting a jump of the clocks.
 //! - `admin/healing.rs`: waiting until the node may discard damaged shards.
 //! - `admin/conflicts.rs`: reading the conflict log.
 //! - `admin/lost.rs`: reporting keyspaces that lost their only voting replica.
@@ -17,7 +19,9 @@
 
 pub(crate) mod backup;
 mod check;
+mod clocks;
 mod compact;
+mod confirm_time;
 mod conflicts;
 mod healing;
 pub(crate) mod health;
@@ -31,7 +35,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
-use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::replica::{self, Obstacle, Standing};
 use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::{Reason, Refusal};
@@ -109,6 +112,7 @@ impl Edge {
     pub(crate) fn status_reply(&self, caller: &Who) -> v1::StatusReply {
         let names = &self.names();
         let (status, disk) = (self.driver.status(), self.driver.condition());
+        let time = self.driver.time_status();
         let answers = self.disk_answers();
         let keyspaces = names.named_keyspaces();
         let votes = status.standing == Standing::Voting && disk == Condition::Serving && answers;
@@ -178,7 +182,11 @@ impl Edge {
                         .to_owned()
                 }
             },
-            clock_trouble: clock_trouble(&status),
+            clock_trouble: clocks::clock_trouble(status.clock_off_ms, status.clock_ahead, &time),
+            time_trouble: clocks::time_trouble(&time, status.peers.is_empty()),
+            time_lead_ms: Some(time.lead_ms),
+            calendar_time_ms: self.driver.calendar_ms(),
+            time_jump_adopted_in_ms: time.jump_adopted_in.map(|it| it.as_millis() as u64),
             certs_trouble: self
                 .metrics
                 .certs_trouble(SystemTime::now(), *caller == Who::Anybody),
@@ -425,30 +433,6 @@ impl Edge {
         }
         Ok(v1::DigestReply { keyspaces })
     }
-}
-
-/// Describes the problems of a node's clock. Returns an empty string if there are none.
-fn clock_trouble(status: &replica::Status) -> String {
-    let mut wrong = Vec::new();
-    if let Some(off_ms) = status
-        .clock_off_ms
-        .filter(|off| off.unsigned_abs() > CLOCK_AHEAD_MAX_MS)
-    {
-        wrong.push(format!(
-            "the node's clock is {:.1} s {} the clocks of a majority of regions; correct the \
-             clock (until then, the node uses the majority's time)",
-            off_ms.unsigned_abs() as f64 / 1000.0,
-            if off_ms > 0 { "ahead of" } else { "behind" },
-        ));
-    }
-    if status.clock_ahead > Duration::ZERO {
-        wrong.push(format!(
-            "the node wrote data while its clock was ahead, so other nodes will not accept its \
-             writes for another {} s",
-            status.clock_ahead.as_secs() + 1
-        ));
-    }
-    wrong.join("; ")
 }
 
 /// Returns a status reply with only the fields that describe the cluster's membership.

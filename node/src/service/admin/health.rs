@@ -133,6 +133,7 @@ impl metrics::Health for Edge {
 
     fn refresh(&self, metrics: &Metrics) {
         metrics.status(&self.driver.status());
+        metrics.set_time_lead(self.driver.time_status().lead_ms);
         let intents: usize = self.driver.intents().held().values().sum();
         metrics.transactions.intents.set(intents as i64);
         self.export_index_progress();

@@ -30,6 +30,7 @@ pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Admin/EvictRegion", "evict_region", Verb::Operate),
     ("/hansa.v1.Admin/SetDefaultLevel", "set_default_level", Verb::Operate),
     ("/hansa.v1.Admin/Drain", "drain", Verb::Operate),
+    ("/hansa.v1.Admin/ConfirmTime", "confirm_time", Verb::Operate),
     ("/hansa.v1.Admin/ReadShard", "read_shard", Verb::Backup),
     ("/hansa.v1.Admin/ReadLog", "read_log", Verb::Backup),
     ("/hansa.v1.Admin/MergePage", "merge_page", Verb::Backup),
