@@ -344,6 +344,25 @@ impl Admin {
         Ok(reply.await?.open_requests)
     }
 
+    /// Confirms that the clocks of a majority of regions are right after they have jumped ahead, and
+    /// returns how far cluster time has moved. Values whose TTL ends in between expire at once. This
+    /// cannot be undone.
+    ///
+    /// Pass the `calendar_time_ms` of [`Admin::status`], after you have checked it.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `CONDITION_FAILED` if the clocks differ from that time by more than a minute, with
+    /// `INVALID` unless cluster time is behind them, and with `QUORUM_UNREACHABLE` if the node cannot
+    /// reach a majority of regions. Nodes of version 0.3.0 and older return `NOT_SERVED`. If the call
+    /// times out, the time may have been adopted anyway.
+    pub async fn confirm_time(&self, calendar_time_ms: u64) -> Result<Duration, Error> {
+        let mut client = self.client.clone();
+        let request = v1::ConfirmTimeRequest { calendar_time_ms };
+        let reply = self.bounded(client.confirm_time(request), Applied::Maybe);
+        Ok(Duration::from_millis(reply.await?.advanced_ms))
+    }
+
     /// Returns the keys that this node's clients requested most often in the last few seconds,
     /// hottest first.
     ///

@@ -195,6 +195,7 @@ async fn cancelled_admin_calls_leave_the_connection_usable() {
         cancel.run(admin.set_default_level("k", None, None)).await;
         cancel.run(admin.drain(true)).await;
         cancel.run(admin.hot_keys()).await;
+        cancel.run(admin.confirm_time(0)).await;
         cancel
             .run(admin.set_link("r", LinkState::Cut, LinkDirection::default()))
             .await;
