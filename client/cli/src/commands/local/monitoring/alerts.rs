@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 41] = [
+const ALERTS: [Alert; 43] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -75,10 +75,25 @@ const ALERTS: [Alert; 41] = [
     },
     Alert {
         name: "HansaClockOff",
-        expression: "abs(hansa_clock_off_seconds) > 0.5",
+        // During a jump, the clocks that differ from the majority are probably the right ones.
+        expression: "abs(hansa_clock_off_seconds) > 0.5 unless hansa_time_lead_seconds < -60",
         minutes: 5,
         severity: Severity::Warning,
         summary: "The clock of {{ $labels.node }} differs by {{ $value }} s from the clocks of a majority of the regions",
+    },
+    Alert {
+        name: "HansaClocksJumped",
+        expression: "-hansa_time_lead_seconds > 60",
+        minutes: 1,
+        severity: Severity::Critical,
+        summary: "{{ $labels.node }} reports that the clocks have jumped ahead by {{ $value | humanizeDuration }}; the cluster adopts that time an hour after the jump",
+    },
+    Alert {
+        name: "HansaClusterTimeAhead",
+        expression: "hansa_time_lead_seconds > 60",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "Cluster time at {{ $labels.node }} is {{ $value | humanizeDuration }} ahead of the clocks",
     },
     Alert {
         name: "HansaCertificateEnds",
@@ -422,6 +437,37 @@ tests:
           - {labels: '{alertname="HansaReadsStale",instance="cut"}', value: 1}
           - {labels: '{alertname="HansaSelfCheckStalled",instance="cut"}', value: 1}
           - {labels: '{alertname="HansaSelfCheckStalled",instance="dead"}', value: 1}
+"#;
+        assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
+    }
+
+    #[test]
+    fn clock_alerts_report_a_jump_early_and_spare_the_clock_that_did_not_jump() {
+        let tests = r#"
+rule_files: [rules.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'hansa_time_lead_seconds{node="steady"}', values: '-86400x10'}
+      - {series: 'hansa_clock_off_seconds{node="steady"}', values: '-86400x10'}
+      - {series: 'hansa_time_lead_seconds{node="future"}', values: '86400x10'}
+      - {series: 'hansa_clock_off_seconds{node="future"}', values: '0x10'}
+      - {series: 'hansa_time_lead_seconds{node="drifting"}', values: '-59x10'}
+      - {series: 'hansa_clock_off_seconds{node="drifting"}', values: '2x10'}
+      - {series: 'hansa_clock_off_seconds{node="old"}', values: '2x10'}
+    promql_expr_test:
+      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="HansaClocksJumped",node="steady"}', value: 1}
+      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="HansaClocksJumped",node="steady"}', value: 1}
+          - {labels: '{alertname="HansaClusterTimeAhead",node="future"}', value: 1}
+          - {labels: '{alertname="HansaClockOff",node="drifting"}', value: 1}
+          - {labels: '{alertname="HansaClockOff",node="old"}', value: 1}
 "#;
         assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
     }
