@@ -93,6 +93,7 @@
 //! 12. `driver/shortage.rs`: what a node accepts while its disk is nearly full.
 //! 13. `driver/intents.rs`: the locks of transactions, and the queue for their recovery.
 //! 14. `driver/indexes.rs`: the calls that concern secondary indexes.
+//! 15. `driver/jump_log.rs`: the log lines about a jump of the clocks.
 
 mod caller;
 mod clock;
@@ -100,6 +101,7 @@ mod failure;
 mod group;
 mod indexes;
 mod intents;
+mod jump_log;
 mod mailbox;
 mod pipeline;
 mod prefetch;

@@ -34,7 +34,7 @@ use super::mailbox::{Mail, ReplySender};
 use super::pipeline::{Pipeline, PipelineShared};
 use super::prefetch::{Prefetch, Ticket, Work};
 use super::tips::Listeners;
-use super::{Condition, NextStart, ReadStats, now, shortage, stopping};
+use super::{Condition, NextStart, ReadStats, jump_log, now, shortage, stopping};
 use crate::limits::{
     DISK_FULL_RETRY, EVENTS_PER_TURN, GROUP_BYTES_MAX, GROUPS_IN_FLIGHT_MAX, READS_DEFERRED_MAX,
     STATUS_INTERVAL,
@@ -600,10 +600,14 @@ impl Turns {
             *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
             *crate::lock::lock(&self.shared.progress.gaps) = replica.own_gaps();
             *crate::lock::lock(&self.shared.progress.indexes) = replica.index_progress();
-            *crate::lock::lock(&self.shared.progress.time) = replica.time_status();
+            let time = replica.time_status();
+            let before =
+                std::mem::replace(&mut *crate::lock::lock(&self.shared.progress.time), time);
             self.shared.progress.intents.set_held(replica.intents());
             let mut status = replica.status(at);
             status.open_requests += self.prefetch.waiting_requests();
+            let stepped_ms = status.present_ms - self.status.borrow().present_ms;
+            jump_log::log_change(&before, &time, stepped_ms);
             self.status.send_replace(Arc::new(status));
         }
     }

@@ -16,9 +16,11 @@
 //! 7. `recover.rs`: salvage the data after a majority of regions is permanently lost.
 //! 8. `compact.rs`: return the disk space of deleted data.
 //! 9. `site.rs`: list edge sites, and let a new data directory replace that of a site.
+//! 10. `confirm_time.rs`: adopt a jump of the clocks.
 
 pub(crate) mod admin;
 mod compact;
+mod confirm_time;
 pub(crate) mod keyspace;
 pub(crate) mod node;
 mod recover;

@@ -69,6 +69,9 @@ pub(crate) const ACCESS: &str = "the access rules";
 /// The error context of `hansa site`.
 pub(crate) const SITES: &str = "the edge sites";
 
+/// The error context of `hansa admin confirm-time`.
+pub(crate) const TIME: &str = "cluster time";
+
 /// The error context of `hansa erase`.
 pub(crate) const ERASURE: &str = "the erasure";
 

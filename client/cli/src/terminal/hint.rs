@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use hansa_client::{Applied, Error, ErrorKind};
 
 use super::exit::{
-    ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, SITES, TOPOLOGY,
+    ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, SITES, TIME, TOPOLOGY,
 };
 
 /// The command that runs this program: `hansa` if the shell finds it, a `cargo run` command inside the repository where it was
@@ -296,6 +296,9 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
             "check the current levels with `{hansa} keyspace list`, then run `{hansa} tune \
                  apply` again, first without --yes"
         );
+    }
+    if doing == TIME && !matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::Denied) {
+        return format!("show the current times with `{hansa} admin confirm-time`, without --yes");
     }
     if let Some(next) = of_certificate(error, &hansa) {
         return next;

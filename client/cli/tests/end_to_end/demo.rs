@@ -760,6 +760,8 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
     ("node resume", 0, "node resume eu-central-1"),
     ("error", 2, "node drain mars-1"),
     ("admin compact", 0, "admin compact"),
+    ("admin confirm-time", 0, "admin confirm-time"),
+    ("error", 3, "admin confirm-time --yes"),
     ("admin cut", 0, "admin cut eu-central"),
     ("admin heal", 0, "admin heal eu-central"),
 ];

@@ -31,7 +31,7 @@ function state(report, peer) {
   if (status.disk_trouble) return ["disk problem", "bad"];
   if (report.state !== "voting") return STATES[report.state] ?? [report.state, "bad"];
   if (!status.strong_available) return ["no majority", "bad"];
-  if (status.clock_trouble || peer?.clock_disputed) return ["clock is wrong", "bad"];
+  if (status.clock_trouble || peer?.clock_disputed) return ["clock differs", "bad"];
   if (status.drained) return ["drained", "warn"];
   return status.witness ? ["witness", "good"] : STATES.voting;
 }

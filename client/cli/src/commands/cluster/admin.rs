@@ -1,9 +1,9 @@
-//! `hansa admin`: commands for outages, real or simulated, and for full disks.
+//! `hansa admin`: commands for outages, real or simulated, for full disks and for jumps of the clocks.
 //!
 //! * `cut` and `heal` disconnect and reconnect a region of a running demo.
 //! * `evict-region` lets the cluster continue without a region that will be unreachable for a long time.
 //! * `readmit` waits until a node that lost its data can vote again.
-//! * `compact` and `recover` are implemented in `compact.rs` and `recover.rs`.
+//! * `compact`, `confirm-time` and `recover` each have their own file.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use hansa_client::admin::{LinkDirection, LinkState, Standing, StatusReply};
 use serde_json::json;
 
 use super::compact::{self, CompactArgs};
+use super::confirm_time::{self, ConfirmTimeArgs};
 use super::recover::{self, RecoverArgs};
 use crate::connect::options::{ConnectionOptions, TimeoutOption};
 use crate::connect::{endpoint, poll_until, query_all, query_statuses};
@@ -62,6 +63,21 @@ is full. They serve requests meanwhile, but more slowly. Exits with code 1 if a 
 Example:
   hansa admin compact --endpoint http://eu-1:7101")]
     Compact(CompactArgs),
+    /// Confirm that the clocks are right after they have jumped ahead
+    #[command(
+        name = "confirm-time",
+        after_help = "\
+If the clocks of a majority of regions jump ahead by more than a minute, the cluster ignores the jump for an hour. \
+This command shows cluster time and the time of the clocks. With --yes, it moves cluster time ahead on all nodes now. \
+Values whose TTL ends between the two times expire at once. This cannot be undone.
+
+An edge site has its own time. To confirm it, give the site's endpoint.
+
+Examples:
+  hansa admin confirm-time
+  hansa admin confirm-time --if-jump 86400 --yes"
+    )]
+    ConfirmTime(ConfirmTimeArgs),
     /// Salvage data for a new cluster after a majority of regions is permanently lost
     #[command(after_help = "\
 Without --unsafe, the command only reports which data may be lost. With --unsafe, it writes a backup of all reachable \
@@ -83,6 +99,7 @@ impl AdminCommand {
             AdminCommand::EvictRegion(args) => Some(&mut args.reach),
             AdminCommand::Readmit(args) => Some(&mut args.reach),
             AdminCommand::Compact(args) => Some(&mut args.reach),
+            AdminCommand::ConfirmTime(args) => Some(&mut args.reach),
             AdminCommand::Recover(args) => Some(&mut args.reach),
             AdminCommand::Cut(_) | AdminCommand::Heal(_) => None,
         }
@@ -142,6 +159,7 @@ pub(crate) async fn run(
         AdminCommand::EvictRegion(args) => evict(output, args).await,
         AdminCommand::Readmit(args) => readmit(output, &args).await,
         AdminCommand::Compact(args) => compact::run(output, &args).await,
+        AdminCommand::ConfirmTime(args) => confirm_time::run(output, &args).await,
         AdminCommand::Recover(args) => recover::run(output, args).await,
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use hansa_client::admin::{PeerStatus, StatusReply};
-use hansa_node::health::{Membership, Role};
+use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
+use hansa_node::health::{Membership, Role, readable_difference};
 use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
@@ -20,7 +21,7 @@ Examples:
   hansa status --endpoint http://127.0.0.1:7101 -o json
 
 When the output is piped, the command prints a header and one tab-separated line per endpoint. The JSON output also \
-lists the peers of each node.
+lists the peers of each node. If cluster time differs from the clocks by more than 500 ms, a column shows by how much.
 
 Exits with code 0 if every endpoint responds, and 5 otherwise.")]
 pub(crate) struct StatusArgs {
@@ -72,6 +73,12 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
                     row.push(zone(answer).unwrap_or("-").to_owned());
                 }
             }
+            if answers.iter().any(|it| time_lead(it).is_some()) {
+                head.push("cluster time");
+                for (row, answer) in nodes.iter_mut().zip(answers) {
+                    row.push(time_lead(answer).unwrap_or_else(|| "-".to_owned()));
+                }
+            }
             output.report(&head, &nodes)?;
             if output.style == Style::Table {
                 output.value(b"\n")?;
@@ -121,6 +128,14 @@ fn lost_keyspaces(reply: &StatusReply) -> Vec<&str> {
 fn zone((_, answer): &StatusAnswer) -> Option<&str> {
     let reply = answer.as_ref().ok()?;
     Some(reply.zone.as_str()).filter(|it| !it.is_empty())
+}
+
+/// Describes how far a node's cluster time is from calendar time, unless the difference is within the tolerance for clocks.
+fn time_lead((_, answer): &StatusAnswer) -> Option<String> {
+    let lead_ms = answer.as_ref().ok()?.time_lead_ms?;
+    let direction = if lead_ms > 0 { "ahead" } else { "behind" };
+    (lead_ms.unsigned_abs() > CLOCK_AHEAD_MAX_MS)
+        .then(|| format!("{} {direction}", readable_difference(lead_ms)))
 }
 
 fn votes(peer: &PeerStatus, membership: &Membership<'_>) -> bool {
@@ -197,7 +212,7 @@ fn node_json((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Json 
             "evicted": peer.evicted,
         })
     };
-    json!({
+    let mut json = json!({
         "endpoint": url,
         "reachable": true,
         "cluster_id": reply.cluster_id,
@@ -231,7 +246,11 @@ fn node_json((url, answer): &StatusAnswer, membership: &Membership<'_>) -> Json 
         "drained": reply.drained,
         "witness": reply.witness,
         "peers": reply.peers.iter().map(peer).collect::<Vec<_>>(),
-    })
+    });
+    json["time_lead_ms"] = json!(reply.time_lead_ms);
+    json["time_jump_adopted_in_ms"] = json!(reply.time_jump_adopted_in_ms);
+    json["time_trouble"] = json!(reply.time_trouble);
+    json
 }
 
 #[cfg(test)]
@@ -239,6 +258,20 @@ mod tests {
     use hansa_client::admin::Standing;
 
     use super::*;
+
+    #[test]
+    fn the_lead_of_cluster_time_is_shown_only_above_the_tolerance() {
+        let shown = |time_lead_ms| {
+            let reply = StatusReply {
+                time_lead_ms,
+                ..StatusReply::default()
+            };
+            time_lead(&(String::new(), Ok(reply)))
+        };
+        assert_eq!((shown(None), shown(Some(-500))), (None, None));
+        assert_eq!(shown(Some(600)).unwrap(), "0.6 seconds ahead");
+        assert_eq!(shown(Some(-86_400_000)).unwrap(), "24 hours behind");
+    }
 
     #[test]
     fn joining_and_leaving_nodes_are_shown_as_voting_only_in_the_joint_rebalancing_stage() {
