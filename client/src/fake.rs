@@ -92,6 +92,8 @@ pub struct Seen {
 struct ClusterState {
     /// The names of all nodes.
     nodes: Vec<String>,
+    /// The initial value of the fake server clock, which is the time of the start. Every write adds 1.
+    first_hlc: u64,
     data: Mutex<FakeStore>,
     seen: Mutex<Vec<Seen>>,
     links: Mutex<Vec<(String, bool)>>,
@@ -145,6 +147,7 @@ impl Cluster {
         let names: Vec<String> = regions.iter().enumerate().map(name).collect();
         let shared = Arc::new(ClusterState {
             nodes: names.clone(),
+            first_hlc: data::now_ms() << 16,
             ..ClusterState::default()
         });
         let start = |(region, name): (&&str, String)| Node::start(region, name, shared.clone());

@@ -4,13 +4,14 @@
 //! connection uses the current certificates. An established connection keeps the certificates with which it started.
 //! See `docs/operate/certificates.md`.
 
+mod clock;
 mod reload;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::SystemTime;
 
 use hansa_certs::chain::Validity;
@@ -21,7 +22,9 @@ use hansa_consistency::key::NodeId;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
+use self::clock::CertificateClock;
 use crate::access::Who;
+use crate::driver::DriverHandle;
 use crate::settings::{Derived, LiveNames, Names, Plain};
 use crate::unstable::Settings;
 
@@ -34,6 +37,8 @@ pub struct Certs {
     /// The nodes by the DNS names in their certificates.
     nodes: Derived<BTreeMap<String, NodeId>>,
     ready: RwLock<LoadedCerts>,
+    /// The source of the cluster's time.
+    driver: OnceLock<DriverHandle>,
 }
 
 /// The certificates and TLS configurations for new connections.
@@ -71,8 +76,9 @@ impl Certs {
         let Some(dir) = &settings.certs else {
             return Ok(None);
         };
-        let ready = LoadedCerts::read(dir, &settings.node, names.get().cluster_id())?;
-        if let Err(error) = ready.validity.check(SystemTime::now()) {
+        let now = SystemTime::now();
+        let ready = LoadedCerts::read(dir, &settings.node, names.get().cluster_id(), now)?;
+        if let Err(error) = ready.validity.check(now) {
             tracing::error!(%error, "the node's certificate chain is not valid at this time, so clients and peers may \
                 reject the node; it loads new certificate files without a restart");
         }
@@ -83,6 +89,7 @@ impl Certs {
             plain: settings.plain,
             nodes: Derived::new(names.clone(), |names| by_dns_name(names)),
             ready: RwLock::new(ready),
+            driver: OnceLock::new(),
         })))
     }
 
@@ -96,7 +103,23 @@ impl Certs {
             plain: self.plain,
             nodes: Derived::new(names.clone(), |names| by_dns_name(names)),
             ready: RwLock::new(self.ready()),
+            driver: OnceLock::new(),
         })
+    }
+
+    /// Checks the dates of certificates by the cluster's time from now on, instead of this machine's clock.
+    pub(crate) fn use_time_of(&self, driver: &DriverHandle) {
+        self.driver.get_or_init(|| driver.clone());
+    }
+
+    /// The time at which the dates of certificates are checked.
+    pub(crate) fn now(&self) -> SystemTime {
+        self.clock(self.ready().validity).now()
+    }
+
+    fn clock(&self, validity: Validity) -> CertificateClock {
+        let driver = self.driver.get().cloned();
+        CertificateClock { driver, validity }
     }
 
     fn ready(&self) -> LoadedCerts {
@@ -111,16 +134,22 @@ impl Certs {
 
     /// The TLS server configuration for the peer port or the client port.
     pub(crate) fn answering(&self, shown: Shown) -> Arc<ServerConfig> {
-        match shown {
-            Shown::Always => self.ready().peers,
-            Shown::IfAny => self.ready().clients,
-        }
+        let ready = self.ready();
+        let mut config = Arc::unwrap_or_clone(match shown {
+            Shown::Always => ready.peers,
+            Shown::IfAny => ready.clients,
+        });
+        config.time_provider = Arc::new(self.clock(ready.validity));
+        Arc::new(config)
     }
 
     /// A TLS dialer that accepts only the certificate of this peer.
     pub(crate) fn dialler(&self, peer: &str) -> io::Result<Dialler> {
         let name = dns_name(Kind::Node, peer, &self.cluster);
-        Dialler::expecting(self.ready().dialling, name)
+        let ready = self.ready();
+        let mut config = Arc::unwrap_or_clone(ready.dialling);
+        config.time_provider = Arc::new(self.clock(ready.validity));
+        Dialler::expecting(Arc::new(config), name)
     }
 
     /// Whether a peer link falls back to plaintext if TLS fails.
@@ -154,7 +183,12 @@ impl Certs {
 }
 
 impl LoadedCerts {
-    fn read(dir: &Path, node: &str, cluster: &str) -> Result<LoadedCerts, CertsError> {
+    fn read(
+        dir: &Path,
+        node: &str,
+        cluster: &str,
+        now: SystemTime,
+    ) -> Result<LoadedCerts, CertsError> {
         let written = written(dir, node);
         let folder = Folder::read(dir, Some(node))?;
         let unusable = |error: rustls::Error| CertsError::Unusable {
@@ -163,9 +197,7 @@ impl LoadedCerts {
         };
         let identity = folder.identity().cloned();
         let identity = identity.ok_or_else(|| unusable(rustls::Error::NoCertificatesPresented))?;
-        let validity = identity
-            .chain()
-            .verify_node(node, Some(cluster), SystemTime::now())?;
+        let validity = identity.chain().verify_node(node, Some(cluster), now)?;
         Ok(LoadedCerts {
             written,
             identity,

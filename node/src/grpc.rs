@@ -89,8 +89,7 @@ impl Edge {
 
     /// Identifies the caller of a call that the middleware has authorized.
     fn principal<T>(&self, request: &tonic::Request<T>) -> Principal {
-        self.access()
-            .identify(&credentials_of(request), self.driver.now())
+        self.identify_now(&credentials_of(request))
     }
 }
 

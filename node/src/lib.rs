@@ -82,6 +82,7 @@
 //!
 //! Everything else:
 //!
+//! - `dates.rs`: how the dates that users state relate to the cluster's timestamps.
 //! - `feed.rs`: cached log readers that the change streams of a keyspace share.
 //! - `health.rs`: the cluster's health, derived from the status of its nodes.
 //! - `metrics.rs`, `telemetry.rs`, `traces.rs`: metrics, logs and traces.
@@ -95,6 +96,7 @@ mod background;
 mod certs;
 pub mod cipher;
 pub mod configuration;
+mod dates;
 pub mod defaults;
 mod disk;
 pub mod driver;
@@ -140,6 +142,7 @@ pub mod unstable {
 
     /// The interface for the DynamoDB endpoint.
     pub mod endpoint {
+        pub use crate::dates::Dates;
         pub use crate::failure::Failure;
         pub use crate::http::endpoint::{Endpoint, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{

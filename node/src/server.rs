@@ -392,6 +392,9 @@ async fn serve_store(
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("duplicating the listening sockets"))?;
     let handle = driver.handle();
+    if let Some(certs) = certs {
+        certs.use_time_of(&handle);
+    }
     if let Some(kept) = names.get().configuration() {
         handle.configured(Arc::clone(kept));
     }

@@ -37,7 +37,7 @@ struct StoredRow {
 }
 
 /// Unix time in milliseconds.
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     let since = UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

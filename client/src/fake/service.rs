@@ -24,8 +24,6 @@ use super::data::{check_request_id, or_default};
 use super::{ClusterState, Fault, Seen, lock};
 
 const CLUSTER: &str = "fake";
-/// The initial value of the fake server clock. It must not be 0. Every write adds 1.
-const HLC: u64 = 1 << 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct Service {
@@ -49,7 +47,7 @@ impl Service {
     }
 
     fn hello(&self) -> Reply {
-        let server_hlc = HLC + lock(&self.shared.data).version;
+        let server_hlc = self.shared.first_hlc + lock(&self.shared.data).version;
         let options = lock(&self.shared.options);
         Reply::Hello(v1::Hello {
             homes: options.homes.clone(),
@@ -62,6 +60,7 @@ impl Service {
             in_flight_max: 1024,
             waiting_max: if options.is_old_version { 0 } else { 4096 },
             supports_cancel: !options.is_old_version,
+            time_lead_ms: 0,
         })
     }
 
@@ -224,7 +223,7 @@ impl Service {
                 missed_wishes: Vec::new(),
                 projection: None,
             }),
-            server_hlc: HLC + version,
+            server_hlc: self.shared.first_hlc + version,
             epoch: 1,
             fence: 0,
         };
@@ -234,7 +233,7 @@ impl Service {
             return empty_page(request, header(0));
         }
         let nodes = &self.shared.nodes;
-        let server_hlc = HLC + lock(&self.shared.data).version;
+        let server_hlc = self.shared.first_hlc + lock(&self.shared.data).version;
         if let Some(id) = &options.request_id
             && lock(&self.shared.options).handshake_ahead_ms > 0
             && id.issued_hlc > server_hlc
@@ -405,7 +404,7 @@ impl Admin for Service {
             levels: ["eventual", "session", "strong"].map(str::to_owned).into(),
             incarnation: 1,
             start: 1,
-            server_hlc: HLC,
+            server_hlc: self.shared.first_hlc,
             ..v1::StatusReply::default()
         }))
     }

@@ -1,7 +1,6 @@
 //! Reloads the node's certificates when their files change.
 
 use std::sync::{Arc, PoisonError};
-use std::time::SystemTime;
 
 use hansa_certs::files::CertsError;
 
@@ -39,9 +38,9 @@ impl Certs {
 
     /// Reads and verifies changed files.
     fn read_replacement(&self) -> Result<LoadedCerts, CertsError> {
-        let next = LoadedCerts::read(&self.dir, &self.node, &self.cluster)?;
+        let now = self.now();
+        let next = LoadedCerts::read(&self.dir, &self.node, &self.cluster, now)?;
         let (chain, loaded) = (next.identity.chain(), self.ready().identity.chain());
-        let now = SystemTime::now();
         chain.verify_replaces(&loaded, now)?;
         // A node whose chain has expired must still load a new `ca.crt`, which is the first step of replacing the CA.
         if chain.presented() != loaded.presented() {

@@ -29,6 +29,7 @@ use tonic::metadata::MetadataValue;
 
 use super::progress::Progress;
 use crate::access::{Credentials, Who};
+use crate::dates::Dates;
 use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
@@ -148,6 +149,7 @@ impl<S> Replies<S> {
             homes: if id == 0 { homes(names) } else { Vec::new() },
             waiting_max: PIPE_WAITING_MAX as u32,
             supports_cancel: true,
+            time_lead_ms: Dates::of(&self.edge.driver).lead_ms(),
         };
         v1::PipeReply {
             id,

@@ -26,6 +26,7 @@ mod rules;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::unstable::Reason;
@@ -37,6 +38,7 @@ use crate::access::grant::{Need, Verb};
 use crate::access::{Access, Principal};
 use crate::audit::Audit;
 use crate::certs::Certs;
+use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::SUBJECT_KEY_LEASE;
 use crate::metrics::Metrics;
@@ -118,6 +120,14 @@ impl Edge {
         }
     }
 
+    /// The time at which this node checks the dates of certificates.
+    pub(crate) fn certificate_time(&self) -> SystemTime {
+        match &self.security.safeguards.certs {
+            Some(certs) => certs.now(),
+            None => UNIX_EPOCH + Duration::from_millis(Dates::of(&self.driver).earlier_ms()),
+        }
+    }
+
     pub(crate) async fn statement(
         self: &Arc<Edge>,
         challenge: u64,
@@ -131,7 +141,9 @@ impl Edge {
         let keyspaces = self
             .blocking(move |edge| edge.border().whereabouts(&*view))
             .await?;
-        let at = self.driver.now().wall_ms / 1000;
+        // A reader verifies that the signing certificate was valid at this time.
+        let at = self.certificate_time().duration_since(UNIX_EPOCH);
+        let at = at.unwrap_or_default().as_secs();
         let statement = Statement {
             cluster: names.cluster_id().to_owned(),
             node: names.node_name(self.node).to_owned(),

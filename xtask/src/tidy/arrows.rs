@@ -230,6 +230,7 @@ pub(crate) const LAYERS: &[Layers] = &[
                 "access",
                 "audit",
                 "certs",
+                "dates",
                 "defaults",
                 "feed",
                 "greeting",

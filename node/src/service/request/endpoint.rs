@@ -27,6 +27,7 @@ pub use super::serve::word as level_name;
 use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
+use crate::dates::Dates;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
@@ -121,9 +122,19 @@ impl LocalNode {
         self.0.names().region_name(self.0.region()).to_owned()
     }
 
-    /// The node's hybrid clock as Unix time in milliseconds.
+    /// The node's hybrid clock as Unix time in milliseconds. Use it for ages and timestamps, but not for dates.
     pub fn now_ms(&self) -> u64 {
         crate::service::now(&self.0.driver).ms()
+    }
+
+    /// Cluster time and calendar time, for the dates in requests and replies.
+    pub fn dates(&self) -> Dates {
+        Dates::of(&self.0.driver)
+    }
+
+    /// The latest date that has certainly passed, as Unix time in milliseconds. Use it before an irreversible action.
+    pub fn passed_ms(&self) -> u64 {
+        self.0.driver.passed_ms()
     }
 
     /// Validates session tokens, and combines them.
@@ -209,14 +220,12 @@ impl LocalNode {
         }
         let secret = edge
             .access()
-            .secret_of(key_id, &connection, edge.driver.now());
+            .secret_of(key_id, &connection, self.dates().for_credentials());
         let verified = secret
             .map_err(|it| Failure::from(it).into())
             .and_then(|it| verify(&it));
         verified.inspect_err(|_| edge.count(&unsigned, "authenticate", None, "UNAUTHENTICATED"))?;
-        let signed = edge
-            .access()
-            .identify(&connection.signed_with(key_id), edge.driver.now());
+        let signed = edge.identify_now(&connection.signed_with(key_id));
         if let Some(denial) = signed.denial() {
             let failure = Failure::from(denial.clone());
             edge.count(&signed, "authenticate", None, failure.reason);

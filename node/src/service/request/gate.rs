@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
+use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
 use crate::service::Edge;
@@ -64,7 +65,7 @@ impl Edge {
     /// Identifies the caller from its credentials. If this node does not know the access rules yet but is likely to get them soon,
     /// because it has just started or can reach a quorum, the call waits briefly for them.
     pub(crate) async fn identify(&self, shown: &Credentials) -> Principal {
-        let principal = self.access().identify(shown, self.driver.now());
+        let principal = self.identify_now(shown);
         let comes_soon =
             || self.started.elapsed() < MEET_WITHIN || self.driver.status().strong_available;
         if principal.is_unknown()
@@ -73,9 +74,15 @@ impl Edge {
                 .await
                 .is_ok()
         {
-            return self.access().identify(shown, self.driver.now());
+            return self.identify_now(shown);
         }
         principal
+    }
+
+    /// Identifies the caller under the rules that this node knows now.
+    pub(crate) fn identify_now(&self, shown: &Credentials) -> Principal {
+        let now = Dates::of(&self.driver).for_credentials();
+        self.access().identify(shown, now)
     }
 
     /// Whether there are access rules, as far as this node knows.

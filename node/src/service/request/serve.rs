@@ -24,6 +24,7 @@ use super::slow::FinishedRequest;
 use super::{parts, regional, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Credentials, Principal};
+use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
 use crate::metrics::WAITS;
@@ -373,7 +374,10 @@ impl Edge {
             RequestBody::Members(request) => {
                 Reply::Members(Box::pin(self.members(request, within)).await?)
             }
-            RequestBody::Changes(request) => {
+            RequestBody::Changes(mut request) => {
+                if let Some(v1::changes_request::From::TimeMs(ms)) = &mut request.from {
+                    *ms = Dates::of(&self.driver).start_of(*ms);
+                }
                 Reply::Changes(Box::pin(self.changes(request, within)).await?)
             }
             RequestBody::Pull(_)

@@ -14,6 +14,7 @@ use super::documents::Document;
 use crate::access::rules::Rules;
 use crate::access::{Denial, Principal};
 use crate::cipher::sha256;
+use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
 use crate::service::Edge;
@@ -169,7 +170,7 @@ impl Edge {
             writes_format_4?;
             return Err(Failure::invalid("rules", why));
         }
-        let now = self.driver.now().wall_ms / 1000;
+        let now = Dates::of(&self.driver).earlier_ms() / 1000;
         let locks_out = self.security.safeguards.certs.is_none()
             && !next.can_be_changed_without_certificate(&names, self.region(), now);
         // A *lockout* leaves no user who can change the rules. Allow it if the change only revokes tokens. A leaked token is worse than a

@@ -38,6 +38,7 @@ pub(crate) use self::state::Spec;
 use self::state::{ResumePoint, Slice, Stored};
 use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
+use crate::dates::Dates;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::{
@@ -213,7 +214,9 @@ impl Edge {
             ));
         }
         let time = match from {
-            Some(RequestedStart::TimeMs(ms)) => Some(ResumePoint::Time(*ms)),
+            Some(RequestedStart::TimeMs(ms)) => {
+                Some(ResumePoint::Time(Dates::of(&self.driver).start_of(*ms)))
+            }
             None | Some(RequestedStart::Rows(_)) => None,
         };
         let mut request = spec.changes(0, time.as_ref());
