@@ -236,9 +236,9 @@ impl Maintenance {
     }
 
     fn expiry_condition(&self, table: &Table) -> Option<Condition> {
-        let now = self.node.now_ms() / 1000;
-        let [oldest, newest] = [now.saturating_sub(EXPIRY_AGE_MAX_S), now]
-            .map(|it| Operand::Value(Arc::new(Value::number(it.into()))));
+        let [oldest, newest] =
+            expired_between(self.node.passed_ms(), self.node.dates().later_ms())?
+                .map(|it| Operand::Value(Arc::new(Value::number(it.into()))));
         Some(Condition::Between(
             Operand::Path(Path::of(table.ttl_attribute.as_ref()?)),
             oldest,
@@ -339,6 +339,14 @@ impl Maintenance {
     }
 }
 
+/// The oldest and the newest expiry time of the items to delete, in seconds. The present is between `passed_ms` and `latest_ms`, and an
+/// item is deleted only if that is right at both times.
+fn expired_between(passed_ms: u64, latest_ms: u64) -> Option<[u64; 2]> {
+    let oldest = (latest_ms / 1000).saturating_sub(EXPIRY_AGE_MAX_S);
+    let newest = passed_ms / 1000;
+    (oldest <= newest).then_some([oldest, newest])
+}
+
 fn count(statistics: &mut Statistics, table: &Table, item: &Item) {
     let entries = table
         .live_indexes()
@@ -346,5 +354,21 @@ fn count(statistics: &mut Statistics, table: &Table, item: &Item) {
     for (name, size) in entries.chain([("", size_of(item))]).filter(|it| it.1 > 0) {
         let [items, bytes] = statistics.entry(name.to_owned()).or_default();
         (*items, *bytes) = (*items + 1, *bytes + size as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EXPIRY_AGE_MAX_S, expired_between};
+
+    #[test]
+    fn sweep_deletes_only_items_that_are_expired_at_both_times() {
+        let (now, day) = (1_800_000_000, 86_400);
+        let between = |passed: u64, latest: u64| expired_between(passed * 1000, latest * 1000);
+        let oldest = now - EXPIRY_AGE_MAX_S;
+        assert_eq!(between(now, now), Some([oldest, now]));
+        assert_eq!(between(now, now + day), Some([oldest + day, now]));
+        // Clocks that fall back to 1970 must not delete the items whose expiry time is 0.
+        assert_eq!(between(day, now), None);
     }
 }

@@ -13,7 +13,7 @@ use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 
-use self::signature::Signature;
+use self::signature::{Signature, http_date};
 use crate::call::{Call, Service};
 use crate::catalog::Catalog;
 use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid};
@@ -96,6 +96,9 @@ impl Endpoint for Service {
                 CONTENT_TYPE,
                 HeaderValue::from_static("application/x-amz-json-1.0"),
             );
+            // The SDKs correct their clocks by this header, so it must not come from this machine's clock.
+            let now = self.node.dates().earlier_ms() / 1000;
+            add_header(headers, "date", http_date(now as i64));
             headers.insert("x-amz-crc32", crc32fast::hash(&body).into());
             add_header(
                 headers,
@@ -115,7 +118,11 @@ impl Service {
             .unwrap_or_default();
         let handler = operations::handler(target, body.len())?;
         let signature = Signature::parse(head)?;
-        let verify = |secret: &str| signature.verify(head, body, secret, self.node.now_ms() / 1000);
+        let verify = |secret: &str| {
+            let dates = self.node.dates();
+            let now = [dates.earlier_ms(), dates.later_ms()].map(|ms| (ms / 1000) as i64);
+            signature.verify(head, body, secret, now)
+        };
         let client = self
             .node
             .identify(&head.extensions, signature.key_id, verify)

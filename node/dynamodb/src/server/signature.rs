@@ -58,6 +58,14 @@ fn basic_format(unix_time: i64) -> String {
     )
 }
 
+/// The value of the header `Date`.
+pub(super) fn http_date(unix_time: i64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(unix_time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    let (weekday, month) = (time.weekday().to_string(), month.to_string());
+    format!("{weekday:.3}, {day:02} {month:.3} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
+}
+
 impl<'a> Signature<'a> {
     pub(super) fn parse(head: &'a Parts) -> Result<Signature<'a>> {
         let parameters = header(head, "authorization").and_then(|it| it.strip_prefix(ALGORITHM));
@@ -97,10 +105,16 @@ impl<'a> Signature<'a> {
         })
     }
 
-    /// `now` is Unix time in seconds.
-    pub(super) fn verify(&self, head: &Parts, body: &[u8], secret: &str, now: u64) -> Result<()> {
+    /// `now` has the earlier and the later of the cluster's two times, as Unix time in seconds.
+    pub(super) fn verify(
+        &self,
+        head: &Parts,
+        body: &[u8],
+        secret: &str,
+        now: [i64; 2],
+    ) -> Result<()> {
         let date = header(head, "x-amz-date").unwrap_or_default();
-        check_time(date, now as i64)?;
+        check_time(date, now)?;
         ensure!(
             self.scope.split('/').next() == date.get(..8),
             wrong(
@@ -183,14 +197,16 @@ impl<'a> Signature<'a> {
     }
 }
 
-/// The SDKs recognize these errors, and then correct their clocks.
-fn check_time(date: &str, now: i64) -> Result<()> {
+/// Accepts a date that fits either of the cluster's times, because either can be right. The SDKs recognize these errors, and then correct
+/// their clocks.
+fn check_time(date: &str, [now, later]: [i64; 2]) -> Result<()> {
     let signed_at = unix_time(date).ok_or_else(|| {
         incomplete(
             "Authorization header requires an 'X-Amz-Date' header in ISO-8601 'basic format'.",
         )
     })?;
     let (problem, limit, sign) = match signed_at - now {
+        _ if (signed_at - later).abs() <= SKEW_MAX_S => return Ok(()),
         skew if skew < -SKEW_MAX_S => (
             format!("expired: {date} is now earlier"),
             now - SKEW_MAX_S,
@@ -208,4 +224,24 @@ fn check_time(date: &str, now: i64) -> Result<()> {
         basic_format(limit),
         basic_format(now)
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{basic_format, check_time, http_date};
+
+    #[test]
+    fn signature_date_must_be_close_to_one_of_the_two_times() {
+        let (now, later) = (1_800_000_000, 1_800_086_400);
+        let fits = |signed_at| check_time(&basic_format(signed_at), [now, later]).is_ok();
+        for time in [now, later] {
+            let fitting = [-901, -900, 900, 901].map(|skew| fits(time + skew));
+            assert_eq!(fitting, [false, true, true, false]);
+        }
+    }
+
+    #[test]
+    fn date_header_has_the_format_of_rfc_9110() {
+        assert_eq!(http_date(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
+    }
 }

@@ -263,7 +263,7 @@ impl Reader<'_> {
             .map(|it| size_of(it))
             .sum();
         let change = without_nulls(json!({
-            "ApproximateCreationDateTime": written_ms / 1000,
+            "ApproximateCreationDateTime": self.call.service.node.dates().date_of(written_ms) / 1000,
             "Keys": record.keys,
             "OldImage": record.old,
             "NewImage": record.new,
