@@ -21,6 +21,7 @@ use crate::changes::Changes;
 use crate::client::Client;
 use crate::consistency::Consistency;
 use crate::error::Error;
+use crate::execute::CLOCK_AHEAD_MAX;
 use crate::key::Key;
 use crate::reply::{Found, Value};
 use crate::wire::changes::COUNTER_BITS;
@@ -104,8 +105,12 @@ async fn apply_next_page(
             "the cache's change stream has ended: create a new cache",
         ))
     })?;
+    // Another node's clock can be slightly ahead of this page's. A value beyond that came from a wrong clock, and would make every
+    // row with a time to live look expired.
+    let plausible = page.server_hlc.saturating_add(CLOCK_AHEAD_MAX);
+    let hlc = client.shared().newest_hlc().min(plausible);
     // Rounded up, as expiration times are.
-    let unix_ms = client.shared().newest_hlc().div_ceil(1 << COUNTER_BITS);
+    let unix_ms = hlc.div_ceil(1 << COUNTER_BITS);
     let time = UNIX_EPOCH + Duration::from_millis(unix_ms);
     lock(rows).apply_page(&page, ServerClock { time, requested_at }, Instant::now())?;
     Ok(page.more)

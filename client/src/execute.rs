@@ -36,7 +36,7 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(5
 /// error instead of a bare timeout.
 const ANSWER_MARGIN: Duration = Duration::from_millis(10);
 /// A node rejects a request ID whose clock value is this far ahead of its own: 500 ms, as a clock value.
-const CLOCK_AHEAD_MAX: u64 = 500 << 16;
+pub(crate) const CLOCK_AHEAD_MAX: u64 = 500 << 16;
 
 /// The parts of a request that are the same in every attempt.
 #[derive(Debug)]

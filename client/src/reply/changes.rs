@@ -136,6 +136,8 @@ pub struct ChangePage {
     pub projection: Option<Vec<String>>,
     /// How the request was served. Its staleness is the staleness of the cursor.
     pub receipt: Receipt,
+    /// The clock of the node that served the page.
+    pub(crate) server_hlc: u64,
 }
 
 /// Identifies one delivery attempt of one change. Pass it to

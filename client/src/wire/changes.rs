@@ -44,6 +44,7 @@ pub(crate) fn page(body: Body, about: CallSummary) -> Option<ChangePage> {
         more: reply.more,
         again: reply.again,
         reset: false,
+        server_hlc: reply.header.as_ref()?.server_hlc,
         stable: reply.header.as_ref()?.level() == v1::Level::Stable,
         waits_for: reply.waits_for,
         lost: reply.lost.into_iter().map(lost).collect::<Option<_>>()?,
