@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::hedge::HEDGE_AFTER;
 use crate::request_ids::Lanes;
 use crate::route::{Candidate, order};
+use crate::server_time::ServerTime;
 use crate::token::TokenSource;
 use crate::write_time::WriteClass;
 
@@ -210,6 +211,13 @@ impl Client {
 
     pub(crate) fn lanes(&self) -> &Lanes {
         &self.0.lanes
+    }
+
+    /// The time in the latest handshake, or `None` if no node has answered yet. For Hansa's own programs; not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn server_time(&self) -> Option<ServerTime> {
+        self.shared().server_time()
     }
 
     pub(crate) fn shared(&self) -> &Arc<SharedEndpointState> {

@@ -18,6 +18,7 @@ use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
 use crate::pipe::{SILENT_AFTER, Stream, StreamFailure, StreamSignal};
+use crate::server_time::ServerTime;
 use crate::stall::{EVIDENCE_MIN, STALLED_AFTER, Stalls};
 use crate::token::TokenSource;
 use crate::write_time::{WriteClass, WriteTimes};
@@ -38,6 +39,8 @@ pub(crate) struct SharedEndpointState {
     newest_hlc: AtomicU64,
     /// When a server last reported its clock, in seconds since [`BEGAN`].
     clock_reported_at: AtomicU64,
+    /// The time in the latest handshake.
+    server_time: Mutex<Option<ServerTime>>,
     /// The budget for hedged reads.
     pub(crate) hedges: Hedges,
     /// The newest topology epoch that any node has reported.
@@ -72,6 +75,16 @@ impl SharedEndpointState {
 
     pub(crate) fn newest_hlc(&self) -> u64 {
         self.newest_hlc.load(Ordering::Relaxed)
+    }
+
+    fn saw_time(&self, time: ServerTime) {
+        let locked = self.server_time.lock();
+        *locked.unwrap_or_else(PoisonError::into_inner) = Some(time);
+    }
+
+    pub(crate) fn server_time(&self) -> Option<ServerTime> {
+        let locked = self.server_time.lock();
+        *locked.unwrap_or_else(PoisonError::into_inner)
     }
 
     fn saw_epoch(&self, epoch: u64) {
@@ -446,6 +459,8 @@ impl Endpoint {
             return Err(wrong_endpoint(message));
         }
         self.shared.saw_hlc(hello.server_hlc);
+        self.shared
+            .saw_time(ServerTime::new(hello.server_hlc, hello.time_lead_ms));
         self.shared.saw_epoch(hello.epoch);
         let mut state = self.lock();
         let health = &mut state.health;

@@ -180,6 +180,7 @@ mod request_ids;
 mod residency;
 mod retry;
 mod route;
+mod server_time;
 mod session;
 mod stall;
 #[cfg(test)]
@@ -222,6 +223,8 @@ pub use reply::{
     Row, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
+#[doc(hidden)]
+pub use server_time::ServerTime;
 pub use session::Session;
 pub use transact::Transact;
 pub use transact::item::Item;

@@ -227,6 +227,12 @@ pub(crate) async fn client_in(
     Ok(builder.build().await?)
 }
 
+/// The current cluster time, for comparison with the timestamps in replies. Until a node has answered, it is this machine's time.
+pub(crate) fn cluster_time(client: &Client) -> SystemTime {
+    let time = client.server_time();
+    time.map_or_else(SystemTime::now, |it| it.timestamp())
+}
+
 /// The JSON for an endpoint that did not respond.
 pub(crate) fn unanswered(url: &str, error: &Error) -> Json {
     let error = json!({"reason": error.reason(), "message": error.message()});

@@ -164,6 +164,13 @@ impl ReachableNodes {
 }
 
 impl ClusterInfo {
+    /// The status with the median time. A node that has just started may only guess the time.
+    pub(crate) fn median_status(&self) -> &StatusReply {
+        let mut statuses: Vec<&StatusReply> = self.statuses.iter().collect();
+        statuses.sort_by_key(|it| it.server_hlc);
+        statuses[(statuses.len() - 1) / 2]
+    }
+
     /// Builds the table that maps the names of the cluster's regions, nodes and keyspaces to their numeric IDs.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
         self.described.names().map_err(|it| {

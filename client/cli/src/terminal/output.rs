@@ -184,9 +184,14 @@ impl Output {
     }
 
     /// If `wanted` is set, prints the time until a value expires to standard error.
-    pub(crate) fn explain_expiry(self, wanted: bool, expires_at: Option<SystemTime>) {
+    pub(crate) fn explain_expiry(
+        self,
+        wanted: bool,
+        expires_at: Option<SystemTime>,
+        now: SystemTime,
+    ) {
         if let Some(at) = expires_at.filter(|_| wanted && !self.is_json()) {
-            let left = at.duration_since(SystemTime::now()).unwrap_or_default();
+            let left = at.duration_since(now).unwrap_or_default();
             let _ = writeln!(io::stderr(), "expires    in {:.1} s", left.as_secs_f64());
         }
     }

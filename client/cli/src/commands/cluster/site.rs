@@ -1,7 +1,5 @@
 //! `hansa site`: lists a hub's edge sites or shows a site's link, and lets a new data directory replace that of a site.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use clap::Subcommand;
 use hansa_client::admin::{HubStatus, LinkStatus, ListSitesReply, SiteStatus};
 use hansa_client::{Admin, Applied, Bytes, Error, ErrorKind};
@@ -54,8 +52,12 @@ pub(crate) async fn run(args: &ClusterCommandArgs<SiteCommand>) -> Result<Code, 
     let output = Output::new(args.printing.format);
     let printed = match &args.command {
         SiteCommand::List => {
-            let list = |admin: Admin| async move { admin.sites().await };
-            print_list(output, &call_any(&args.reach, list).await?)
+            let list = |admin: Admin| async move {
+                let reply = admin.sites().await?;
+                Ok::<_, Error>((reply, admin.status().await?.server_hlc >> 16))
+            };
+            let (reply, now_ms) = call_any(&args.reach, list).await?;
+            print_list(output, &reply, now_ms)
         }
         SiteCommand::Reset { name } => {
             let reset = |admin: Admin| async move { admin.reset_site(name).await };
@@ -97,7 +99,7 @@ where
     })
 }
 
-fn print_list(output: Output, reply: &ListSitesReply) -> Result<(), Failure> {
+fn print_list(output: Output, reply: &ListSitesReply, now_ms: u64) -> Result<(), Failure> {
     if output.is_json() {
         return output.json(&list_json(reply));
     }
@@ -116,8 +118,6 @@ fn print_list(output: Output, reply: &ListSitesReply) -> Result<(), Failure> {
         output.remark(NO_SITES);
         return Ok(());
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = now.unwrap_or_default().as_millis() as u64;
     let rows: Vec<_> = reply.sites.iter().map(|it| site_row(it, now_ms)).collect();
     output.rows_under_head(&SITE_COLUMNS, &rows)
 }

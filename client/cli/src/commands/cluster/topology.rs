@@ -52,6 +52,8 @@ struct RunningTopology {
     by_node: BTreeMap<String, NodeTopology>,
     /// The nodes that did not report their topology, each with the reason.
     unchecked: BTreeMap<String, String>,
+    /// The cluster time of the query.
+    now_ms: u64,
 }
 
 /// The topology and related state that one node reports.
@@ -157,6 +159,7 @@ impl TargetTopology<'_> {
 impl RunningTopology {
     async fn query(reach: &ConnectionOptions) -> Result<RunningTopology, Failure> {
         let (nodes, cluster) = ReachableNodes::find(reach).await?;
+        let now_ms = cluster.median_status().server_hlc >> 16;
         let answers = nodes
             .query(|_| true, |node: Admin| async move { node.topology().await })
             .await;
@@ -188,7 +191,11 @@ impl RunningTopology {
                 );
             }
         }
-        Ok(RunningTopology { by_node, unchecked })
+        Ok(RunningTopology {
+            by_node,
+            unchecked,
+            now_ms,
+        })
     }
 
     /// The node whose topology is the newest.

@@ -12,8 +12,8 @@ use hansa_node::settings::Span;
 use serde_json::{Map, Value as Json, json};
 
 use super::fields::FieldsOption;
-use crate::connect::client_in;
 use crate::connect::options::ConnectionOptions;
+use crate::connect::{client_in, cluster_time};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{
     Output, OutputOptions, WITHHELD, bytes, put_bytes, put_expiry, put_value, show_value,
@@ -113,7 +113,7 @@ pub(crate) struct ChangesArgs {
     /// Starting position: now, rows (all current rows first), a time ago such as 2h, a Unix time in milliseconds, or a
     /// cursor
     #[arg(long, value_name = "START", value_parser = start, default_value = "now")]
-    pub(crate) from: Start,
+    pub(crate) from: StartArg,
     /// Skip versions that lost to a concurrent write or have already been overwritten
     #[arg(long)]
     pub(crate) current_only: bool,
@@ -133,22 +133,41 @@ fn slice(text: &str) -> Result<(u32, u32), String> {
         .ok_or(advice.to_owned())
 }
 
-pub(super) fn start(text: &str) -> Result<Start, String> {
+/// A starting position as the user has given it.
+#[derive(Clone, Debug)]
+pub(crate) enum StartArg {
+    At(Start),
+    Ago(Duration),
+}
+
+impl StartArg {
+    /// `now` is the current cluster time.
+    pub(super) fn resolve(&self, now: SystemTime) -> Start {
+        match self {
+            StartArg::At(start) => start.clone(),
+            StartArg::Ago(ago) => Start::Time(now.checked_sub(*ago).unwrap_or(UNIX_EPOCH)),
+        }
+    }
+}
+
+pub(super) fn start(text: &str) -> Result<StartArg, String> {
     let text = text.trim();
-    let time = match text {
-        "now" => return Ok(Start::Now),
-        "rows" => return Ok(Start::Rows),
+    let start = match text {
+        "now" => Some(Start::Now),
+        "rows" => Some(Start::Rows),
         // Every cursor starts with `A`, which encodes the version of the cursor format.
-        _ if text.starts_with('A') => return Ok(Start::Cursor(Cursor::new(text))),
+        _ if text.starts_with('A') => Some(Start::Cursor(Cursor::new(text))),
         _ => match (text.parse::<u64>(), text.parse::<Span>()) {
-            (Ok(ms), _) => UNIX_EPOCH.checked_add(Duration::from_millis(ms)),
-            (_, Ok(ago)) => SystemTime::now().checked_sub(ago.0),
+            (Ok(ms), _) => UNIX_EPOCH
+                .checked_add(Duration::from_millis(ms))
+                .map(Start::Time),
+            (_, Ok(ago)) => return Ok(StartArg::Ago(ago.0)),
             _ => None,
         },
     };
     let advice = "expected now, rows, a time ago such as 90s, 2h or 1d, a Unix time in milliseconds, \
              or a cursor";
-    time.map(Start::Time).ok_or(advice.to_owned())
+    start.map(StartArg::At).ok_or(advice.to_owned())
 }
 
 pub(crate) async fn changes(args: &ChangesArgs) -> Result<Code, Failure> {
@@ -158,8 +177,12 @@ pub(crate) async fn changes(args: &ChangesArgs) -> Result<Code, Failure> {
             "a stream at level strong does not report expired values: omit --ends",
         ));
     }
-    let stream = client(following).await?.changes(&following.keyspace);
-    let stream = stream.from(args.from.clone()).ends(args.ends);
+    let client = client(following).await?;
+    let from = args.from.resolve(cluster_time(&client));
+    let stream = client
+        .changes(&following.keyspace)
+        .from(from)
+        .ends(args.ends);
     match args.current_only {
         true => follow(following, stream.current_only()).await,
         false => follow(following, stream).await,
@@ -398,4 +421,17 @@ fn end_of(page: &ChangePage) -> Json {
         end["projection"] = json!(fields);
     }
     end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_count_a_time_ago_from_cluster_time() {
+        let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
+        let resolved = |text| start(text).unwrap().resolve(at(1000));
+        assert_eq!(resolved("10m"), Start::Time(at(400)));
+        assert_eq!(resolved("7000"), Start::Time(at(7)));
+    }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use hansa_client::admin::{Conflict, ConflictSide, ConflictsReply, ConflictsRequest, Decider};
@@ -101,21 +101,23 @@ pub(crate) async fn run(
         } => {
             let encoding = Encoding::of(hex, base64);
             let key = key.map(|text| partition_key(encoding, &text)).transpose()?;
-            let since = since.map_or(0, |time| now_ms().saturating_sub(ms(time)));
             let request = ConflictsRequest {
                 keyspace: keyspace.unwrap_or_default(),
-                since_ms: since,
                 ..ConflictsRequest::default()
             };
-            let found = CollectedConflicts::by(reach, request, key.as_deref()).await?;
+            let found = CollectedConflicts::by(reach, request, since, key.as_deref()).await?;
             code_after_printing(found.print(output, encoding), Code::Ok)
         }
         ConflictsCommand::Show { id } => match one(reach, id).await? {
-            Some(conflict) => code_after_printing(show(output, &conflict), Code::Ok),
+            Some((conflict, now_ms)) => {
+                code_after_printing(show(output, &conflict, now_ms), Code::Ok)
+            }
             None => Ok(Code::No),
         },
         ConflictsCommand::Restore { id, force, region } => match one(reach, id).await? {
-            Some(conflict) => restore(reach, output, conflict, force, region).await,
+            Some((conflict, now_ms)) => {
+                restore(reach, output, conflict, now_ms, force, region).await
+            }
             None => Ok(Code::No),
         },
     }
@@ -137,15 +139,21 @@ struct CollectedConflicts {
     conflicts: Vec<Conflict>,
     /// The nodes that were not queried or did not respond.
     silent: Vec<String>,
+    /// The cluster time after the last reply.
+    now_ms: u64,
 }
 
 impl CollectedConflicts {
     async fn by(
         reach: &ConnectionOptions,
-        request: ConflictsRequest,
+        mut request: ConflictsRequest,
+        since: Option<Duration>,
         key: Option<&[u8]>,
     ) -> Result<CollectedConflicts, Failure> {
+        let began = Instant::now();
         let (nodes, cluster) = ReachableNodes::find(reach).await?;
+        let now_ms = cluster.median_status().server_hlc >> 16;
+        request.since_ms = since.map_or(0, |time| now_ms.saturating_sub(ms(time)));
         let mut silent = cluster.silent;
         let mut known = BTreeMap::new();
         let (mut answered, mut failed) = (false, None);
@@ -172,7 +180,11 @@ impl CollectedConflicts {
                      included"
             );
         }
-        Ok(CollectedConflicts { conflicts, silent })
+        Ok(CollectedConflicts {
+            conflicts,
+            silent,
+            now_ms: now_ms + ms(began.elapsed()),
+        })
     }
 
     fn print(&self, output: Output, encoding: Encoding) -> Result<(), Failure> {
@@ -189,7 +201,11 @@ impl CollectedConflicts {
                 let head = [
                     "id", "found", "keyspace", "key", "sort", "lost", "to", "by", "bytes",
                 ];
-                let rows: Vec<_> = self.conflicts.iter().map(|it| row(encoding, it)).collect();
+                let rows: Vec<_> = self
+                    .conflicts
+                    .iter()
+                    .map(|it| row(encoding, it, self.now_ms))
+                    .collect();
                 output.rows_under_head(&head, &rows)
             }
         }
@@ -231,17 +247,15 @@ where
     }
 }
 
-/// Fetches one conflict with its value. Prints a message if no node has it.
-async fn one(reach: &ConnectionOptions, id: u64) -> Result<Option<Conflict>, Failure> {
+/// Fetches one conflict with its value, and the current cluster time. Prints a message if no node has it.
+async fn one(reach: &ConnectionOptions, id: u64) -> Result<Option<(Conflict, u64)>, Failure> {
     let request = ConflictsRequest {
         id,
         values: true,
         ..ConflictsRequest::default()
     };
-    let found = CollectedConflicts::by(reach, request, None)
-        .await?
-        .conflicts
-        .pop();
+    let mut all = CollectedConflicts::by(reach, request, None, None).await?;
+    let found = all.conflicts.pop().map(|it| (it, all.now_ms));
     if found.is_none() {
         let why = "the ID is wrong, the conflict is no longer retained, or its value has expired";
         let _ = writeln!(io::stderr(), "not found: {why}");
@@ -254,11 +268,12 @@ async fn restore(
     reach: &ConnectionOptions,
     output: Output,
     conflict: Conflict,
+    now_ms: u64,
     force: bool,
     region: Option<String>,
 ) -> Result<Code, Failure> {
     let ends = conflict.loser.as_ref().map_or(0, |side| side.expires_at_ms);
-    let left = (ends > 0).then(|| Duration::from_millis(ends.saturating_sub(now_ms())));
+    let left = (ends > 0).then(|| Duration::from_millis(ends.saturating_sub(now_ms)));
     if left.is_some_and(|left| left < TTL_MIN) {
         return Err(Failure::local(
             "the losing value has expired or expires within a second, so it was not restored",
@@ -344,7 +359,7 @@ fn restored(output: Output, conflict: &Conflict, written: &Written) -> Result<()
     output.value(format!("ok {}\n", written.etag).as_bytes())
 }
 
-fn show(output: Output, conflict: &Conflict) -> Result<(), Failure> {
+fn show(output: Output, conflict: &Conflict, now_ms: u64) -> Result<(), Failure> {
     if output.is_json() {
         return output.json(&object(conflict));
     }
@@ -356,7 +371,7 @@ fn show(output: Output, conflict: &Conflict) -> Result<(), Failure> {
             (false, true) => "a delete",
             (false, false) => "a write",
         };
-        let (node, age) = (&side.node, ago(side.hlc >> 16));
+        let (node, age) = (&side.node, ago(side.hlc >> 16, now_ms));
         format!("{what} in {} ({node}), {age} ago", side.region)
     };
     let mut lines = vec![
@@ -371,7 +386,7 @@ fn show(output: Output, conflict: &Conflict) -> Result<(), Failure> {
         ("lost", side(&conflict.loser)),
         ("to", side(&conflict.winner)),
         ("by", why(conflict).to_owned()),
-        ("found", format!("{} ago", ago(conflict.found_ms))),
+        ("found", format!("{} ago", ago(conflict.found_ms, now_ms))),
     ]);
     if let Some(value) = &conflict.value {
         lines.push(("value", Encoding::Raw.show(value)));
@@ -391,12 +406,12 @@ fn why(conflict: &Conflict) -> &'static str {
     }
 }
 
-fn row(encoding: Encoding, conflict: &Conflict) -> Vec<String> {
+fn row(encoding: Encoding, conflict: &Conflict, now_ms: u64) -> Vec<String> {
     let region = |side: &Option<ConflictSide>| side.clone().unwrap_or_default().region;
     let deleted = conflict.loser.as_ref().is_some_and(|side| side.deleted);
     vec![
         format!("{:016x}", conflict.id),
-        ago(conflict.found_ms),
+        ago(conflict.found_ms, now_ms),
         conflict.keyspace.clone(),
         encoding.show(&conflict.key),
         encoding.show(&conflict.sort),
@@ -460,14 +475,9 @@ fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, ms)
-}
-
 /// Formats the time that has passed since `at_ms`.
-fn ago(at_ms: u64) -> String {
-    about(now_ms().saturating_sub(at_ms))
+fn ago(at_ms: u64, now_ms: u64) -> String {
+    about(now_ms.saturating_sub(at_ms))
 }
 
 #[cfg(test)]
@@ -524,7 +534,7 @@ mod tests {
     fn conflicts_key_option_uses_the_chosen_encoding() {
         assert!(partition_key(Encoding::Raw, "").is_err());
         assert!(partition_key(Encoding::Hex, "ada").is_err());
-        let cells = row(Encoding::Hex, &conflict(1, b"\xff", b"a"));
+        let cells = row(Encoding::Hex, &conflict(1, b"\xff", b"a"), 0);
         assert_eq!((cells[3].as_str(), cells[4].as_str()), ("ff", "61"));
     }
 }

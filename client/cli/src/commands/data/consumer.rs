@@ -8,9 +8,9 @@ use hansa_client::admin::{ConsumerSlice, ConsumerStatus};
 use hansa_client::{ConsumerSpec, Start};
 use serde_json::{Map, Value as Json, json};
 
-use super::changes::{ChangeLevel, start};
-use crate::connect::client_in;
+use super::changes::{ChangeLevel, StartArg, start};
 use crate::connect::options::ClusterCommandArgs;
+use crate::connect::{client_in, cluster_time};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{Output, put_bytes};
 
@@ -31,7 +31,7 @@ pub(crate) enum ConsumerCommand {
         name: String,
         /// New position: now, rows (all current rows first), a time ago such as 2h, or a Unix time in milliseconds
         #[arg(long, value_name = "START", value_parser = start)]
-        to: Start,
+        to: StartArg,
     },
     /// Redeliver a consumer's dead letters
     #[command(after_help = "Example:\n  hansa consumer retry mails")]
@@ -67,7 +67,7 @@ pub(crate) struct NewConsumer {
     pub(crate) level: ChangeLevel,
     /// Starting position: now, rows (all current rows first), a time ago such as 2h, or a Unix time in milliseconds
     #[arg(long, value_name = "START", value_parser = start, default_value = "now")]
-    pub(crate) from: Start,
+    pub(crate) from: StartArg,
     /// Number of slices, which is the maximum number of nodes that can share the consumer's work [default: 8, or the
     /// keyspace's shard count if that is lower]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -84,14 +84,16 @@ pub(crate) struct NewConsumer {
 pub(crate) async fn run(args: ClusterCommandArgs<ConsumerCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let client = client_in(&args.reach, None, false).await?;
+    let now = cluster_time(&client);
     let (name, done) = match &args.command {
         ConsumerCommand::List => return list(output, &client.consumers().await?),
         ConsumerCommand::Create(new) => {
-            client.create_consumer(&new.name, &spec(new)).await?;
+            let spec = spec(new, new.from.resolve(now));
+            client.create_consumer(&new.name, &spec).await?;
             (&new.name, "created")
         }
         ConsumerCommand::Rewind { name, to } => {
-            client.rewind_consumer(name, to).await?;
+            client.rewind_consumer(name, &to.resolve(now)).await?;
             (name, "rewound")
         }
         ConsumerCommand::Retry { name } => {
@@ -108,9 +110,9 @@ pub(crate) async fn run(args: ClusterCommandArgs<ConsumerCommand>) -> Result<Cod
     Ok(Code::Ok)
 }
 
-fn spec(new: &NewConsumer) -> ConsumerSpec {
+fn spec(new: &NewConsumer, from: Start) -> ConsumerSpec {
     let spec = ConsumerSpec::new(&new.keyspace)
-        .from(new.from.clone())
+        .from(from)
         .key_prefix(new.key_prefix.clone().unwrap_or_default())
         .slices(new.slices.unwrap_or_default())
         .dead_letters(new.dead_letters.clone().unwrap_or_default())

@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use hansa_client::admin::StatusReply;
 use hansa_client::{Admin, Error, ErrorKind};
 use hansa_node::access::Token;
 use hansa_node::audit::timestamp;
@@ -103,8 +104,24 @@ fn failed(error: Error) -> Failure {
     Failure::Call(error, ACCESS.to_owned())
 }
 
-fn now() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+/// A node's time, in seconds since 1970. This machine's clock is not used, because the nodes decide when a token expires.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct NodeTime {
+    /// Calendar time, from which a new token's lifetime counts.
+    calendar: u64,
+    /// The earlier of calendar time and cluster time. Nodes reject the tokens that have expired by then.
+    earlier: u64,
+}
+
+impl NodeTime {
+    fn of(status: &StatusReply) -> NodeTime {
+        let cluster_ms = status.server_hlc >> 16;
+        let calendar_ms = cluster_ms.saturating_add_signed(-status.time_lead_ms.unwrap_or(0));
+        NodeTime {
+            calendar: calendar_ms / 1000,
+            earlier: calendar_ms.min(cluster_ms) / 1000,
+        }
+    }
 }
 
 /// Returns the newest rules and the node that supplied them. That node has just read the rules from a majority of regions, so the
@@ -141,6 +158,7 @@ struct ClusterRules {
     cluster: ClusterInfo,
     rules: Rules,
     teller: Admin,
+    time: NodeTime,
 }
 
 /// The nodes that have not confirmed a change, each with the reason.
@@ -170,11 +188,13 @@ impl ClusterRules {
     async fn at(reach: &ConnectionOptions) -> Result<ClusterRules, Failure> {
         let (nodes, cluster) = ReachableNodes::find(reach).await?;
         let (rules, teller) = newest(&nodes).await?;
+        let time = NodeTime::of(cluster.median_status());
         Ok(ClusterRules {
             nodes,
             cluster,
             rules,
             teller,
+            time,
         })
     }
 
@@ -264,6 +284,9 @@ impl ClusterRules {
         change: impl Fn(&mut User),
     ) -> Result<PendingNodes, Failure> {
         let before = self.before().await;
+        // A removal cannot be undone, so this machine's clock must agree.
+        let local = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let passed = self.time.earlier.min(local);
         for round in 1.. {
             let unknown = || {
                 Failure::local(format!(
@@ -272,8 +295,8 @@ impl ClusterRules {
                 ))
             };
             let user = self.rules.users.get_mut(name).ok_or_else(unknown)?;
-            user.tokens.retain(|it| it.until > now());
-            user.keys.retain(|it| it.until > now());
+            user.tokens.retain(|it| it.until > passed);
+            user.keys.retain(|it| it.until > passed);
             change(user);
             match self.teller.set_access(self.rules.to_json()).await {
                 Ok(_) => break,
@@ -287,7 +310,7 @@ impl ClusterRules {
     }
 
     async fn issue(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
-        let (token, text) = Token::fresh(name, now() + u64::from(days) * 86_400);
+        let (token, text) = Token::fresh(name, self.time.calendar + u64::from(days) * 86_400);
         let pending = self
             .change_credentials(name, |user| user.tokens.push(token.clone()))
             .await?;
@@ -296,7 +319,7 @@ impl ClusterRules {
     }
 
     async fn issue_key(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
-        let key = AccessKey::fresh(now() + u64::from(days) * 86_400);
+        let key = AccessKey::fresh(self.time.calendar + u64::from(days) * 86_400);
         let pending = self
             .change_credentials(name, |user| user.keys.push(key.clone()))
             .await?;
@@ -344,10 +367,10 @@ impl ClusterRules {
         }
         // The topology is needed only to warn that the last administrator token was revoked, so an invalid topology must not prevent
         // the revocation.
-        let names = self.cluster.names().ok();
+        let (names, now) = (self.cluster.names().ok(), self.time.earlier);
         let has_administrator = |rules: &Rules| {
             let names = names.as_ref();
-            names.is_some_and(|it| rules.has_administrator_without_certificate(it, now()))
+            names.is_some_and(|it| rules.has_administrator_without_certificate(it, now))
         };
         let had_administrator = has_administrator(&self.rules);
         let pending = self
@@ -360,5 +383,26 @@ impl ClusterRules {
             &json!({"id": id, "pending": pending.0}),
             &format!("revoked {id}\n"),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{NodeTime, StatusReply};
+
+    #[test]
+    fn access_counts_from_the_calendar_and_expires_by_the_earlier_time() {
+        for (time_lead_ms, calendar, earlier) in [
+            (None, 100, 100),
+            (Some(30_000), 70, 70),
+            (Some(-30_000), 130, 100),
+        ] {
+            let status = StatusReply {
+                server_hlc: 100_000 << 16,
+                time_lead_ms,
+                ..StatusReply::default()
+            };
+            assert_eq!(NodeTime::of(&status), NodeTime { calendar, earlier });
+        }
     }
 }

@@ -575,11 +575,11 @@ fn expiry_times_are_exported_and_expired_values_are_not_imported() {
         err(&explained)
     );
 
-    let other = World::new();
     let exported = world.run(&["kv", "export", "profiles"]);
     let over = r#"{"keyspace":"profiles","key":"old","op":"put","value":"v","expires_at_ms":1}"#;
     let lines = format!("{}{over}\n", out(&exported));
     let begun = now();
+    let other = World::new();
     let imported = other.fed(&["kv", "import", "-"], lines.as_bytes());
     let took = now() - begun;
     let told = "imported 1, skipped 1 that had expired\n";

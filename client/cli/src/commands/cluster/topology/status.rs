@@ -3,7 +3,6 @@
 //! *Rebalancing* moves shards between nodes after a topology change. It has three stages, which `stage` describes.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hansa_client::admin::TopologyMove;
 use serde_json::json;
@@ -18,9 +17,7 @@ pub(super) fn status(running: &RunningTopology) -> Result<CommandOutput, Failure
     let dropped = newest.dropped.iter().map(|it| (&it.name, it.kept_until_ms));
     let dropped: BTreeMap<&String, u64> = dropped.collect();
     let kept = lines(dropped.iter().map(|(name, until_ms)| {
-        let until = UNIX_EPOCH + Duration::from_millis(*until_ms);
-        let left = until.duration_since(SystemTime::now()).unwrap_or_default();
-        let minutes = left.as_secs() / 60;
+        let minutes = until_ms.saturating_sub(running.now_ms) / 60_000;
         format!(
             "dropped: {name}, whose data will be deleted in {} h {} min",
             minutes / 60,

@@ -37,7 +37,13 @@ pub(super) async fn run(
         let scan = fields.apply(call!(work, scan(&keyspace)));
         let mut pages = scan.page_size(PAGE_SIZE).projected().pages();
         while let Some(page) = pages.next().await {
-            let page = page.map_err(|error| Failure::Call(error, keyspace.clone()))?;
+            let mut page = page.map_err(|error| Failure::Call(error, keyspace.clone()))?;
+            // The file holds dates, which have the same meaning in every cluster.
+            if let Some(time) = work.client.server_time() {
+                for row in &mut page.rows {
+                    row.expires_at = row.expires_at.map(|it| time.date_of(it));
+                }
+            }
             let projection = page.projection.as_deref();
             let writes = page
                 .rows

@@ -296,7 +296,9 @@ impl<'a> Import<'a> {
     }
 
     fn start(&mut self, mut request: Request) {
-        let (now, mut began) = (SystemTime::now(), Some(Instant::now()));
+        let time = self.work.client.server_time();
+        let now = time.map_or_else(SystemTime::now, |it| it.date());
+        let mut began = Some(Instant::now());
         let has_expired = |line: &mut Line| left(&line.write, now).is_some_and(|it| it < TTL_MIN);
         for line in request.lines.extract_if(.., has_expired) {
             self.expired += 1;

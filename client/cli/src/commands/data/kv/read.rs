@@ -8,6 +8,7 @@ use serde_json::{Map, json};
 use super::args::{ElementArgs, FieldKind, KeyArgs};
 use super::{KvContext, call};
 use crate::commands::data::fields::FieldsOption;
+use crate::connect::cluster_time;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{projected_receipt, put_bytes, put_found, receipt};
 
@@ -29,7 +30,8 @@ pub(super) async fn get(
     let explain = work.options.explain;
     work.output.explain(explain, &got.receipt);
     work.output.explain_projection(explain, projection);
-    work.output.explain_expiry(explain, got.found.expires_at);
+    work.output
+        .explain_expiry(explain, got.found.expires_at, cluster_time(&work.client));
     work.output.explain_fence(explain, fence);
     let found = got.found.value.is_some();
     let printed = if work.output.is_json() {
