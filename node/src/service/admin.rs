@@ -31,7 +31,7 @@ mod repair;
 mod trips;
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
@@ -189,7 +189,7 @@ impl Edge {
             time_jump_adopted_in_ms: time.jump_adopted_in.map(|it| it.as_millis() as u64),
             certs_trouble: self
                 .metrics
-                .certs_trouble(SystemTime::now(), *caller == Who::Anybody),
+                .certs_trouble(self.certificate_time(), *caller == Who::Anybody),
             incarnation: self.opened.incarnation,
             trips: self.admin.trips.between(names, &status),
             drained: self.is_drained(),

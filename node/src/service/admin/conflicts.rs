@@ -20,6 +20,7 @@ use hansa_consistency::version::{Stamp, Tag};
 use hansa_proto::v1;
 
 use crate::access::Principal;
+use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::{PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
 use crate::service::Edge;
@@ -54,10 +55,11 @@ impl Edge {
                 Some(known.ok_or_else(Failure::unknown_keyspace)?.0)
             }
         };
+        let since_ms = Dates::of(&self.driver).start_of(request.since_ms);
         let wanted = ConflictQuery {
             principal: principal.clone(),
             keyspace,
-            since: Hlc::from_ms(request.since_ms.min(u64::MAX >> 16)),
+            since: Hlc::from_ms(since_ms.min(u64::MAX >> 16)),
             id: request.id,
             values: request.values,
             after: request.after,
