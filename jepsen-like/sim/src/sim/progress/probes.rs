@@ -10,6 +10,7 @@ use std::time::Duration;
 use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
 use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::Level;
+use hansa_consistency::unstable::availability::RECOVERY_MAX;
 use hansa_consistency::unstable::{Command, Refusal, Reply, Request};
 
 use super::attempt::{Attempt, Delivery, STALENESS_MIN};
@@ -19,7 +20,7 @@ use crate::sim::world::{PATIENCE_US, World};
 /// The interval between two rounds, in microseconds.
 const ROUND_US: u64 = 2_000_000;
 /// The time after the end of all faults in which every cell must have a success, in microseconds.
-const RECOVERED_WITHIN_US: u64 = 30_000_000;
+const RECOVERED_WITHIN_US: u64 = RECOVERY_MAX.as_micros() as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Probes {

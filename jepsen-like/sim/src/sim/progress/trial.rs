@@ -1,11 +1,12 @@
 //! The attempts of one cell since its last success.
 
 use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::availability::STALL_MAX;
 
 use super::attempt::Attempt;
 
 /// The time without a success after which a cell stalls, in microseconds.
-const STALL_US: u64 = 15_000_000;
+const STALL_US: u64 = STALL_MAX.as_micros() as u64;
 /// Clients have stopped trying if they make no attempt for longer than this, in microseconds.
 const IDLE_US: u64 = 5_000_000;
 /// The number of attempts that a stall needs. Fewer attempts can all fail by chance.
