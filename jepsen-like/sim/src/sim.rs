@@ -34,6 +34,7 @@
 //! Checks in addition to the history checkers:
 //!
 //! - [`invariants`]: protocol invariants that clients cannot observe.
+//! - `sim/world/clocks.rs`: cluster time runs steadily, and calendar time follows the majority.
 //! - `sim/wire.rs`: the messages that nodes send follow the protocol's rules, across restarts.
 //! - `sim/early_messages.rs`: messages that leave before a sync depend on nothing that a crash can lose.
 //! - `sim/replies.rs`: each receipt is true of the disks, and each token covers everything that its reply depends on.
@@ -372,6 +373,9 @@ fn simulate_with_report(
         true => stores::await_cleanup(&mut world),
         false => None,
     };
+    if converged {
+        world.await_agreed_time();
+    }
     world.check_stores();
     let mut violations: Vec<(String, String)> = Vec::new();
     let named = |name: &str, text: &String| (name.to_owned(), text.clone());

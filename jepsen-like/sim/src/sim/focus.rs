@@ -250,8 +250,7 @@ fn background(mut profile: Profile, random: &mut Random) -> Setup {
     if profile.faults.lost_tail + profile.faults.wiped > 0 {
         profile.faults.wiped += 3;
     }
-    // Tombstones that were written under a clock far in the future are not collected during the run.
-    if profile.faults.astray == 0 && random.chance(500) {
+    if random.chance(500) {
         retention.deleted = Duration::from_millis(1);
         profile.recipe.deletes = profile.recipe.deletes.max(16);
     }

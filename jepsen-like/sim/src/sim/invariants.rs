@@ -3,9 +3,7 @@
 //! - S1: the cluster has at most one value per row and ballot.
 //! - S7: an eventual or session read never shows a strong write that was not chosen. For the write of a transaction, invariant T1 of
 //!   `transactions.rs` applies instead.
-//! - H1: a hybrid clock never exceeds, by more than the bound, the furthest that its own wall clock or a majority of
-//!   wall clocks has been ahead. One wrong clock therefore cannot advance the others. Clocks that were ahead within two
-//!   seconds of each other count as ahead at the same time.
+//! - H1 to H6: wrong wall clocks do not disturb the nodes' times. `world/clocks.rs` defines these invariants.
 //! - C1: at most one configuration is reported as chosen for each version.
 //! - Q1: the replicas that a strong reply names form a quorum of the shard's voters in some past or current topology.
 //! - A1: a node continues its existing logs. It starts a new log only after a startup that ended before its peers had
@@ -204,6 +202,11 @@ impl Invariants {
                 "S7: a read of row {row:?} showed a strong write that is not chosen"
             ));
         }
+    }
+
+    /// Records a violation that another check has found.
+    pub(super) fn report(&mut self, violation: String) {
+        self.violations.push(violation);
     }
 
     /// Returns the violations in order.

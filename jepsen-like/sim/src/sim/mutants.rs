@@ -256,10 +256,7 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         // Only the sole replica of a region records a gap.
         Mutant::RenewalHidesLoss => |profile| (profile.replicas, profile.seals) = (1, false),
         Mutant::CollectedRowKeepsEntry | Mutant::ForgottenRowKeepsEntry => |profile| {
-            // Tombstones that were written under a clock far in the future are not collected during the run.
-            if profile.faults.astray == 0 {
-                profile.retention.deleted = Duration::from_millis(1);
-            }
+            profile.retention.deleted = Duration::from_millis(1);
         },
         _ => setting_for_streams(mutant),
     }

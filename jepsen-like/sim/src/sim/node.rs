@@ -10,7 +10,7 @@ use std::time::Duration;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
-use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
+use hansa_consistency::limits::CLOCK_RESERVE_MS;
 use hansa_consistency::mutants::{Mutant, Rules};
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::replica::{
@@ -35,9 +35,8 @@ pub use crate::legacy::Said;
 
 /// Wall time at the start of a run, milliseconds since 1970.
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
-/// How long a node's clock report stays valid at its peers, in microseconds: half a second in transit, plus the time until the node
-/// is considered silent.
-const CLOCK_REPORT_VALID_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
+/// How long peers may rely on a node's clock report, in microseconds. It allows for several lost heartbeats.
+pub(super) const CLOCK_REPORT_VALID_US: u64 = 6_000_000;
 
 /// The effect of a crash on synced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,7 @@ const DEADLINE_BITS: (u64, u64) = (0, 9);
 /// The range of `ack_regions`. A cluster with fewer than three regions rejects some of these requests.
 const ACK_REGIONS: (u64, u64) = (1, 2);
 /// A time to live that outlasts every run and every wrong clock, in milliseconds.
-const LASTING_MS: u64 = 30 * 86_400_000;
+const LASTING_MS: u64 = 5 * 365 * 86_400_000;
 
 /// The probability of each option in the requests that accept it, in permille.
 #[derive(Clone, Copy, Debug)]

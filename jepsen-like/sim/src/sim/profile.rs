@@ -111,7 +111,7 @@ pub struct Faults {
     pub epoch: u64,
     /// A node pauses for a while.
     pub pause: u64,
-    /// Wall clocks are wrong by far more than the bound.
+    /// Wall clocks are wrong by far more than the bound, sometimes with restarts or a lost disk.
     pub astray: u64,
 }
 
@@ -328,7 +328,7 @@ pub enum Shape {
     Forgetting,
     /// Like `neighbours`, but with two nodes per region, so a majority needs both.
     Pairs,
-    /// One clock or all clocks are wrong by seconds or hours, and are then corrected.
+    /// Any subset of the clocks is wrong by seconds to years, while nodes or the whole cluster restart.
     Astray,
     /// The seed's profile, with one data type other than register, counter or set in each run.
     Types,

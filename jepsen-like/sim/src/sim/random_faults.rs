@@ -1,6 +1,8 @@
 //! Chooses faults at random during a run, using the profile's weights. `faults.rs` executes them as ordinary actions.
 //! Unlike planned faults, they adapt to topology changes, and do not require any region to stay available.
 
+mod astray;
+
 use hansa_consistency::key::NodeId;
 use hansa_consistency::unstable::Event;
 use hansa_consistency::version::ShardEpoch;
@@ -111,10 +113,10 @@ impl World {
             6 => self.reset(id, other)?,
             7 => vec![(0, Action::Pause(node)), (back, Action::Resume(node))],
             8 => self.clocks(
-                Some(id),
+                &[id],
                 random.between(0, 2 * skew_ms) as i64 - skew_ms as i64,
             ),
-            9 => self.clocks_astray(random, id),
+            9 => self.clocks_astray(random, id, back),
             _ => {
                 self.raise_epoch(id, random);
                 return None;
@@ -156,25 +158,12 @@ impl World {
         (a != b).then(|| vec![set(Wire::Reset), set(self.network.wire(a, b))])
     }
 
-    /// Offsets the wall clock of one node, or of all nodes, by `off_ms`.
-    fn clocks(&self, only: Option<NodeId>, off_ms: i64) -> Fault {
-        let nodes = self.nodes.values();
-        let nodes = nodes.filter(|it| only.is_none_or(|id| id == it.id));
+    /// Offsets the wall clocks of these nodes by `off_ms`.
+    fn clocks(&self, ids: &[NodeId], off_ms: i64) -> Fault {
+        let nodes = self.nodes.values().filter(|it| ids.contains(&it.id));
         let offset = |skew_ms| Clock::Offset(off_ms - skew_ms);
         let set = nodes.map(|it| (0, Action::Clock(it.id.0.into(), offset(it.skew_ms))));
         set.collect()
-    }
-
-    /// Offsets one or all wall clocks by between a second and nine hours, or corrects them.
-    fn clocks_astray(&self, random: &mut Random, id: NodeId) -> Fault {
-        let off = 1000 << random.below(16);
-        let off = if random.chance(500) { off } else { -off };
-        match random.below(5) {
-            0 => self.clocks(None, off),
-            1 => self.clocks(None, 0),
-            2 => self.clocks(Some(id), 0),
-            _ => self.clocks(Some(id), off),
-        }
     }
 
     /// Makes a node adopt a new epoch for a random shard, as when a peer is readmitted. This is not a machine fault.

@@ -214,7 +214,8 @@ fn old_tombstone(world: &World, node: &Node) -> Option<String> {
     if world.profile.retention.deleted > Duration::from_secs(1) {
         return None;
     }
-    let now = Hlc::from_ms(node.now(world.now_us).wall_ms);
+    let now = node.now(world.now_us);
+    let now = Hlc::from_ms(node.replica.as_ref()?.status(now).time(now).wall_ms);
     find_record(&node.disk, Family::Data, &[], |key, record| {
         let record = Record::from_record(record).ok();
         let record = record.filter(|_| !is_index_entry(key))?;

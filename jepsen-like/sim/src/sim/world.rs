@@ -7,6 +7,7 @@
 //! - `answers.rs`: collects the replies to multi-request operations, and checks replies.
 //! - `cancelling.rs`: cancels client operations at random.
 //! - `caps.rs`: restores the caps on requests before the final reads.
+//! - `clocks.rs`: checks the nodes' times.
 //! - `custom_clients.rs`: lets a run supply its own clients.
 //! - `interruptions.rs`: crashes nodes in the middle of background work.
 //! - `reading.rs`: drives the change stream readers.
@@ -24,10 +25,8 @@ use std::time::Duration;
 use hansa_consistency::configuration::{FORMAT_4, FORMAT_CONFIGURED};
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
-use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::message::Run;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::quorum::majority;
 use hansa_consistency::request::Applied;
 use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::{Envelope, Event, Message, Refusal, Reply, Request};
@@ -46,7 +45,7 @@ use super::late_writes::Late;
 use super::loss::Losses;
 use super::loss::renewals::Renewals;
 use super::network::{Network, Parcel};
-use super::node::{EPOCH_MS, Node};
+use super::node::Node;
 use super::options::Coverage;
 use super::outages::Outage;
 use super::profile::Profile;
@@ -67,6 +66,7 @@ pub use crate::legacy::Todo;
 mod answers;
 mod cancelling;
 mod caps;
+mod clocks;
 mod configure;
 mod custom_clients;
 mod discard;
@@ -158,8 +158,7 @@ pub struct World {
     pub forgotten: Forgotten,
     /// The tombstones that replicas have retired, which hides them from reads before their removal.
     pub(super) retired: Forgotten,
-    /// The largest lead of a majority of the wall clocks over the true time so far, in milliseconds.
-    clocks_ahead_ms: i64,
+    clocks: clocks::ClockMonitor,
     /// Rare paths that were taken.
     pub notes: BTreeMap<Note, u64>,
     /// Errors from failed startups and from late rows that could not be merged.
@@ -298,7 +297,7 @@ impl World {
             renewals: Renewals::default(),
             forgotten: Forgotten::default(),
             retired: Forgotten::default(),
-            clocks_ahead_ms: i64::MIN,
+            clocks: clocks::ClockMonitor::default(),
             notes: BTreeMap::new(),
             failures: Vec::new(),
             finals: BTreeMap::new(),
@@ -397,6 +396,7 @@ impl World {
             Scheduled::Answer(number, result) => self.answered(number, *result),
             Scheduled::Strike(among) => self.strike(among),
             Scheduled::Drawn(action) => self.do_drawn(action),
+            Scheduled::ConfirmTime(node) => self.confirm_time(node),
             Scheduled::Restart(node) => self.restart(node),
             // A node that is down accepts no connections.
             Scheduled::Link(_, peer, true)
@@ -429,34 +429,6 @@ impl World {
                 },
             ),
         }
-    }
-
-    /// Returns the upper bound of a node's hybrid clock. It adds to the true time the largest lead of the node's own wall clock or
-    /// of a majority, the allowed skew, and the reserves of the node's startups.
-    fn clock_ms_max(&mut self, node: NodeId) -> u64 {
-        self.look_at_clocks();
-        let now_ms = EPOCH_MS + self.now_us / 1000;
-        self.nodes.get(&node).map_or(0, |node| {
-            let ahead_ms = self.clocks_ahead_ms.max(node.ahead_ms_max);
-            now_ms.saturating_add_signed(ahead_ms) + CLOCK_AHEAD_MAX_MS + node.reserved_ms
-        })
-    }
-
-    /// Updates the largest lead of each wall clock, and of a majority of the wall clocks.
-    pub fn look_at_clocks(&mut self) {
-        let now_us = self.now_us;
-        let mut ahead = |id| {
-            self.nodes
-                .get_mut(id)
-                .map_or(0, |it| it.look_at_clock(now_us))
-        };
-        let most = |mut values: Vec<i64>| {
-            values.sort_unstable_by(|a, b| b.cmp(a));
-            values[majority(values.len()) - 1]
-        };
-        let regions = self.topology.regions.values();
-        let regions = regions.map(|nodes| most(nodes.iter().map(&mut ahead).collect()));
-        self.clocks_ahead_ms = self.clocks_ahead_ms.max(most(regions.collect()));
     }
 
     fn transmit(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
@@ -602,6 +574,7 @@ impl World {
     pub fn heal(&mut self) {
         self.network.calm();
         self.end_faults();
+        self.end_clocks_astray();
         let down: Vec<NodeId> = self
             .nodes
             .values()

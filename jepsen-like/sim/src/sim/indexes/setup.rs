@@ -126,8 +126,7 @@ fn without_transactions(mut profile: Profile, random: &mut Random) -> Setup {
     if profile.faults.lost_tail + profile.faults.wiped > 0 {
         profile.faults.wiped += 3;
     }
-    // Tombstones that were written under a clock far in the future are not collected during the run.
-    if profile.faults.astray == 0 && random.chance(250) {
+    if random.chance(250) {
         profile.retention.deleted = Duration::from_millis(1);
     }
     // Row copies and repair change rows without log entries.

@@ -8,7 +8,9 @@ use std::time::Duration;
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::limits::{CLOCKS_APART_MAX_MS, HISTORY_BYTES, HISTORY_LEAST_MS};
+use hansa_consistency::limits::{
+    CLOCK_AHEAD_MAX_MS, CLOCKS_APART_MAX_MS, HISTORY_BYTES, HISTORY_LEAST_MS,
+};
 use hansa_consistency::replica::Resolved;
 
 use crate::sim::node::{EPOCH_MS, Node};
@@ -32,9 +34,11 @@ pub(in crate::sim) struct HistoryBound {
     may_lack_source: bool,
     /// Whether nodes join the cluster during the run.
     pub(in crate::sim) has_new_nodes: bool,
-    /// How far any wall clock or hybrid clock has been ahead of the true time, in milliseconds.
+    /// Whether any wall clock has been further off than the skew permits.
+    has_wrong_clock: bool,
+    /// How far any node's time or hybrid clock has been ahead of the true time, in milliseconds.
     ahead_ms: u64,
-    /// How far any wall clock or the time of any step has been behind the true time, in milliseconds.
+    /// How far any node's time has been behind the true time, in milliseconds.
     behind_ms: u64,
 }
 
@@ -74,19 +78,30 @@ impl HistoryBound {
         self.may_lack_source = true;
     }
 
-    /// Notes a reading of a wall clock.
+    /// Notes a reading of a wall clock. A wrong clock matters only if it affects the time of a step.
     pub(in crate::sim) fn note_wall_clock(&mut self, wall_ms: u64, now_us: u64) {
-        self.note_clock(Hlc::from_ms(wall_ms), now_us);
-        self.behind_ms = self.behind_ms.max(true_ms(now_us).saturating_sub(wall_ms));
+        match wall_ms.abs_diff(true_ms(now_us)) > CLOCK_AHEAD_MAX_MS {
+            true => self.has_wrong_clock = true,
+            false => self.note_time(wall_ms, now_us),
+        }
     }
 
-    /// Notes the time of a node's last step. A node that distrusts its wall clock uses a time that advances more slowly, and that can fall
-    /// behind every wall clock while the node is cut off.
+    /// Notes the time of a node's last step.
     pub(in crate::sim) fn note_step_time(&mut self, node: &Node, now_us: u64) {
         if let Some(replica) = &node.replica {
-            let wall_ms = node.now(now_us).wall_ms;
-            self.note_wall_clock(wall_ms.saturating_sub(replica.time_lag_ms()), now_us);
+            let now = node.now(now_us);
+            // A status is expensive, and only a wrong clock can put cluster time ahead of all wall clocks.
+            let time_ms = match self.has_wrong_clock {
+                true => replica.status(now).time(now).wall_ms,
+                false => now.wall_ms.saturating_sub(replica.time_lag_ms()),
+            };
+            self.note_time(time_ms, now_us);
         }
+    }
+
+    fn note_time(&mut self, time_ms: u64, now_us: u64) {
+        self.note_clock(Hlc::from_ms(time_ms), now_us);
+        self.behind_ms = self.behind_ms.max(true_ms(now_us).saturating_sub(time_ms));
     }
 
     /// Notes a reading of a hybrid clock.

@@ -126,8 +126,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
     profile.faults.pause += 1;
     // Each transaction adds a record, so pages of one row would make a copy take minutes.
     profile.retention.page_bytes = profile.retention.page_bytes.max(1000);
-    // Tombstones that were written under a clock far in the future are not collected during the run.
-    if profile.faults.astray == 0 && pick(&[0, 1]) == 1 {
+    if pick(&[0, 1]) == 1 {
         profile.retention.deleted = Duration::from_millis(pick(&[1, 1, 600]));
     }
     let is_bank = pick(&[0, 1]) == 1;

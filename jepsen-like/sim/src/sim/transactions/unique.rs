@@ -51,7 +51,7 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn draw(profile: &Profile, random: &mut Random) -> Settings {
-        // A jump of all clocks between two prepares can exceed the margin of an owner row.
+        // A step of cluster time between two prepares can exceed the margin of an owner row.
         let expires = profile.faults.astray == 0 && random.chance(600);
         Settings {
             rows: random.between(3, 5),

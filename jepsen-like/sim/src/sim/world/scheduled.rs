@@ -34,6 +34,8 @@ pub(crate) enum Scheduled {
     Strike(Option<Vec<NodeId>>),
     /// A delayed action of a random fault is due.
     Drawn(Action),
+    /// An operator confirms a time at a node.
+    ConfirmTime(NodeId),
     /// A node comes up again.
     Restart(NodeId),
     /// A node learns that a link is up or down.

@@ -5,6 +5,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::BackgroundTask;
 use hansa_consistency::unstable::{Effect, Event};
 
+use super::clocks::StepKind;
 use super::{CLIENT_US, STORE_CHECK_US, Scheduled, World, fingerprint};
 use crate::sim::forgotten::retired_by;
 use crate::sim::node::Batch;
@@ -39,6 +40,7 @@ impl World {
             indexes.before_step(&event, now);
         }
         self.replies.before_step(id, &event, now);
+        let kind = StepKind::of(&event);
         let at_once = node.handle(now, event);
         if let Some(indexes) = &mut self.indexes {
             indexes.after_step(node, now);
@@ -67,6 +69,7 @@ impl World {
         self.late.logged(now * 1000, &logged);
         self.replies.after_step(&self.nodes, id, &logged, now);
         self.note_regional_entries(logged);
+        self.check_time(id, kind);
         if let Some(work) = work {
             self.plan_interruption(id, work);
         }
