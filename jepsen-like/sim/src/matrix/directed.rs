@@ -1,17 +1,18 @@
-//! Extra runs for code paths that no matrix cell reaches: shard epoch changes, which fault plans do not cause, and a
-//! node whose clock is further off than a plan allows, so that its peers must reject its timestamps.
+//! Extra runs for code paths that no matrix cell reaches: shard epoch changes, which fault plans do not cause, and clocks that are further
+//! off than a plan allows.
 
 use hansa_consistency::mutants::Rules;
 
+use crate::sim::focus::Focus;
 use crate::sim::scenario::Scenario;
-use crate::sim::{self, Run};
+use crate::sim::{self, CLOCK_OUTAGE_SEEDS, Run};
 
 /// The number of runs with random faults, which advance shard epochs.
 const CHAOS: u64 = 40;
 /// The number of runs in which one clock exceeds the skew bound, alternately ahead and behind.
 const CLOCKS: u64 = 4;
 /// The total number of runs.
-pub(super) const COUNT: u64 = CHAOS + CLOCKS;
+pub(super) const COUNT: u64 = CHAOS + CLOCKS + CLOCK_OUTAGE_SEEDS.len() as u64;
 /// The offset of the faulty clock, in milliseconds.
 const OFF_MS: i64 = 3_000;
 
@@ -22,6 +23,11 @@ pub(super) fn run(place: u64) -> (String, Run) {
             let seed = place + 1;
             let run = sim::run(seed, Rules::default());
             (format!("sim --seed {seed}"), run)
+        }
+        Some(number @ CLOCKS..) => {
+            let seed = CLOCK_OUTAGE_SEEDS[(number - CLOCKS) as usize];
+            let run = sim::run_focused(seed, Rules::default(), None, Some(Focus::Outages), |_| {});
+            (format!("sim --focus outages --seed {seed}"), run)
         }
         Some(number) => {
             let off_ms = if number % 2 == 0 { OFF_MS } else { -OFF_MS };

@@ -1,7 +1,7 @@
 //! Runs with one fault that lasts 22 seconds. Random faults end before a stall shows.
 //!
 //! Two of three seeds cycle through the cases of `conditions.rs`, in which probes and one kind of client must make progress. The other
-//! seeds cycle through the faults of `streams.rs`. The first 210 seeds include every case.
+//! seeds cycle through the faults of `streams.rs`. The first 255 seeds include every case.
 
 pub(super) mod conditions;
 mod streams;
@@ -30,6 +30,9 @@ const HEALS_AFTER_US: u64 = 4_000_000;
 /// The number of regions, and the number of replicas in a region that has several.
 const SIZE: usize = 3;
 
+/// The first seeds in which clocks are wrong and then corrected, one for each such condition.
+pub const CLOCK_OUTAGE_SEEDS: [u64; 3] = [211, 212, 214];
+
 /// The fault of a run. The default is no fault.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outage {
@@ -48,8 +51,13 @@ pub(super) struct Outage {
 pub(super) fn setup(profile: Profile, seed: u64, random: &mut Random) -> Setup {
     match seed % 3 {
         0 => streams::setup(profile, seed / 3, random),
-        _ => Case::in_turn(seed - seed / 3 - 1).setup(profile, random),
+        _ => Case::in_turn(turn_of(seed)).setup(profile, random),
     }
+}
+
+/// The number of earlier seeds that select a case of `conditions.rs`.
+fn turn_of(seed: u64) -> u64 {
+    seed - seed / 3 - 1
 }
 
 /// Gives a profile a light load, and no random faults.

@@ -48,9 +48,13 @@ pub(in crate::sim) enum Condition {
     MajorityDown,
     /// One of three replicas reaches only its own region.
     NodeCutFromRegions,
-    /// All nodes stop, and one starts first with a fast clock, which is then corrected. No seed selects this condition, because the cluster
-    /// does not recover from it.
+    /// All nodes stop, and one starts first with a fast clock, which is then corrected. Only the probes write, whatever the load, because
+    /// a node that accepts a write alone with a fast clock is rightly rejected.
     EarlyStartWithFastClock,
+    /// The clocks of two regions are ahead for four seconds.
+    BriefJumpOfMajority,
+    /// All nodes start with fast clocks, which puts the cluster in the future. The clocks are corrected, and the nodes restart in turn.
+    RestartsInFuture,
 }
 
 const WITH_ANY_REPLICAS: [Condition; 13] = [
@@ -70,6 +74,11 @@ const WITH_ANY_REPLICAS: [Condition; 13] = [
 ];
 const WITH_THREE_REPLICAS: [Condition; 2] =
     [Condition::MajorityDown, Condition::NodeCutFromRegions];
+const WITH_CORRECTED_CLOCKS: [Condition; 3] = [
+    Condition::EarlyStartWithFastClock,
+    Condition::BriefJumpOfMajority,
+    Condition::RestartsInFuture,
+];
 
 /// The clients that run in addition to the probes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -105,16 +114,23 @@ impl Case {
         }
     }
 
-    /// Consecutive turns reach every case, because the numbers of clusters and of loads have no common factor.
+    /// Consecutive turns reach every case of the lasting faults, and then every case with corrected clocks. In both groups, the numbers of
+    /// clusters and of loads have no common factor.
     pub(super) fn in_turn(turn: u64) -> Case {
         let any = WITH_ANY_REPLICAS
             .into_iter()
             .flat_map(|it| [(it, 1), (it, SIZE)]);
-        let clusters: Vec<_> = any
+        let lasting: Vec<_> = any
             .chain(WITH_THREE_REPLICAS.map(|it| (it, SIZE)))
             .collect();
-        let (condition, replicas) = clusters[turn as usize % clusters.len()];
-        Case::new(condition, replicas, LOADS[turn as usize % LOADS.len()])
+        let corrected = [1, SIZE].map(|replicas| WITH_CORRECTED_CLOCKS.map(|it| (it, replicas)));
+        let corrected = corrected.concat();
+        let turn = turn as usize % ((lasting.len() + corrected.len()) * LOADS.len());
+        let (condition, replicas) = match turn.checked_sub(lasting.len() * LOADS.len()) {
+            None => lasting[turn % lasting.len()],
+            Some(later) => corrected[later % corrected.len()],
+        };
+        Case::new(condition, replicas, LOADS[turn % LOADS.len()])
     }
 
     pub(in crate::sim) fn setup(self, mut profile: Profile, random: &mut Random) -> Setup {
@@ -126,13 +142,11 @@ impl Case {
         profile.seals = moves && self.replicas > 1;
         // The checkers of this workload ignore the rows of the probes.
         profile.recipe = Workload::Register.recipe();
-        // With this weight, a load avoids the settings that a jump of the clocks would defeat.
-        let is_fast = [
-            Condition::MinorityOfFastClocks,
-            Condition::MajorityOfFastClocks,
-        ];
-        profile.faults.astray = u64::from(is_fast.contains(&self.condition));
-        let mut setup = match self.load {
+        // With this weight, a load avoids the settings that a step of cluster time would defeat.
+        profile.faults.astray = u64::from(self.condition == Condition::RestartsInFuture);
+        let has_clients = self.condition != Condition::EarlyStartWithFastClock;
+        let load = if has_clients { self.load } else { Load::Levels };
+        let mut setup = match load {
             Load::Levels => Setup::from(profile),
             Load::Transactions => transactions::setup(profile, random),
             Load::Regional => transactions::setup_regional(profile, random),
@@ -147,8 +161,7 @@ impl Case {
         (profile.replicas, profile.faults) = (self.replicas as u16, Faults::default());
         profile.load_us = if evicts { EVICTION_LOAD_US } else { LOAD_US };
         (profile.retention.history, profile.whole_trace) = (WHOLE_HISTORY, false);
-        // A node that has written under a fast clock is rightly rejected.
-        if self.condition == Condition::EarlyStartWithFastClock {
+        if !has_clients {
             profile.processes = 0;
         }
         setup
@@ -237,6 +250,29 @@ impl Case {
                 actions.extend(all.skip(1).map(|it| at(9, Action::Start(it))));
                 actions
             }
+            Condition::BriefJumpOfMajority => {
+                let jump = |node: NodeIndex| {
+                    [
+                        at(0, Action::Clock(node, FAST)),
+                        at(10, Action::Clock(node, Clock::True)),
+                    ]
+                };
+                self.nodes(0..2).flat_map(jump).collect()
+            }
+            Condition::RestartsInFuture => {
+                let restarts = |node: NodeIndex| {
+                    let step = 6 + (node * SIZE / self.replicas) as u64;
+                    [
+                        at(0, Action::Stop(node)),
+                        at(0, Action::Clock(node, FAST)),
+                        at(1, Action::Start(node)),
+                        at(5, Action::Clock(node, Clock::True)),
+                        at(step, Action::Stop(node)),
+                        at(step + 1, Action::Start(node)),
+                    ]
+                };
+                self.nodes(0..SIZE).flat_map(restarts).collect()
+            }
             // The profile causes these conditions.
             Condition::Rebalancing | Condition::Eviction => Vec::new(),
         }
@@ -248,11 +284,20 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::sim::outages::{CLOCK_OUTAGE_SEEDS, turn_of};
 
     #[test]
     fn outages_reach_every_case_before_they_repeat_one() {
-        let count = (2 * WITH_ANY_REPLICAS.len() + WITH_THREE_REPLICAS.len()) * LOADS.len();
+        let with_both = WITH_ANY_REPLICAS.len() + WITH_CORRECTED_CLOCKS.len();
+        let count = (2 * with_both + WITH_THREE_REPLICAS.len()) * LOADS.len();
         let cases: BTreeSet<Case> = (0..count as u64).map(Case::in_turn).collect();
         assert_eq!(cases.len(), count);
+    }
+
+    #[test]
+    fn outages_have_a_seed_for_each_condition_with_corrected_clocks() {
+        assert!(CLOCK_OUTAGE_SEEDS.iter().all(|it| !it.is_multiple_of(3)));
+        let conditions = CLOCK_OUTAGE_SEEDS.map(|it| Case::in_turn(turn_of(it)).condition);
+        assert_eq!(conditions, WITH_CORRECTED_CLOCKS);
     }
 }

@@ -4,7 +4,6 @@
 //! A test fails once that outage no longer does, so a fix must remove its entry.
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::Standing;
 use hansa_consistency::unstable::availability::{Feature, ReplicaCount};
@@ -23,12 +22,7 @@ struct ExpectedFailure {
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 7] = [
-    ExpectedFailure {
-        cause: "A node that has used a clock far in the future neither writes nor votes after the clock is corrected.",
-        explains: |it| it.has_corrected_clock(),
-        example: Case::new(Condition::EarlyStartWithFastClock, 1, Load::Levels),
-    },
+static EXPECTED_FAILURES: [ExpectedFailure; 6] = [
     ExpectedFailure {
         cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
         explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
@@ -101,14 +95,6 @@ impl Situation<'_> {
     /// The replicas of each needed shard in each region.
     fn replica_sets(&self) -> impl Iterator<Item = &Vec<NodeId>> {
         self.shards.iter().flat_map(|it| it.regions().values())
-    }
-
-    fn has_corrected_clock(&self) -> bool {
-        let is_corrected = |it: &Node| {
-            let ahead_ms = it.clock_ahead_ms(self.world.now_us).max(0);
-            it.ahead_ms_max > ahead_ms + 2 * CLOCK_AHEAD_MAX_MS as i64
-        };
-        self.members().any(is_corrected)
     }
 
     /// Whether a node still waits for the confirmation of its store, while some other node is unavailable.

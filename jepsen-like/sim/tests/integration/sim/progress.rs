@@ -1,6 +1,17 @@
-//! The known stalls still occur.
+//! The known stalls still occur, and corrected clocks cause none.
 
+use hansa_consistency::mutants::Rules;
+use hansa_jepsen_sim::sim::focus::Focus;
 use hansa_jepsen_sim::sim::progress::fixed_failures;
+use hansa_jepsen_sim::sim::{CLOCK_OUTAGE_SEEDS, run_focused};
+
+#[test]
+fn progress_continues_after_wrong_clocks_are_corrected() {
+    for seed in CLOCK_OUTAGE_SEEDS {
+        let run = run_focused(seed, Rules::default(), None, Some(Focus::Outages), |_| {});
+        assert_eq!(run.violations, [], "seed {seed}");
+    }
+}
 
 #[test]
 fn progress_has_no_expected_failure_that_is_fixed() {
