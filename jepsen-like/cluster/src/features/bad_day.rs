@@ -13,10 +13,10 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::unstable::availability::{Feature, RECOVERY_MAX, STALL_MAX};
 
 use super::dynamodb::Tables;
 use super::indexes::Indexes;
@@ -38,12 +38,6 @@ pub(crate) mod table;
 use case::{Case, Condition};
 use probes::Probes;
 use table::Table;
-
-/// The longest time without progress while a feature's rule holds.
-const STALL_MAX: Duration = Duration::from_secs(15);
-
-/// The longest time without progress after all faults have ended.
-const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// Each workload can saturate a small machine on its own, which would look like an outage.
 const SLOWDOWN: u32 = 12;
