@@ -292,10 +292,7 @@ impl Probes {
         is_strong: bool,
     ) -> (usize, String) {
         let mut record = lock(&self.record);
-        let mut key = format!("{prefix}-{}-", record.writes.len());
-        while shard_of_key(&key) != shard {
-            key.push('x');
-        }
+        let key = key_in_shard(format!("{prefix}-{}-", record.writes.len()), shard);
         (record.begin(keyspace, &key, is_strong), key)
     }
 
@@ -342,6 +339,14 @@ impl Probes {
 
 fn shard_of_key(key: &str) -> u16 {
     shard_of(KeyspaceId(0), SHARDS, key.as_bytes()).index
+}
+
+/// Extends a key until it belongs to a shard.
+fn key_in_shard(mut key: String, shard: u16) -> String {
+    while shard_of_key(&key) != shard {
+        key.push('x');
+    }
+    key
 }
 
 /// Returns the value of a register, which both indexes cover.

@@ -9,7 +9,7 @@ use hansa_consistency::unstable::availability::Feature;
 use serde_json::{Value, json};
 
 use super::{
-    INDEX, LEDGER, LOCKS, NAMES, PLANS, Place, Probes, REGISTERS, SHARDS, Task, shard_of_key, value,
+    INDEX, LEDGER, LOCKS, NAMES, PLANS, Place, Probes, REGISTERS, SHARDS, Task, key_in_shard, value,
 };
 use crate::dynamodb::{Connection, Failure};
 use crate::features::checks::Outcome;
@@ -31,15 +31,6 @@ const STALENESS: Duration = Duration::from_secs(5);
 
 /// A lock whose release has failed is free again after this time.
 const LEASE: Duration = Duration::from_secs(4);
-
-/// Returns a key in a shard that is the same in every round.
-fn fixed_key(prefix: &str, shard: u16) -> String {
-    let mut key = prefix.to_owned();
-    while shard_of_key(&key) != shard {
-        key.push('x');
-    }
-    key
-}
 
 /// Returns a write that creates one row, whose total is 1 if it has one.
 fn typed_write(client: &Client, keyspace: &str, key: &str) -> Call<Written> {
@@ -264,7 +255,9 @@ impl Probes {
 }
 
 async fn get(task: Task<'_>, level: Consistency) -> Result<()> {
-    let get = task.client().get(REGISTERS, fixed_key("absent", task.slot));
+    let get = task
+        .client()
+        .get(REGISTERS, key_in_shard("absent".to_owned(), task.slot));
     Ok(get.level(level).await.map(drop)?)
 }
 
@@ -286,7 +279,7 @@ async fn sell_shared_stock(task: Task<'_>) -> Result<()> {
 }
 
 async fn take_lock(task: Task<'_>) -> Result<()> {
-    let key = fixed_key(&task.place.region.to_string(), task.rotating_shard());
+    let key = key_in_shard(task.place.region.to_string(), task.rotating_shard());
     let lock = task
         .client()
         .lock(LOCKS, key)
