@@ -58,6 +58,17 @@ const NEXT_VERSION: &str = "HANSA_NEXT_VERSION";
 /// The exit code of a node that found its data damaged and does not serve it.
 const EXIT_DAMAGED_DATA: i32 = 3;
 
+/// A node's place in the latest topology.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Membership {
+    #[default]
+    Member,
+    /// The node was removed, and still hands over its shards.
+    Leaving,
+    /// The node stays stopped. Healing does not start it, and no check waits for it.
+    Spare,
+}
+
 /// A node's process, if it is running, and the faults that affect the node.
 #[derive(Default)]
 struct Node {
@@ -81,8 +92,7 @@ struct Node {
     waits: bool,
     /// Whether the node runs the next version after its next restart.
     next: bool,
-    /// Whether the node is outside the topology, and stays stopped.
-    spare: bool,
+    membership: Membership,
     /// The number of log bytes that have been searched for panics.
     searched: u64,
 }
@@ -214,15 +224,12 @@ impl Cluster {
         self.dynamodb_ports.as_ref().map_or_else(Vec::new, all)
     }
 
-    /// Records whether a node is outside the topology. Healing does not start such a node, and no check waits for it.
-    pub(crate) fn set_spare(&mut self, node: NodeIndex, spare: bool) {
-        self.nodes[node].spare = spare;
+    pub(crate) fn set_membership(&mut self, node: NodeIndex, membership: Membership) {
+        self.nodes[node].membership = membership;
     }
 
-    pub(crate) fn spares(&self) -> BTreeSet<NodeIndex> {
-        (0..self.nodes.len())
-            .filter(|it| self.nodes[*it].spare)
-            .collect()
+    pub(crate) fn nodes_with(&self, membership: Membership) -> impl Iterator<Item = NodeIndex> {
+        (0..self.nodes.len()).filter(move |it| self.nodes[*it].membership == membership)
     }
 
     /// Returns the client's certificates, or `None` if the cluster does not use TLS.
@@ -374,7 +381,7 @@ impl Cluster {
                 self.change_data(node, Data::DropUnsynced)?;
             }
             self.nodes[node].share = None;
-            if !self.nodes[node].spare {
+            if self.nodes[node].membership != Membership::Spare {
                 self.start_node(node).await?;
             }
         }

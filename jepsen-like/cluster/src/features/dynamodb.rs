@@ -86,7 +86,7 @@ impl Workload for Tables {
     async fn check(&self, stage: &Stage, _: &Step) -> Result<String> {
         for table in &self.tables {
             table
-                .check(stage.options.seed, &stage.members)
+                .check(stage.options.seed, &stage.members())
                 .await
                 .context(table.name)?;
         }

@@ -20,7 +20,7 @@ use hansa_jepsen_check::history::Record;
 use hansa_jepsen_check::nemesis::{Action, Effect, Layout, NodeIndex, Refused};
 
 use super::{RunClock, Target, Usage};
-use crate::cluster::{Cluster, Extras, Spec, process};
+use crate::cluster::{Cluster, Extras, Membership, Spec, process};
 
 pub(crate) mod ask;
 mod client;
@@ -156,7 +156,7 @@ impl HansaTarget {
         let expected = Expected {
             names: self.seats.iter().map(|seat| seat.name.as_str()).collect(),
             harmed: self.cluster.harmed(),
-            spares: self.cluster.spares(),
+            spares: self.cluster.nodes_with(Membership::Spare).collect(),
             layout: self.cluster.layout(),
         };
         let urls = urls(&self.cluster);

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Op, Plan, Situation};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Membership};
 use crate::features::cli::{Cli, RETRY_PAUSE};
 use crate::features::{Options, clients};
 use crate::target::Target as _;
@@ -45,8 +45,6 @@ pub(in crate::features) struct Stage {
     pub(in crate::features) rules: String,
     /// The token of the user `app`, which may read and write everything.
     pub(in crate::features) token: String,
-    /// The nodes of the latest topology.
-    pub(in crate::features) members: Vec<NodeIndex>,
     neighbor_token: String,
     neighbor: JoinSet<()>,
 }
@@ -64,7 +62,6 @@ impl Stage {
             replicas: plan.replicas,
             rules: format!("{APP_RULES}{}", plan.rules),
             token: String::new(),
-            members: (0..plan.spec.layout.nodes()).collect(),
             neighbor_token: String::new(),
             neighbor: JoinSet::new(),
         })
@@ -92,6 +89,11 @@ impl Stage {
 
     pub(in crate::features) fn layout(&self) -> Layout {
         self.target.layout()
+    }
+
+    /// Returns the nodes of the latest topology.
+    pub(in crate::features) fn members(&self) -> Vec<NodeIndex> {
+        self.cluster().nodes_with(Membership::Member).collect()
     }
 
     /// Returns the command line, connected to the first running node.
@@ -171,9 +173,9 @@ impl Stage {
             }
             Op::ScaleOut => self.start_move(all.collect()).await,
             Op::Replace(ref regions) => {
-                let is_member = |it: &NodeIndex| {
-                    self.members.contains(it) != regions.contains(&layout.region_of(*it))
-                };
+                let old = self.members();
+                let is_member =
+                    |it: &NodeIndex| old.contains(it) != regions.contains(&layout.region_of(*it));
                 self.start_move(all.filter(is_member).collect()).await
             }
             Op::Topology(ref requests) => {
@@ -247,9 +249,16 @@ impl Stage {
             .await?;
         // A node can join only a cluster whose topology has changed.
         self.target.cluster_mut().join_from_now_on();
-        let old = std::mem::replace(&mut self.members, members.clone());
+        let old = self.members();
+        for &node in old.iter().filter(|it| !members.contains(it)) {
+            self.target
+                .cluster_mut()
+                .set_membership(node, Membership::Leaving);
+        }
         for node in members.into_iter().filter(|it| !old.contains(it)) {
-            self.target.cluster_mut().set_spare(node, false);
+            self.target
+                .cluster_mut()
+                .set_membership(node, Membership::Member);
             self.target.cluster_mut().begin_anew(node).await?;
             self.act([Action::Start(node)]).await?;
         }
@@ -258,12 +267,15 @@ impl Stage {
 
     /// Waits until the latest move has finished, and stops the nodes that it has removed.
     pub(in crate::features) async fn finish_move(&mut self) -> Result<()> {
-        let cli = Cli::at(self.cluster(), self.members[0], &self.options.folder)?;
+        let members = self.members();
+        let cli = Cli::at(self.cluster(), members[0], &self.options.folder)?;
         cli.succeed(&format!("topology apply {NEXT_TOPOLOGY} --wait 60s"))
             .await?;
         for node in 0..self.layout().nodes() {
-            if !self.members.contains(&node) {
-                self.target.cluster_mut().set_spare(node, true);
+            if !members.contains(&node) {
+                self.target
+                    .cluster_mut()
+                    .set_membership(node, Membership::Spare);
                 self.act([Action::Stop(node)]).await?;
             }
         }

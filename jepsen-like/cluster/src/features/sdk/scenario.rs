@@ -184,7 +184,7 @@ impl Scenario {
 
     async fn usage(&self, stage: &Stage) -> Result<Usage> {
         let (mut connections, mut streams) = (0_u64, 0_u64);
-        for &node in &stage.members {
+        for node in stage.members() {
             let metric = async |name: &str, labels: &[&str]| {
                 let value = stage.target.metric(node, name, labels).await;
                 value.with_context(|| format!("cannot read {name} of node {node}"))
@@ -228,7 +228,7 @@ impl Workload for Scenario {
         if let [Op::Replace(regions)] = &step.ops[..] {
             // This client starts during the move, and knows only a leaving node.
             let mut nodes = LAYOUT.nodes_of(regions[0]);
-            let leaving = nodes.find(|it| !stage.members.contains(it));
+            let leaving = nodes.find(|it| !stage.members().contains(it));
             let leaving = [leaving.context("no node leaves the region")?];
             self.apps.borrow_mut().truncate(FIRST_CLIENTS);
             self.start_client(stage, "late", Mix::Everything, &leaving)
@@ -275,11 +275,11 @@ impl Workload for Scenario {
         for call in rejected {
             if let Some(keyspace) = call.request.kind.writes_to() {
                 let key = checks::key(call.index);
-                let get = clients[stage.members[0]].get(keyspace, key.as_str());
+                let get = clients[stage.members()[0]].get(keyspace, key.as_str());
                 retry(async || Ok(get.clone().level(Consistency::Strong).await?)).await?;
             }
         }
-        for &node in &stage.members {
+        for node in stage.members() {
             let (name, mut stored) = (stage.target.node_name(node), Stored::new());
             retry(async || {
                 stored = scan(clients[node]).await?;
