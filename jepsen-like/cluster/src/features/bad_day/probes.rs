@@ -113,8 +113,8 @@ struct Task<'a> {
     round: u16,
     /// A random number that selects the node for all HTTP requests of this attempt.
     draw: u64,
-    /// The number of shards that the probes use.
-    shards: u16,
+    /// A shard that changes with each round, for probes that do not use all shards in one round.
+    rotating_shard: u16,
     /// The number of recorded writes, and the time, at the start of the round.
     first_write: usize,
     began_at: SystemTime,
@@ -141,11 +141,6 @@ impl Task<'_> {
         let nodes = self.control.situation().servers(self.place.region);
         let chosen = self.draw as usize % nodes.len().max(1);
         nodes.get(chosen).copied().context("no node is reachable")
-    }
-
-    /// Returns a shard that changes with each round, for probes that do not use all shards in one round.
-    fn rotating_shard(&self) -> u16 {
-        self.slot.wrapping_add(self.round) % self.shards
     }
 }
 
@@ -266,7 +261,7 @@ impl Probes {
                     place,
                     slot,
                     round,
-                    shards: self.shards,
+                    rotating_shard: round.wrapping_add(slot) % self.shards,
                     first_write,
                     began_at,
                 };

@@ -170,21 +170,21 @@ impl Probes {
     ) -> Result<()> {
         let keyspace = keyspaces[task.control.below(keyspaces.len() as u64) as usize];
         let write = |key: &str| typed_write(task.client(), keyspace, key);
-        self.write(task, (keyspace, task.rotating_shard()), level, write)
+        self.write(task, (keyspace, task.rotating_shard), level, write)
             .await
             .map(drop)
     }
 
     async fn put_replicated(&self, task: Task<'_>) -> Result<()> {
         let put = |key: &str| typed_write(task.client(), REGISTERS, key).ack_regions(1);
-        self.write(task, (REGISTERS, task.rotating_shard()), Eventual, put)
+        self.write(task, (REGISTERS, task.rotating_shard), Eventual, put)
             .await
             .map(drop)
     }
 
     async fn put_unique(&self, task: Task<'_>) -> Result<()> {
         let put = |key: &str| typed_write(task.client(), NAMES, key);
-        self.write(task, (NAMES, task.rotating_shard()), Strong, put)
+        self.write(task, (NAMES, task.rotating_shard), Strong, put)
             .await
             .map(drop)
     }
@@ -192,7 +192,7 @@ impl Probes {
     /// A new session has seen nothing from before the fault, so it must not wait for a failed node.
     async fn use_session(&self, task: Task<'_>) -> Result<()> {
         let (session, mut keys) = (task.session(), Vec::new());
-        for shard in 0..task.shards {
+        for shard in 0..self.shards {
             let put = |key: &str| session.put(REGISTERS, key, value(key));
             keys.push(
                 self.write(task, (REGISTERS, shard), Consistency::Session, put)
@@ -217,7 +217,7 @@ impl Probes {
     /// Writes a row in every shard that the probes use, and in at least two.
     async fn transact(&self, task: Task<'_>, mut transaction: Transact) -> Result<()> {
         let (prefix, mut indexes) = (task.place.region.to_string(), Vec::new());
-        for shard in 0..task.shards.max(2) {
+        for shard in 0..self.shards.max(2) {
             let (index, key) = self.begin_write(LEDGER, &prefix, shard, true);
             transaction = transaction.add(LEDGER, key, 1);
             indexes.push(index);
@@ -232,7 +232,7 @@ impl Probes {
     async fn put_over_http(&self, task: Task<'_>) -> Result<()> {
         let (addresses, token) = &self.http;
         let mut connection = Connection::new(addresses[task.server()?]);
-        let (index, key) = self.begin_write(LEDGER, "http", task.rotating_shard(), true);
+        let (index, key) = self.begin_write(LEDGER, "http", task.rotating_shard, true);
         let body =
             json!({"keyspace": LEDGER, "key": key, "value": "1", "options": {"level": "strong"}});
         let headers =
@@ -279,7 +279,7 @@ async fn sell_shared_stock(task: Task<'_>) -> Result<()> {
 }
 
 async fn take_lock(task: Task<'_>) -> Result<()> {
-    let key = key_in_shard(task.place.region.to_string(), task.rotating_shard());
+    let key = key_in_shard(task.place.region.to_string(), task.rotating_shard);
     let lock = task
         .client()
         .lock(LOCKS, key)

@@ -93,7 +93,7 @@ impl Probes {
 
     /// Writes a row at the site, and returns its key.
     async fn sell(&self, task: Task<'_>) -> Result<String> {
-        let (index, key) = self.begin_write(UPLOADS, USER, task.rotating_shard(), false);
+        let (index, key) = self.begin_write(UPLOADS, USER, task.rotating_shard, false);
         let put = self
             .shop
             .site
@@ -134,7 +134,7 @@ impl Probes {
         let task = self.outside_cut(task);
         let put = |key: &str| task.client().put(DOWNLOADS, key, value(key));
         let key = self
-            .write(task, (DOWNLOADS, task.rotating_shard()), Eventual, put)
+            .write(task, (DOWNLOADS, task.rotating_shard), Eventual, put)
             .await?;
         has_any(&self.shop.site.client, DOWNLOADS, remember(sent, task, key)).await
     }
