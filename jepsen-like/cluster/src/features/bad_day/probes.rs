@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
-use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Session, Written};
+use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Written};
 use hansa_consistency::key::{KeyspaceId, shard_of};
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::nemesis::NodeIndex;
@@ -29,7 +29,9 @@ use crate::dynamodb::AccessKey;
 use crate::features::checks::{OUTCOMES_ARE_TRUE, Outcome, Record};
 use crate::features::cli::retry;
 use crate::features::clients::{Shared, await_writes, lock, outcome, record_losses};
-use crate::features::runner::{Control, Stage, Step, Workload, isolate, permanent_nodes};
+use crate::features::runner::{
+    Control, Situation, Stage, Step, Workload, isolate, permanent_nodes,
+};
 use crate::features::{STRONG_ONLY, keyspace_text};
 
 mod readers;
@@ -108,6 +110,7 @@ struct Place {
 struct Task<'a> {
     control: &'a Control,
     place: &'a Place,
+    client: &'a Client,
     /// The task's number within its round. For most probes, this is a shard.
     slot: u16,
     round: u16,
@@ -121,21 +124,6 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    fn client(&self) -> &Client {
-        match self.control.situation().allows_failover(self.place.region) {
-            true => &self.place.roaming,
-            false => &self.place.local,
-        }
-    }
-
-    /// Starts a session that stays in its region while any node there works. Failing over would hide a wait for a failed node.
-    fn session(&self) -> Session {
-        match self.control.situation().is_region_down(self.place.region) {
-            true => self.client().session(),
-            false => self.place.local.session(),
-        }
-    }
-
     /// Chooses a node, as a load balancer would.
     fn server(&self) -> Result<NodeIndex> {
         let nodes = self.control.situation().servers(self.place.region);
@@ -222,6 +210,27 @@ impl Probes {
         })
     }
 
+    /// Chooses the place and the client for an attempt of a probe that belongs to `home`.
+    fn route<'a>(
+        &'a self,
+        feature: Feature,
+        home: &'a Place,
+        now: &Situation,
+    ) -> (&'a Place, &'a Client) {
+        // The site may use any region, so its rows cannot be compared with those of a region that is cut off.
+        let place = match feature {
+            Feature::SiteLink if now.is_cut(home.region) => &self.places[0],
+            _ => home,
+        };
+        // A session stays in its region while any node there works. Failing over would hide a wait for a failed node.
+        let stays = matches!(feature, Feature::Session | Feature::StrongInSession)
+            && !now.is_region_down(place.region);
+        match now.allows_failover(place.region) && !stays {
+            true => (place, &place.roaming),
+            false => (place, &place.local),
+        }
+    }
+
     /// Runs one probe in one place.
     async fn probe(
         &self,
@@ -255,15 +264,19 @@ impl Probes {
             activity.begin();
             let (first_write, began_at) = (lock(&self.record).writes.len(), SystemTime::now());
             let tasks = (0..tasks.min(self.shards)).map(async |slot| {
-                let task = || Task {
-                    draw: control.below(u64::MAX),
-                    control,
-                    place,
-                    slot,
-                    round,
-                    rotating_shard: round.wrapping_add(slot) % self.shards,
-                    first_write,
-                    began_at,
+                let task = || {
+                    let (place, client) = self.route(feature, place, &control.situation());
+                    Task {
+                        draw: control.below(u64::MAX),
+                        control,
+                        place,
+                        client,
+                        slot,
+                        round,
+                        rotating_shard: round.wrapping_add(slot) % self.shards,
+                        first_write,
+                        began_at,
+                    }
                 };
                 while let Err(error) = attempt(task()).await {
                     activity.fail(error);

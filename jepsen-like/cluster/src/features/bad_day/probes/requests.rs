@@ -120,7 +120,7 @@ impl Probes {
                 control,
                 place,
                 (Transaction, "transactions", 1),
-                async |it| self.transact(it, it.client().transact()).await
+                async |it| self.transact(it, it.client.transact()).await
             ),
             self.probe(
                 control,
@@ -146,14 +146,10 @@ impl Probes {
 
     /// Writes a register. At a level above `eventual`, also reads it.
     async fn put(&self, task: Task<'_>, keyspace: &'static str, level: Consistency) -> Result<()> {
-        let put = |key: &str| typed_write(task.client(), keyspace, key);
+        let put = |key: &str| typed_write(task.client, keyspace, key);
         let key = self.write(task, (keyspace, task.slot), level, put).await?;
         if level != Eventual {
-            let got = task
-                .client()
-                .get(keyspace, key.as_str())
-                .level(level)
-                .await?;
+            let got = task.client.get(keyspace, key.as_str()).level(level).await?;
             // A regional read may have failed over to a region that lacks the write.
             if got.bytes().is_none() && level == Strong {
                 self.missed.borrow_mut().push(key);
@@ -169,21 +165,21 @@ impl Probes {
         level: Consistency,
     ) -> Result<()> {
         let keyspace = keyspaces[task.control.below(keyspaces.len() as u64) as usize];
-        let write = |key: &str| typed_write(task.client(), keyspace, key);
+        let write = |key: &str| typed_write(task.client, keyspace, key);
         self.write(task, (keyspace, task.rotating_shard), level, write)
             .await
             .map(drop)
     }
 
     async fn put_replicated(&self, task: Task<'_>) -> Result<()> {
-        let put = |key: &str| typed_write(task.client(), REGISTERS, key).ack_regions(1);
+        let put = |key: &str| typed_write(task.client, REGISTERS, key).ack_regions(1);
         self.write(task, (REGISTERS, task.rotating_shard), Eventual, put)
             .await
             .map(drop)
     }
 
     async fn put_unique(&self, task: Task<'_>) -> Result<()> {
-        let put = |key: &str| typed_write(task.client(), NAMES, key);
+        let put = |key: &str| typed_write(task.client, NAMES, key);
         self.write(task, (NAMES, task.rotating_shard), Strong, put)
             .await
             .map(drop)
@@ -191,7 +187,7 @@ impl Probes {
 
     /// A new session has seen nothing from before the fault, so it must not wait for a failed node.
     async fn use_session(&self, task: Task<'_>) -> Result<()> {
-        let (session, mut keys) = (task.session(), Vec::new());
+        let (session, mut keys) = (task.client.session(), Vec::new());
         for shard in 0..self.shards {
             let put = |key: &str| session.put(REGISTERS, key, value(key));
             keys.push(
@@ -209,7 +205,7 @@ impl Probes {
     }
 
     async fn check_out(&self, task: Task<'_>) -> Result<()> {
-        let session = task.session();
+        let session = task.client.session();
         self.transact(task, session.transact()).await?;
         self.transact(task, session.transact()).await
     }
@@ -256,14 +252,14 @@ impl Probes {
 
 async fn get(task: Task<'_>, level: Consistency) -> Result<()> {
     let get = task
-        .client()
+        .client
         .get(REGISTERS, key_in_shard("absent".to_owned(), task.slot));
     Ok(get.level(level).await.map(drop)?)
 }
 
 async fn query_index(task: Task<'_>) -> Result<()> {
     let query = task
-        .client()
+        .client
         .query_index(REGISTERS, IndexQuery::of(INDEX).matching("absent"));
     let mut pages = query.level(Eventual).pages();
     while let Some(page) = pages.next().await {
@@ -274,14 +270,14 @@ async fn query_index(task: Task<'_>) -> Result<()> {
 
 /// All regions use the same rows, so a failed region can leave them locked.
 async fn sell_shared_stock(task: Task<'_>) -> Result<()> {
-    let transaction = task.client().transact().add(LOCKS, "stock", -1);
+    let transaction = task.client.transact().add(LOCKS, "stock", -1);
     Ok(transaction.add(LOCKS, "sold", 1).await.map(drop)?)
 }
 
 async fn take_lock(task: Task<'_>) -> Result<()> {
     let key = key_in_shard(task.place.region.to_string(), task.rotating_shard);
     let lock = task
-        .client()
+        .client
         .lock(LOCKS, key)
         .lease(LEASE)
         .acquire(Duration::ZERO)

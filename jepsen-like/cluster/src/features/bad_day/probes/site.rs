@@ -105,17 +105,6 @@ impl Probes {
         Ok(key)
     }
 
-    /// The site may use any region, so its rows cannot be compared with those of a region that is cut off.
-    fn outside_cut<'a>(&'a self, task: Task<'a>) -> Task<'a> {
-        match task.control.situation().is_cut(task.place.region) {
-            true => Task {
-                place: &self.places[0],
-                ..task
-            },
-            false => task,
-        }
-    }
-
     async fn upload(&self, task: Task<'_>, sent: &Sent) -> Result<()> {
         // The hub applies an upload with strong operations, so without a majority, only the downloads must work.
         if !task
@@ -125,14 +114,12 @@ impl Probes {
         {
             return Ok(());
         }
-        let task = self.outside_cut(task);
         let keys = remember(sent, task, self.sell(task).await?);
-        has_any(task.client(), UPLOADS, keys).await
+        has_any(task.client, UPLOADS, keys).await
     }
 
     async fn download(&self, task: Task<'_>, sent: &Sent) -> Result<()> {
-        let task = self.outside_cut(task);
-        let put = |key: &str| task.client().put(DOWNLOADS, key, value(key));
+        let put = |key: &str| task.client.put(DOWNLOADS, key, value(key));
         let key = self
             .write(task, (DOWNLOADS, task.rotating_shard), Eventual, put)
             .await?;
