@@ -131,6 +131,7 @@ async fn start(options: &Options, selection: &Selection, case: &Case) -> Result<
     plan.rules = [streams::plan::RULES, probes::RULES].concat();
     // The messages of a write grow with the square of the replicas.
     (plan.replicas, plan.slowdown) = (case.replicas, SLOWDOWN * case.replicas.pow(2) as u32);
+    plan.checks_paced = false;
     (plan.stall_max, plan.recovery_max) = (STALL_MAX, RECOVERY_MAX);
     let mut run = Run::start(&options, plan).await?;
     let added = add_workloads(&mut run, selection).await;

@@ -102,6 +102,8 @@ pub(super) struct Plan {
     pub(super) rules: String,
     /// The factor by which the clients lengthen their pauses.
     pub(super) slowdown: u32,
+    /// Whether the progress of paced clients counts. With longer pauses, their requests are too rare to prove a stall.
+    pub(super) checks_paced: bool,
     /// The longest time without progress while a fault lasts.
     pub(super) stall_max: Duration,
     /// The longest time without progress after all faults have ended.
@@ -117,6 +119,7 @@ impl Plan {
             replicas: 1,
             rules: String::new(),
             slowdown: 1,
+            checks_paced: true,
             stall_max: PATIENCE,
             recovery_max: PATIENCE,
         }
@@ -212,7 +215,12 @@ impl Run {
         options.clear(&[CLUSTER, RESTORED, BACKUP])?;
         let stage = Stage::start(options, &plan).await?;
         Ok(Run {
-            control: Control::new(stage.situation(&[]), plan.slowdown, options.seed),
+            control: Control::new(
+                stage.situation(&[]),
+                plan.slowdown,
+                plan.checks_paced,
+                options.seed,
+            ),
             stage,
             workloads: Vec::new(),
             plan,

@@ -37,6 +37,17 @@ pub(in crate::features) struct Activity {
 }
 
 impl Activity {
+    fn new(name: String, feature: Option<Feature>, region: Option<usize>) -> Rc<Activity> {
+        Rc::new(Activity {
+            name,
+            feature,
+            region,
+            began: Cell::new(Instant::now()),
+            finished_from: Cell::new(None),
+            last_error: RefCell::default(),
+        })
+    }
+
     /// Ends a pause, which does not count as a lack of progress.
     pub(in crate::features) fn begin(&self) {
         self.began.set(Instant::now());
@@ -56,16 +67,23 @@ impl Activity {
 pub(in crate::features) struct Control {
     situation: RefCell<Situation>,
     slowdown: u32,
+    checks_paced: bool,
     random: RefCell<Random>,
     stops: watch::Sender<bool>,
     activities: RefCell<Vec<Weak<Activity>>>,
 }
 
 impl Control {
-    pub(super) fn new(situation: Situation, slowdown: u32, seed: u64) -> Control {
+    pub(super) fn new(
+        situation: Situation,
+        slowdown: u32,
+        checks_paced: bool,
+        seed: u64,
+    ) -> Control {
         Control {
             situation: RefCell::new(situation),
             slowdown,
+            checks_paced,
             random: RefCell::new(Random::new(seed)),
             stops: watch::Sender::new(false),
             activities: RefCell::default(),
@@ -121,30 +139,21 @@ impl Control {
         feature: Option<Feature>,
         region: Option<usize>,
     ) -> Rc<Activity> {
-        let activity = Rc::new(Activity {
-            name: name.into(),
-            feature,
-            region,
-            began: Cell::new(Instant::now()),
-            finished_from: Cell::new(None),
-            last_error: RefCell::default(),
-        });
+        let activity = Activity::new(name.into(), feature, region);
         self.activities.borrow_mut().push(Rc::downgrade(&activity));
         activity
     }
 
-    /// Like [`Control::activity`], for requests from all regions that follow [`Control::pause`]. With longer pauses, such requests are
-    /// too rare to prove a stall, so they are not checked.
+    /// Like [`Control::activity`], for requests from all regions that follow [`Control::pause`]. The plan decides whether they are checked.
     pub(in crate::features) fn paced_activity(
         &self,
         name: impl Into<String>,
         feature: Feature,
     ) -> Rc<Activity> {
-        let activity = self.activity(name, Some(feature), None);
-        if self.slowdown > 1 {
-            self.activities.borrow_mut().pop();
+        match self.checks_paced {
+            true => self.activity(name, Some(feature), None),
+            false => Activity::new(name.into(), Some(feature), None),
         }
-        activity
     }
 
     fn required(&self) -> Vec<Rc<Activity>> {
@@ -206,7 +215,7 @@ mod tests {
 
     /// Returns whether a strong client stalls while region 0 is cut off. It succeeds at these seconds.
     async fn stalls(region: usize, successes: &[u32]) -> bool {
-        let control = Control::new(Situation::new(LAYOUT, 1, &[Op::Cut(0)]), 1, 1);
+        let control = Control::new(Situation::new(LAYOUT, 1, &[Op::Cut(0)]), 1, true, 1);
         let activity = control.activity("puts", Some(Feature::Strong), Some(region));
         let began = Instant::now();
         let client = async {
