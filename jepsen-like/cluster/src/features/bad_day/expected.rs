@@ -126,7 +126,7 @@ pub(super) const EXPECTED: &[Expected] = &[
         ..NOTHING
     },
     Expected {
-        features: &[SiteLink],
+        features: &[SiteLink, SiteUpload],
         cases: &[(ANY, &[ZoneDown])],
         cause: "An edge site can need more than 15 seconds to leave a hub node that has gone silent.",
         ..NOTHING

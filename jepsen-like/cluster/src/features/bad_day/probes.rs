@@ -219,7 +219,7 @@ impl Probes {
     ) -> (&'a Place, &'a Client) {
         // The site may use any region, so its rows cannot be compared with those of a region that is cut off.
         let place = match feature {
-            Feature::SiteLink if now.is_cut(home.region) => &self.places[0],
+            Feature::SiteLink | Feature::SiteUpload if now.is_cut(home.region) => &self.places[0],
             _ => home,
         };
         // A session stays in its region while any node there works. Failing over would hide a wait for a failed node.
@@ -252,7 +252,8 @@ impl Probes {
         let activity = control.activity(
             format!("{name} in region {}", region + 1),
             Some(feature),
-            Some(region),
+            // The site reaches every region, so a quorum anywhere must accept its uploads.
+            (feature != Feature::SiteUpload).then_some(region),
         );
         let (mut round, mut pause_ms) = (0_u16, 0);
         while control

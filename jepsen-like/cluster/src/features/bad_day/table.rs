@@ -11,7 +11,7 @@ use super::expected::{self, EXPECTED, Expected};
 use crate::features::runner::{Report, Subject};
 
 /// Each feature, with its name on the command line and its description in the manual.
-pub(crate) const FEATURES: [(Feature, &str, &str); 23] = [
+pub(crate) const FEATURES: [(Feature, &str, &str); 24] = [
     (Feature::EventualRead, "eventual-read", "`eventual` reads"),
     (
         Feature::EventualWrite,
@@ -66,10 +66,11 @@ pub(crate) const FEATURES: [(Feature, &str, &str); 23] = [
         "DynamoDB: time to live",
     ),
     (Feature::SiteRequest, "site", "Requests at an edge site"),
+    (Feature::SiteLink, "site-link", "Downloads of an edge site"),
     (
-        Feature::SiteLink,
-        "site-link",
-        "Downloads of an edge site; uploads need a majority of regions",
+        Feature::SiteUpload,
+        "site-upload",
+        "Uploads of an edge site",
     ),
 ];
 

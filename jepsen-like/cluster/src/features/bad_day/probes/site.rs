@@ -76,7 +76,7 @@ impl Probes {
                 control,
                 place,
                 (
-                    Feature::SiteLink,
+                    Feature::SiteUpload,
                     "the site's uploads, seen from the clients",
                     2
                 ),
@@ -106,14 +106,6 @@ impl Probes {
     }
 
     async fn upload(&self, task: Task<'_>, sent: &Sent) -> Result<()> {
-        // The hub applies an upload with strong operations, so without a majority, only the downloads must work.
-        if !task
-            .control
-            .situation()
-            .requires(Some(Feature::Strong), None)
-        {
-            return Ok(());
-        }
         let keys = remember(sent, task, self.sell(task).await?);
         has_any(task.client, UPLOADS, keys).await
     }
