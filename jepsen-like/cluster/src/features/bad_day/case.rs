@@ -18,8 +18,8 @@ pub(crate) const REPLICAS: [usize; 2] = [1, 3];
 /// Progress counts only from this time after a fault, when the nodes have detected the fault.
 const HOLD: Duration = Duration::from_secs(5);
 
-/// The error of wrong clocks. It is below the 15 minutes at which an AWS SDK would have to correct its signatures.
-const CLOCK_ERROR_MS: i64 = 10 * 60 * 1000;
+/// The error of wrong clocks. It exceeds every lease and time to live of the workloads.
+const CLOCK_ERROR_MS: i64 = 24 * 3600 * 1000;
 
 /// The time for which the test continues after a majority's clocks are corrected. The nodes' times can drift apart slowly.
 const CLOCK_AFTERMATH: Duration = Duration::from_secs(40);

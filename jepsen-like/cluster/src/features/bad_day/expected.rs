@@ -89,13 +89,6 @@ pub(super) const EXPECTED: &[Expected] = &[
         ..NOTHING
     },
     Expected {
-        features: &[TableExpiry],
-        cases: &[(ANY, &[MajorityClocks])],
-        is_lasting: true,
-        cause: "The cluster follows a jump of a majority's clocks, and stays ahead after they are corrected. DynamoDB items then expire early.",
-        ..NOTHING
-    },
-    Expected {
         features: &[Sink, Stream, Consumer],
         cases: &[(ANY, &[FullDisk])],
         cause: "A sink or stream reader that uses a node with a full disk can stop receiving changes, instead of moving to another node.",
