@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hansa_client::Client;
+use hansa_test_support::eventually_every;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
@@ -18,16 +19,8 @@ pub(super) struct Cluster {
 }
 
 /// Repeats an attempt until it returns a value. Nodes take some seconds to notice a failure.
-pub(super) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
-    loop {
-        let is_late = began.elapsed() > Duration::from_secs(90);
-        match attempt().await {
-            Ok(value) => return value,
-            Err(problem) => assert!(!is_late, "{problem}"),
-        }
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
+pub(super) async fn eventually<T>(attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+    eventually_every(Duration::from_millis(300), attempt).await
 }
 
 impl Cluster {
