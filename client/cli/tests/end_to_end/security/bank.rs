@@ -7,11 +7,13 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+pub(crate) use hansa_test_support::wait_until;
+use hansa_test_support::{Running, append_to, loopback_host};
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -20,9 +22,6 @@ pub(crate) const NAMES: [&str; 3] = ["de", "fr", "us"];
 pub(crate) const DE: usize = 0;
 pub(crate) const FR: usize = 1;
 pub(crate) const US: usize = 2;
-
-/// The timeout of every wait. It is long, because the machine may be busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 const KEYSPACES: &str = r#"keyspaces = [
   { name = "profiles", type = "register", shards = 2 },
@@ -38,12 +37,12 @@ const KEYSPACES: &str = r#"keyspaces = [
 
 /// A test cluster, which runs until this value is dropped. The nodes in the home regions encrypt their stores.
 pub(crate) struct Bank {
-    dir: TempDir,
-    /// A random loopback address that only this cluster uses, so that no other test takes a node's ports while the node restarts.
     host: String,
-    nodes: [Option<Child>; 3],
+    nodes: [Option<Running>; 3],
     /// Nodes that were started later, by name.
-    joined: BTreeMap<String, Child>,
+    joined: BTreeMap<String, Running>,
+    /// Declared after the nodes, so that it is deleted after they are killed.
+    dir: TempDir,
     /// All bytes that peers and clients sent to `us`, and that `us` sent to its trace collector.
     pub(crate) sent_abroad: Arc<Mutex<Vec<u8>>>,
 }
@@ -68,10 +67,9 @@ impl Bank {
 
     /// Writes the cluster's files without starting a node.
     pub(crate) fn planned(id: &str, certs: &str) -> Bank {
-        let [a, b, c] = [(); 3].map(|()| rand::random_range(2..250));
         let bank = Bank {
             dir: tempfile::tempdir().unwrap(),
-            host: format!("127.{a}.{b}.{c}"),
+            host: loopback_host(),
             nodes: Default::default(),
             joined: BTreeMap::new(),
             sent_abroad: Arc::default(),
@@ -181,11 +179,7 @@ impl Bank {
         self.nodes[node] = Some(self.serve(NAMES[node], &[]));
     }
 
-    fn serve(&self, name: &str, flags: &[&str]) -> Child {
-        let log = File::options()
-            .append(true)
-            .create(true)
-            .open(self.path(&format!("{name}.log")));
+    fn serve(&self, name: &str, flags: &[&str]) -> Running {
         let mut serve = self.hansa();
         serve.args([
             "serve",
@@ -193,12 +187,9 @@ impl Bank {
             "--config",
             &format!("{name}.toml"),
         ]);
-        serve
-            .args(flags)
-            .stdin(Stdio::piped())
-            .stderr(log.unwrap())
-            .spawn()
-            .unwrap()
+        let log = append_to(&self.path(&format!("{name}.log")));
+        serve.args(flags).stdin(Stdio::piped()).stderr(log);
+        Running(serve.spawn().unwrap())
     }
 
     /// Starts an additional node with an empty disk and the topology `next.toml`. `number` selects its ports.
@@ -235,10 +226,7 @@ impl Bank {
     }
 
     pub(crate) fn kill_joined(&mut self, name: &str) {
-        if let Some(mut child) = self.joined.remove(name) {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.joined.remove(name);
     }
 
     /// Starts the nodes that are not running, and waits until all nodes vote and reach each other.
@@ -253,14 +241,11 @@ impl Bank {
 
     pub(crate) fn stop(&mut self, node: usize) {
         // `wait` first closes the node's standard input, which makes a node with `--parent-pipe` stop.
-        assert!(self.nodes[node].take().unwrap().wait().unwrap().success());
+        assert!(self.nodes[node].take().unwrap().0.wait().unwrap().success());
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes[node].take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.nodes[node] = None;
     }
 
     /// Runs a command line, and returns its exit code and all output. In the line, a word such as `HANSA_X=y` sets an environment variable,
@@ -370,17 +355,6 @@ impl Bank {
     }
 }
 
-impl Drop for Bank {
-    fn drop(&mut self) {
-        for node in [DE, FR, US] {
-            self.kill(node);
-        }
-        for name in self.joined.keys().cloned().collect::<Vec<_>>() {
-            self.kill_joined(&name);
-        }
-    }
-}
-
 fn pump(mut from: TcpStream, mut to: TcpStream, kept: Arc<Mutex<Vec<u8>>>) {
     thread::spawn(move || {
         let (_, mut bytes) = (to.set_nodelay(true), vec![0; 1 << 16]);
@@ -410,14 +384,4 @@ pub(crate) fn contents(path: &Path) -> String {
         .read_to_end(&mut bytes)
         .unwrap();
     String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// Polls until `look` succeeds. On a timeout, the test fails with the last error.
-#[track_caller]
-pub(crate) fn wait_until(look: impl Fn() -> Result<(), String>) {
-    let begun = Instant::now();
-    while let Err(seen) = look() {
-        assert!(begun.elapsed() < PATIENCE, "{seen}");
-        thread::sleep(Duration::from_millis(50));
-    }
 }
