@@ -1,7 +1,9 @@
 //! Change streams follow the same access, residency and encryption rules as rows.
 
 use std::io;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
+
+use hansa_test_support::Running;
 
 use super::bank::{Bank, DE, wait_until};
 
@@ -65,7 +67,7 @@ fn a_waiting_change_stream_returns_nothing_after_its_permission_is_revoked() {
         "no grant",
     );
     let line = "changes profiles --key-prefix eu/ --limit 1 --user shop @de";
-    let mut follows = Ended(bank.command(line).stdout(Stdio::piped()).spawn().unwrap());
+    let mut follows = Running(bank.command(line).stdout(Stdio::piped()).spawn().unwrap());
     wait_until(|| {
         let metrics = bank.http(DE, "GET /metrics", Some(&token), "");
         let is_one = |it: &str| it.starts_with("hansa_changes_waiting{") && it.ends_with(" 1");
@@ -76,14 +78,4 @@ fn a_waiting_change_stream_returns_nothing_after_its_permission_is_revoked() {
     bank.ok("kv put profiles eu/1 secret @de");
     let told = io::read_to_string(follows.0.stdout.take().unwrap()).unwrap();
     assert_eq!((follows.0.wait().unwrap().code(), &*told), (Some(3), ""));
-}
-
-/// A child process that is killed when the test ends.
-struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
