@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use hansa_client::{Bytes, ChangeKind, ChangePage, Changes, Consistency, Start, Value};
 use hansa_node::server::Listeners;
 use hansa_node::store::Engine;
+use hansa_test_support::Running;
 use serde_json::Value as Json;
 
 use super::run;
@@ -28,7 +29,10 @@ const SHAPE: Shape = Shape {
 };
 
 /// A command that follows a stream, and the JSON lines that it prints.
-struct Follower(Child, Receiver<Json>);
+struct Follower {
+    _process: Running,
+    lines: Receiver<Json>,
+}
 
 impl Follower {
     /// Starts the command, and waits for its first reply.
@@ -47,13 +51,16 @@ impl Follower {
             let mut lines = printed.lines().map_while(Result::ok);
             lines.try_for_each(|it| to.send(serde_json::from_str(&it).unwrap()))
         });
-        let follower = Follower(child, lines);
+        let follower = Follower {
+            _process: Running(child),
+            lines,
+        };
         while follower.line().get("cursor").is_none() {}
         follower
     }
 
     fn line(&self) -> Json {
-        self.1.recv_timeout(PATIENCE).expect("a line")
+        self.lines.recv_timeout(PATIENCE).expect("a line")
     }
 
     /// The kind, key and value of the next change.
@@ -65,13 +72,6 @@ impl Follower {
         ["kind", "key", "value"]
             .map(|it| change[it].as_str().unwrap_or("-"))
             .join(" ")
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
