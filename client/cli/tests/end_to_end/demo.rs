@@ -6,11 +6,12 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hansa_node::settings::TOPOLOGY_EXAMPLE;
+use hansa_test_support::are_free;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
@@ -28,8 +29,7 @@ fn alone() -> MutexGuard<'static, ()> {
 fn free_base() -> u16 {
     let first = (std::process::id() % 16) as u16;
     let bases = (0..16).map(|step| 10_000 + (first + step) % 16 * 250);
-    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let mut bases = bases.filter(|base| (*base..*base + PORTS).all(is_free));
+    let mut bases = bases.filter(|base| are_free(*base..*base + PORTS));
     bases.next().expect("no free range of ports")
 }
 
@@ -83,7 +83,7 @@ fn assert_gone(directory: &Path) {
 
 /// A demo that has become ready. Dropping this kills it.
 struct Running {
-    child: Child,
+    child: hansa_test_support::Running,
     directory: PathBuf,
     _folder: tempfile::TempDir,
     lines: BufReader<std::process::ChildStdout>,
@@ -98,7 +98,7 @@ impl Running {
         let mut child = demo(base, &all).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap());
         let mut running = Running {
-            child,
+            child: hansa_test_support::Running(child),
             directory,
             _folder: folder,
             lines,
@@ -114,6 +114,7 @@ impl Running {
             if self.lines.read_line(&mut line).unwrap() == 0 {
                 let mut errors = String::new();
                 self.child
+                    .0
                     .stderr
                     .take()
                     .unwrap()
@@ -128,16 +129,8 @@ impl Running {
     }
 
     fn signal(&self, signal: Signal) {
-        let id = Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
+        let id = Pid::from_raw(i32::try_from(self.child.0.id()).unwrap()).unwrap();
         kill_process(id, signal).unwrap();
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // This fails harmlessly if the demo has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -227,7 +220,7 @@ fn a_signal_stops_the_demo_and_its_nodes() {
         );
         running.wait_for("| ap-northeast lag=");
         running.signal(signal);
-        let status = running.child.wait().unwrap();
+        let status = running.child.0.wait().unwrap();
         assert!(status.success(), "{signal:?}: {status}");
         assert_gone(&running.directory);
     }
@@ -238,7 +231,7 @@ fn the_nodes_exit_when_the_demo_is_killed() {
     let _alone = alone();
     let mut running = Running::start(free_base(), &["--engine", "memory"]);
     running.signal(Signal::KILL);
-    assert!(!running.child.wait().unwrap().success());
+    assert!(!running.child.0.wait().unwrap().success());
     assert_gone(&running.directory);
 }
 
@@ -342,7 +335,7 @@ fn a_site_sells_while_it_is_cut_off_and_the_hub_gets_the_sale_after_healing() {
     assert_eq!(get(&other_shop, "orders", "shop-1/1001"), "");
 
     running.signal(Signal::TERM);
-    assert!(running.child.wait().unwrap().success());
+    assert!(running.child.0.wait().unwrap().success());
     assert!(processes_of(&running.directory.join("shop-1.toml")).is_empty());
 }
 
@@ -487,7 +480,7 @@ fn an_evicted_region_rejoins_with_a_new_store_and_keeps_its_writes() {
     wait("the last late write", &|| !old[0].join("late").exists());
     assert!(old[0].join("store").exists());
     running.signal(Signal::INT);
-    assert!(running.child.wait().unwrap().success());
+    assert!(running.child.0.wait().unwrap().success());
 }
 
 #[test]
@@ -565,7 +558,7 @@ fn demo_reports_a_killed_node_and_the_printed_command_restarts_it() {
     kill_process(id, Signal::TERM).unwrap();
     assert!(again.wait().unwrap().success());
     running.signal(Signal::INT);
-    assert!(running.child.wait().unwrap().success());
+    assert!(running.child.0.wait().unwrap().success());
 }
 
 /// The demo's nodes as a value for `--endpoint`.
