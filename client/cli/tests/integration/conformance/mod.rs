@@ -12,10 +12,11 @@ mod values;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hansa_client::{Applied, Changes, Client, Consistency, Error};
+use hansa_test_support::{Running, loopback_host};
 use serde_json::{Map, Value as Json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -44,17 +45,14 @@ struct Cluster {
     directory: TempDir,
     /// The client URL of each region's node, in the order of [`REGIONS`].
     urls: Vec<String>,
-    nodes: Vec<Child>,
+    nodes: Vec<Running>,
 }
 
 impl Cluster {
     fn start() -> Cluster {
-        // The cluster has its own loopback address, so its ports are free.
-        let [a, b, c] = [(); 3].map(|()| rand::random_range(2..250_u8));
-        let addresses = |index: usize| {
-            let host = format!("127.{a}.{b}.{c}");
-            (format!("{host}:1810{index}"), format!("{host}:1820{index}"))
-        };
+        let host = loopback_host();
+        let addresses =
+            |index: usize| (format!("{host}:1810{index}"), format!("{host}:1820{index}"));
         let mut cluster = Cluster {
             directory: tempfile::tempdir().unwrap(),
             urls: Vec::new(),
@@ -81,7 +79,7 @@ impl Cluster {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::null())
                 .stderr(File::create(directory.join(format!("{region}.log"))).unwrap());
-            cluster.nodes.push(serve.spawn().unwrap());
+            cluster.nodes.push(Running(serve.spawn().unwrap()));
             cluster.urls.push(format!("http://{client}"));
         }
         cluster
@@ -90,10 +88,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for (node, region) in self.nodes.iter_mut().zip(REGIONS) {
-            let _ = node.kill();
-            let _ = node.wait();
-            if std::thread::panicking() {
+        self.nodes.clear();
+        if std::thread::panicking() {
+            for region in REGIONS {
                 let log = fs::read_to_string(self.directory.path().join(format!("{region}.log")));
                 eprintln!("the log of {region}:\n{}", log.unwrap_or_default());
             }
