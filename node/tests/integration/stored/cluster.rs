@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use hansa_node::server::{self, Listeners, ServeError};
 use hansa_node::settings::TopologySettings;
@@ -12,12 +11,10 @@ use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{GetRequest, Level, RequestOptions, ScanRequest, ScanRow, StatusRequest};
+pub(crate) use hansa_test_support::eventually as until;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
-
-/// The timeout for any step, which allows for a machine that is busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The nodes whose data is in the fixture: a majority of the three.
 pub(crate) const KEPT: [&str; 2] = ["a", "b"];
@@ -83,15 +80,6 @@ impl Nodes {
             let _ = stop.send(());
             served.await.unwrap().unwrap();
         }
-    }
-}
-
-/// Polls until `holds` succeeds. After the timeout, fails with the last error.
-pub(crate) async fn until(mut holds: impl AsyncFnMut() -> Result<(), String>) {
-    let begun = Instant::now();
-    while let Err(why) = holds().await {
-        assert!(begun.elapsed() < PATIENCE, "{why}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
