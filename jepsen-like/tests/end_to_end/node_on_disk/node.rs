@@ -1,9 +1,8 @@
 //! A real node whose data is on the disk: one region, one node.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::fs;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use hansa_jepsen::cluster::{Addresses, Ports};
 use hansa_jepsen::disk::Settings;
 use hansa_jepsen::nemesis::{Data, Disk as Fault};
 use hansa_jepsen::random::Random;
+use hansa_test_support::{Running, append_to, log_end};
 
 use crate::disk_support::{Bench, bench_with};
 use crate::say::say;
@@ -39,7 +39,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running node. Killed when dropped.
 struct Node {
-    process: Child,
+    process: Running,
     url: String,
     /// Reserves the ports until the node is dropped.
     _ports: Ports,
@@ -56,10 +56,6 @@ impl Node {
              [[keyspaces]]\nname = \"things\"\ntype = \"register\"\n"
         );
         fs::write(home.join("topology.toml"), topology).unwrap();
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(home.join("log"));
         let process = Command::new(program())
             .env_clear()
             .args(["serve", "--node", "node", "--metrics-listen", "off"])
@@ -72,11 +68,11 @@ impl Node {
             .arg(home.join("topology.toml"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(log.unwrap())
+            .stderr(append_to(&home.join("log")))
             .spawn()
             .unwrap();
         Node {
-            process,
+            process: Running(process),
             url: format!("http://{client}"),
             _ports: ports,
         }
@@ -93,19 +89,12 @@ impl Node {
             {
                 return Some(client);
             }
-            if self.process.try_wait().unwrap().is_some() {
+            if self.process.0.try_wait().unwrap().is_some() {
                 return None;
             }
             assert!(Instant::now() < until, "the node does not answer");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -271,7 +260,7 @@ async fn cuts(bench: &Bench, engine: &str, accident: Accident) -> Outcome {
         gone += round(bench, node, (number, accident), &acknowledged).await;
         node = Node::start(bench, engine);
         let Some(client) = node.client().await else {
-            return Outcome::Refused(log_of(bench.home.path()));
+            return Outcome::Refused(log_end(&bench.home.path().join("log"), 5));
         };
         let missing = missing(&client, &acknowledged).await;
         if !missing.is_empty() {
@@ -323,11 +312,4 @@ pub(crate) fn shown_after_a_failed_sync(engine: &str) -> Option<(usize, usize)> 
         let shown = shown.lock().unwrap().len();
         (shown, missing)
     }))
-}
-
-/// The end of the nodes' log.
-fn log_of(home: &Path) -> String {
-    let log = fs::read_to_string(home.join("log")).unwrap_or_default();
-    let lines: Vec<&str> = log.lines().collect();
-    lines[lines.len().saturating_sub(5)..].join("\n")
 }
