@@ -17,6 +17,7 @@ use hansa_jepsen::run::{self, Options};
 use hansa_jepsen::target::hansa::{HansaClient, HansaTarget, RemoteTarget};
 use hansa_jepsen::target::{FINAL_PROCESS, RunClock, Target, TargetClient};
 use hansa_jepsen::workload::{Intent, Levels, Tie, Workload, keyspaces};
+use hansa_test_support::until;
 
 use crate::setup::{DEADLINE, SETTLED, one_round, spec};
 
@@ -146,16 +147,6 @@ fn judge(what: &str, records: Vec<Record>) {
     }
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..600 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("not within 30 s: {what}");
-}
-
 /// Cuts one direction: writes on node 0 do not reach node 1, but the reverse works. `far` calls node 0, and `other`
 /// calls node 1.
 async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe) {
@@ -167,7 +158,7 @@ async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe)
     let missing = other.get("registers/one-way", Level::Eventual).await;
     assert_eq!(missing.text(), None);
     other.put("registers/back", "w2", Level::Eventual).await;
-    eventually("what was not cut gets through", async || {
+    until("what was not cut gets through", async || {
         far.get("registers/back", Level::Eventual).await.text() == Some("w2")
     })
     .await;
@@ -315,7 +306,7 @@ async fn processes_can_be_paused_throttled_and_resumed() {
     let killed = Command::new("kill").args(["-9", &id.to_string()]).status();
     assert!(killed.unwrap().success());
     let mut deaths = Vec::new();
-    eventually("the death is noticed", async || {
+    until("the death is noticed", async || {
         deaths.extend(target.deaths());
         !deaths.is_empty()
     })
@@ -392,7 +383,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
         format.map(|it| it as u8)
     };
     for (turn, node) in (1..).zip(0..3) {
-        eventually("the format of this version is written", async || {
+        until("the format of this version is written", async || {
             [written(&target, 0).await, written(&target, 2).await] == [Some(4); 2]
         })
         .await;
@@ -400,7 +391,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
         target.settle(SETTLED).await.unwrap();
         one_of_each(&mut scribe, turn).await;
     }
-    eventually("the next format is written", async || {
+    until("the next format is written", async || {
         let all = [0, 1, 2].map(|node| written(&target, node));
         futures_util::future::join_all(all).await == [Some(5); 3]
     })
@@ -409,7 +400,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
     target.settle(SETTLED).await.unwrap();
     becomes(&mut target, 0, Program::Current).await;
     let mut deaths = Vec::new();
-    eventually("the older version refuses the data", async || {
+    until("the older version refuses the data", async || {
         deaths.extend(target.deaths());
         !deaths.is_empty()
     })
@@ -494,11 +485,11 @@ async fn wall_clocks_jump_and_are_corrected_while_the_node_runs() {
     assert!(!is_off(&target, 0).await);
     let jump = Clock::Offset(3_000);
     target.act(Action::Clock(0, jump)).await.unwrap();
-    eventually("the jump is noticed", async || is_off(&target, 0).await).await;
+    until("the jump is noticed", async || is_off(&target, 0).await).await;
     target.heal().await.unwrap();
     target.settle(SETTLED).await.unwrap();
     let mended = async || !is_off(&target, 0).await;
-    eventually("the clock is right again", mended).await;
+    until("the clock is right again", mended).await;
     assert_eq!(target.stop().await, Vec::<String>::new());
 }
 
@@ -522,7 +513,7 @@ async fn restart_with_fast_clock(target: &mut HansaTarget) {
         target.act(action).await.unwrap();
     }
     let url = target.cluster().url(0);
-    eventually("the node reports its fast clock", async || {
+    until("the node reports its fast clock", async || {
         let Ok(admin) = Admin::connect(&url, DEADLINE).await else {
             return false;
         };
@@ -551,7 +542,7 @@ async fn a_client_that_has_seen_a_fast_clock_still_writes_through_a_healthy_node
             .deadline(DEADLINE);
         let client = builder.build().await.unwrap();
         // A handshake carries the node's clock.
-        eventually("both nodes have answered", async || {
+        until("both nodes have answered", async || {
             client.endpoints().iter().all(|it| it.node.is_some())
         })
         .await;
