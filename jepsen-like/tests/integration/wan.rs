@@ -6,12 +6,13 @@
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hansa_jepsen::nemesis::{Layout, NodeIndex, Refused, Wire};
 use hansa_jepsen::wan::{self, Host, Wan, WireState};
+use hansa_test_support::Running;
 
 use crate::say::say;
 
@@ -68,7 +69,7 @@ fn connect_to_nobody(host: &Host) -> ErrorKind {
 
 /// This program, running on a host in a role. It exits when its input is closed.
 struct Actor {
-    child: Child,
+    child: Running,
     answers: BufReader<std::process::ChildStdout>,
 }
 
@@ -88,7 +89,10 @@ impl Actor {
             .spawn()
             .unwrap();
         let answers = BufReader::new(child.stdout.take().unwrap());
-        Actor { child, answers }
+        Actor {
+            child: Running(child),
+            answers,
+        }
     }
 
     /// The next line that the role itself printed.
@@ -103,14 +107,6 @@ impl Actor {
                 return answer.to_owned();
             }
         }
-    }
-}
-
-impl Drop for Actor {
-    fn drop(&mut self) {
-        // It may wait for bytes that never come.
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
     }
 }
 
@@ -208,6 +204,7 @@ fn round_trip(client: &mut Actor) -> Duration {
 fn ask(client: &mut Actor) {
     client
         .child
+        .0
         .stdin
         .as_mut()
         .unwrap()
@@ -322,7 +319,7 @@ fn a_half_open_connection_stays_silent_after_the_heal() {
         dropped_more(wan);
         let (mut another, _) = client_on(wan, 0, case, address);
         round_trip(&mut another);
-        client.child.kill().unwrap();
+        client.child.0.kill().unwrap();
         let mut rest = String::new();
         client.answers.read_to_string(&mut rest).unwrap();
         assert!(!rest.contains("answer: "), "{rest}");
