@@ -579,7 +579,7 @@ async fn wall_clocks_follow_the_injected_faults() {
         return;
     };
     let url = target.cluster().url(0);
-    Admin::connect(&url, DEADLINE).await.unwrap();
+    let admin = Admin::connect(&url, DEADLINE).await.unwrap();
     // A rate applies from when the process loads the library, but the harness counts from the spawn.
     let loading = wall_ms() - spawned;
     let mut scribe = scribe(&target, 1, 0, RunClock::start());
@@ -605,10 +605,12 @@ async fn wall_clocks_follow_the_injected_faults() {
         let value = format!("v{number}");
         let written = scribe.put("registers/r", &value, Level::Eventual).await;
         // Use the write's timestamp, whose milliseconds follow the four bytes of the strong version. The clock in a node's status is
-        // unsuitable, because it is extrapolated at the true rate from the driver's last update.
+        // unsuitable, because it is extrapolated at the true rate from the driver's last update. The timestamp is in cluster time, so
+        // subtract its lead over calendar time, which is a single node's wall clock.
         let etag = written.etag.unwrap();
+        let lead_ms = admin.status().await.unwrap().time_lead_ms.unwrap();
         let after = wall_ms();
-        let shown = u64::from_str_radix(&etag[8..20], 16).unwrap() as f64;
+        let shown = (i64::from_str_radix(&etag[8..20], 16).unwrap() - lead_ms) as f64;
         let (low, high) = match clock {
             Clock::True => (before, after),
             Clock::Offset(ms) => (before + ms as f64, after + ms as f64),
@@ -617,8 +619,8 @@ async fn wall_clocks_follow_the_injected_faults() {
                 let [a, b] = [before - late - loading, after - early].map(|it| it * gained);
                 (before + a.min(b), after + a.max(b))
             }
-            // A node that notices a frozen clock continues without it.
-            Clock::Frozen => (early, after),
+            // The lead keeps growing between the write and the status.
+            Clock::Frozen => (early - (after - before), after),
         };
         assert!(
             (low - SLACK_MS..=high + SLACK_MS).contains(&shown),
