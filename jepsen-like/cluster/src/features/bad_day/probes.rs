@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
-use hansa_client::{Admin, Call, Client, Consistency, IndexSpec, IndexType, Written};
+use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Written};
 use hansa_consistency::key::{KeyspaceId, shard_of};
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::nemesis::NodeIndex;
@@ -27,7 +27,7 @@ use tonic::async_trait;
 use super::Selection;
 use crate::dynamodb::AccessKey;
 use crate::features::checks::{OUTCOMES_ARE_TRUE, Outcome, Record};
-use crate::features::cli::{PATIENCE, retry};
+use crate::features::cli::retry;
 use crate::features::clients::{Shared, await_writes, lock, outcome, record_losses};
 use crate::features::runner::{
     Control, Situation, Stage, Step, Workload, isolate, permanent_nodes,
@@ -98,15 +98,14 @@ pub(super) fn keyspaces() -> String {
 
 /// Checks that a fault of any node affects the probes that use every shard in each round.
 async fn check_placement(stage: &Stage) -> Result<()> {
-    let (cluster, certs) = (stage.cluster(), stage.cluster().certs());
     for node in 0..stage.layout().nodes() {
-        let admin = Admin::connect_with(&cluster.url(node), certs.as_ref(), PATIENCE).await?;
+        let admin = stage.admin(node).await?;
         for keyspace in [REGISTERS, LEDGER, PLANS] {
             let reply = retry(async || Ok(admin.digest(keyspace, true).await?)).await?;
             ensure!(
                 reply.keyspaces.iter().any(|it| !it.shards.is_empty()),
                 "{} does not hold a shard of {keyspace}: raise SHARDS, or reorder the keyspaces",
-                cluster.spec().node_name(node)
+                stage.cluster().spec().node_name(node)
             );
         }
     }

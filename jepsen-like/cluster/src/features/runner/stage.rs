@@ -4,14 +4,14 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use hansa_client::{Client, Item};
+use hansa_client::{Admin, Client, Item};
 use hansa_jepsen_check::nemesis::{Action, Clock, Data, Disk, Layout, NodeIndex, Wire};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Op, Plan, Situation};
 use crate::cluster::{Cluster, Membership};
-use crate::features::cli::{Cli, RETRY_PAUSE};
+use crate::features::cli::{Cli, PATIENCE, RETRY_PAUSE};
 use crate::features::{Options, clients};
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
@@ -99,6 +99,12 @@ impl Stage {
     /// Returns the command line, connected to the first running node.
     pub(in crate::features) fn cli(&self) -> Result<Cli> {
         Cli::new(self.cluster(), &self.options.folder)
+    }
+
+    /// Connects to a node as `root`.
+    pub(in crate::features) async fn admin(&self, node: NodeIndex) -> Result<Admin> {
+        let (url, certs) = (self.cluster().url(node), self.cluster().certs());
+        Ok(Admin::connect_with(&url, certs.as_ref(), PATIENCE).await?)
     }
 
     /// Repeats a command at the first running node until it succeeds.

@@ -1,10 +1,11 @@
 //! The steps of a site run. The first half of the sites is cut off during the outage, and the second half stays online.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency, Value};
+use hansa_consistency::clock::Hlc;
 use hansa_jepsen_check::nemesis::{Action, Clock};
 use hansa_jepsen_check::random::Random;
 use hansa_linkproxy::Cut;
@@ -450,6 +451,7 @@ impl Scenario {
             let jump = Action::Clock(node, Clock::Offset(HUB_JUMP_MS));
             stage.target.act(jump).await?;
         }
+        retry(async || confirm_jump(stage).await).await?;
         let deleted = lock(&self.record).deleted.len();
         let expected = (deleted * stage.layout().regions) as f64;
         let collected = retry(async || {
@@ -651,6 +653,20 @@ impl Scenario {
             "{name} reports SITE_DIVERGED, and the hub is unchanged"
         ))
     }
+}
+
+/// Makes the hub adopt the jump of its clocks, which it would otherwise ignore for an hour.
+async fn confirm_jump(stage: &Stage) -> Result<()> {
+    let admin = stage.admin(0).await?;
+    let jumped_ms = UNIX_EPOCH.elapsed()?.as_millis() as i64 + HUB_JUMP_MS;
+    // The hub's time decides, because the call also fails if an earlier attempt took effect.
+    let reply = admin.confirm_time(jumped_ms as u64).await;
+    let behind_ms = jumped_ms - Hlc(admin.status().await?.server_hlc).ms() as i64;
+    ensure!(
+        behind_ms < HUB_JUMP_MS / 2,
+        "the hub has not adopted the jump: {reply:?}"
+    );
+    Ok(())
 }
 
 /// Returns the number of tombstones that the permanent nodes have removed since they started.
