@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{env, fs, thread};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use hansa_client::Start;
+use hansa_client::{Admin, Start};
 use object_store::aws::AmazonS3;
 use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
 use serde_json::{Value as Json, json};
@@ -87,9 +87,26 @@ impl Clock {
         time
     }
 
+    /// Like [`Clock::set`], and confirms the jump, which a running node would otherwise ignore.
+    async fn advance(&self, day: u64, seconds: u64, node: &Node) -> u64 {
+        let time = self.set(day, seconds);
+        let url = format!("http://127.0.0.1:{}", node.ports);
+        let admin = Admin::connect(&url, Duration::from_secs(20)).await.unwrap();
+        until("the node to adopt the jump", async || {
+            // The call fails until the node has noticed the jump, and after it has adopted it.
+            let _ = admin.confirm_time(time * 1000).await;
+            admin
+                .status()
+                .await
+                .is_ok_and(|it| it.server_hlc >> 16 >= time * 1000)
+        })
+        .await;
+        time
+    }
+
     /// Moves to noon of a day, and waits until the node uses that time. Returns the new Unix time.
     async fn begin_day(&self, day: u64, node: &Node) -> u64 {
-        let seconds = self.set(day, 12 * HOUR);
+        let seconds = self.advance(day, 12 * HOUR, node).await;
         let time = UNIX_EPOCH + Duration::from_secs(seconds);
         until("the node's clock", async || {
             let mut changes = node.client.changes("data").from(Start::Time(time));
@@ -423,7 +440,7 @@ async fn table_keeps_each_change_of_the_retained_days_in_one_file_per_day() {
         if minutes < 22 * 60 && moved_at.elapsed() > Duration::from_secs(6) {
             (minutes, moved_at) = (minutes + 70, Instant::now());
             sinks.clear();
-            log.trust(clock.set(6, minutes * 60)).await;
+            log.trust(clock.advance(6, minutes * 60, &node).await).await;
             sinks.push(start());
         }
         log.objects_before(&clock.date(3)).await == 0
