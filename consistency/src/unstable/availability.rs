@@ -125,8 +125,10 @@ pub enum Feature {
     TableExpiry,
     /// A read or write at an edge site.
     SiteRequest,
-    /// The upload and download between an edge site and its hub.
+    /// The download of a new write from the hub to an edge site.
     SiteLink,
+    /// The upload of an edge site's write, which the hub applies with strong operations.
+    SiteUpload,
 }
 
 impl Feature {
@@ -152,7 +154,8 @@ impl Feature {
             | Feature::ContinuousBackup
             | Feature::TableWrite
             | Feature::TableStream
-            | Feature::TableExpiry => Requirement::Quorum,
+            | Feature::TableExpiry
+            | Feature::SiteUpload => Requirement::Quorum,
             Feature::BoundedRead | Feature::StableStream => Requirement::EveryRegion,
         }
     }

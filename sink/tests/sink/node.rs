@@ -4,6 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use hansa_client::Client;
+use hansa_test_support::append_to;
 use tempfile::TempDir;
 
 use crate::world::{Running, free_ports, hansa, sink, until};
@@ -68,11 +69,7 @@ impl Node {
         let port = self.ports;
         let head = format!("format = 1\nendpoints = {{ r = \"http://127.0.0.1:{port}\" }}\n");
         fs::write(&file, head + sinks).unwrap();
-        let log = || {
-            let mut options = fs::File::options();
-            options.create(true).append(true);
-            options.open(folder.join("log")).unwrap()
-        };
+        let log = || append_to(&folder.join("log"));
         let mut command = sink(folder);
         command.envs(environment.iter().copied());
         command.arg("run").arg(file).stdout(log()).stderr(log());

@@ -1,17 +1,15 @@
 //! Test fixtures: a demo cluster on loopback, sink processes, and the examples from the manual.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs};
 
 use hansa_client::{Certs, Client};
+pub(crate) use hansa_test_support::{Running, until};
+use hansa_test_support::{append_to, are_free};
 use tempfile::TempDir;
-
-/// The timeout for every wait in a test. It is long, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The size of the port range that a demo uses. Its three DynamoDB ports fall into a gap of a later range.
 const PORTS: u16 = 220;
@@ -24,14 +22,6 @@ pub(crate) fn recipe(language: &str, word: &str) -> String {
     let blocks = include_str!("../../../docs/build/sinks.md").split("```");
     let mut blocks = blocks.filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
     blocks.find(|it| it.contains(word)).unwrap().to_owned()
-}
-
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// The database's binary.
@@ -74,24 +64,6 @@ pub(crate) fn python(folder: &Path, program: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// A sink, which is killed when this is dropped.
-pub(crate) struct Running(pub(crate) Child);
-
-impl Running {
-    /// Waits for the process to exit, and returns its exit code.
-    pub(crate) async fn code(mut self) -> Option<i32> {
-        until("its end", async || self.0.try_wait().unwrap().is_some()).await;
-        self.0.wait().unwrap().code()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// A demo cluster. Dropping it requests a graceful shutdown, so that the demo stops its nodes.
 struct Demo(Child);
 
@@ -124,7 +96,7 @@ pub(crate) fn free_ports() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(24_000);
     loop {
         let base = NEXT.fetch_add(PORTS, Ordering::Relaxed);
-        if (base..base + PORTS).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+        if are_free(base..base + PORTS) {
             return base;
         }
     }
@@ -207,14 +179,7 @@ impl World {
             .unwrap()
             .1;
         fs::write(&file, format!("{head}{certs}{sinks}")).unwrap();
-        let [printed, said] = ["printed", "said"].map(|name| {
-            let mut options = fs::File::options();
-            options
-                .create(true)
-                .append(true)
-                .open(folder.join(name))
-                .unwrap()
-        });
+        let [printed, said] = ["printed", "said"].map(|name| append_to(&folder.join(name)));
         let mut command = sink(folder);
         command.env("SSL_CERT_FILE", "authorities.crt");
         command.arg("run").arg(file).stdout(printed).stderr(said);

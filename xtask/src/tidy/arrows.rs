@@ -59,6 +59,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
             "hansa-certs",
             "hansa-consistency",
             "hansa-proto",
+            "hansa-test-support",
         ],
         outside: Outside::AnyBut(&["clap"]),
     },
@@ -82,6 +83,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
             "hansa-dynamodb",
             "hansa-node",
             "hansa-linkproxy",
+            "hansa-test-support",
         ],
         outside: Outside::AnyBut(&["crdts", "fjall", "sled"]),
     },
@@ -127,6 +129,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
             "hansa-jepsen-check",
             "hansa-jepsen-cluster",
             "hansa-jepsen-sim",
+            "hansa-test-support",
         ],
         outside: Outside::AnyBut(&["fjall", "sled"]),
     },
@@ -163,8 +166,18 @@ pub(crate) const CRATES: &[CrateRule] = &[
     },
     CrateRule {
         name: "hansa-test-build",
-        ours: &["hansa-client", "hansa-dynamodb", "hansa-jepsen"],
+        ours: &[
+            "hansa-client",
+            "hansa-dynamodb",
+            "hansa-jepsen",
+            "hansa-test-support",
+        ],
         outside: Outside::AnyBut(&[]),
+    },
+    CrateRule {
+        name: "hansa-test-support",
+        ours: &[],
+        outside: Outside::Only(&["tokio"]),
     },
     CrateRule {
         name: "hansa-tools",

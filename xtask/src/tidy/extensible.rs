@@ -19,12 +19,13 @@ const RELEASED_WITH_MUTANTS: [(&str, &str); 1] = [("hansa-node", "UnknownRule")]
 /// Released types that are defined in another crate than the one that released them, which re-exports them.
 const RELEASED_ELSEWHERE: [(&str, &str); 1] = [("hansa-backup", "Provider")];
 
-/// The unpublished crates behind `hansa-jepsen`. They construct and match each other's types.
-const EXEMPT: [&str; 4] = [
+/// The unpublished crates that only the harness and the tests use, which construct and match their types.
+const EXEMPT: [&str; 5] = [
     "hansa-jepsen-bench",
     "hansa-jepsen-check",
     "hansa-jepsen-cluster",
     "hansa-jepsen-sim",
+    "hansa-test-support",
 ];
 
 /// Private modules whose types are exported only through an `unstable` module.

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hansa_client::{Certs, Client};
+use hansa_test_support::{append_to, log_end};
 use tempfile::{NamedTempFile, TempDir};
 
 use crate::weed::{KEYS, Weed};
@@ -140,12 +141,7 @@ impl Cluster {
     }
 
     fn log(&self, name: &str) -> fs::File {
-        let path = self.folder.path().join(format!("{name}.log"));
-        fs::File::options()
-            .create(true)
-            .append(true)
-            .open(path)
-            .unwrap()
+        append_to(&self.folder.path().join(format!("{name}.log")))
     }
 
     fn hansa_command(&self) -> Command {
@@ -303,13 +299,8 @@ impl Drop for Cluster {
         }
         let nodes = self.members.iter().map(|it| it.0);
         for name in nodes.chain(["backup-eu", "backup-us", "commands"]) {
-            let log = fs::read_to_string(self.folder.path().join(format!("{name}.log")))
-                .unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!(
-                "the end of {name}.log:\n{}",
-                lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
-            );
+            let log = self.folder.path().join(format!("{name}.log"));
+            eprintln!("the end of {name}.log:\n{}", log_end(&log, LOG_LINES));
         }
     }
 }
