@@ -100,7 +100,7 @@ impl Replica {
     /// Whether this node would issue a timestamp for a request now.
     pub(crate) fn needs_timestamp(&self, now: Duration, request: &Request) -> bool {
         match request.level {
-            Level::Strong => self.quorum_reachable(now, request.command.shard()),
+            Level::Strong => self.voters_reachable(now, request.command.shard()),
             Level::Eventual | Level::Session => !request.command.is_read(),
         }
     }

@@ -473,7 +473,11 @@ impl Replica {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && self.logs.fresh_origin().is_none()
             && !self.rules.broken(Mutant::LogResumedInDoubt);
-        let answered = in_doubt && now < self.membership.held_back.until && self.needs_timestamp(now, request);
+        let logs = match request.level {
+            Level::Strong => self.quorum_reachable(now, request.command.shard()),
+            Level::Eventual | Level::Session => !request.command.is_read(),
+        };
+        let answered = in_doubt && now < self.membership.held_back.until && logs;
         let needs_start_time = self.time.is_unsure(now)
             && request.command.row().is_some_and(Row::is_internal)
             && !self.rules.broken(Mutant::TransactionStartsBeforeClock);

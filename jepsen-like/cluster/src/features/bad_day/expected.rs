@@ -96,6 +96,7 @@ pub(super) const EXPECTED: &[Expected] = &[
     },
     Expected {
         features: &[
+            ReplicatedWrite,
             Session,
             BoundedRead,
             Regional,

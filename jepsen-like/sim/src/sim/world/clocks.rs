@@ -17,14 +17,14 @@
 //!
 //! No run lasts long enough to adopt a jump without an operator.
 //!
-//! A starting node may *commit* to a fast clock: if it accepts a write alone, or if the clock is within `CLOCK_TRUSTED_MS` of its stored time.
-//! That raises its own ceiling, and exempts it from H3, H4 and H6 until the cluster reaches that time.
+//! A starting node may *commit* to a fast clock if it accepts a write alone. That raises its own ceiling, and exempts it
+//! from H3, H4 and H6 until the cluster reaches that time.
 
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::limits::{
-    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_SLEW, CLOCK_TRUSTED_MS, CLOCKS_APART_MAX_MS,
+    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_SLEW, CLOCKS_APART_MAX_MS,
     CLOCKS_HEARD_MS,
 };
 use hansa_consistency::quorum::majority;
@@ -229,10 +229,8 @@ impl World {
                     true => lead_ms(status.time(now).wall_ms, now_us),
                     false => lead_ms(status.hlc.ms(), now_us),
                 };
-                let stored_ms = self.clocks.cluster_ms.max(record.committed_ms);
-                let is_trusted = used_ms <= stored_ms + CLOCK_TRUSTED_MS as i64 + MARGIN_MS;
                 let ahead_ms = used_ms - self.clocks.cluster_ms;
-                if ahead_ms > MARGIN_MS && (is_trusted || process.has_early_write) {
+                if ahead_ms > MARGIN_MS && process.has_early_write {
                     record.committed_ms = record.committed_ms.max(used_ms);
                     let reached_us = now_us + ahead_ms.unsigned_abs() * 1000;
                     record.exempt_until_us = record.exempt_until_us.max(reached_us);
