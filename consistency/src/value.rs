@@ -35,6 +35,7 @@
 //! | `causal_history.rs` | The earlier writes that a register write replaced |
 //! | `chains.rs` | Restoring a state into another cluster |
 //! | `restore.rs` | Restoring a value to a time, and undoing changes |
+//! | `shift.rs` | Restoring a state whose times are in the future |
 
 use std::time::Duration;
 
@@ -55,6 +56,7 @@ mod expiring;
 mod mutants;
 mod quota;
 mod restore;
+mod shift;
 mod siblings;
 
 pub use causal_history::CausalHistory;

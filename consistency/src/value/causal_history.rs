@@ -32,6 +32,15 @@ impl CausalHistory {
         }
         CausalHistory(history)
     }
+
+    /// Replaces each timestamp. `map` must not return zero.
+    pub(super) fn map_times(&mut self, map: impl Fn(Hlc) -> Hlc) {
+        let mut history = ClockMap::new();
+        for (node, hlc) in self.0.iter() {
+            history.raise(node, map(hlc));
+        }
+        self.0 = history;
+    }
 }
 
 impl State {

@@ -129,6 +129,14 @@ impl Contributions {
         renamed
     }
 
+    /// Replaces each time. `map` must keep the order of times.
+    pub(in crate::value) fn map_times(&mut self, map: impl Fn(Hlc) -> Hlc) {
+        for contribution in self.0.values_mut() {
+            contribution.start = map(contribution.start);
+            contribution.end = map(contribution.end);
+        }
+    }
+
     /// Returns whether the merge changed anything.
     pub(in crate::value) fn merge(&mut self, other: &Contributions) -> bool {
         let mut changed = false;

@@ -51,6 +51,14 @@ impl AddExpiries {
         }
     }
 
+    /// Replaces each time. `map` must keep the order of times.
+    pub(in crate::value) fn map_times(&mut self, map: impl Fn(Hlc) -> Hlc) {
+        self.written_at = map(self.written_at);
+        for (_, expiry) in self.by_actor.values_mut() {
+            *expiry = map(*expiry);
+        }
+    }
+
     pub(in crate::value) fn merge(&mut self, other: &AddExpiries) {
         self.written_at = self.written_at.max(other.written_at);
         for (actor, theirs) in &other.by_actor {
