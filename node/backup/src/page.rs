@@ -84,6 +84,31 @@ pub fn rows(page: &Bytes) -> Result<(ClusterId, Vec<(RowParts, State)>), DecodeE
     Ok((cluster, rows))
 }
 
+/// The Unix time in milliseconds of the latest write that a page records, or 0 if it records none.
+///
+/// # Errors
+/// If the page cannot be decoded.
+#[doc(hidden)]
+pub fn newest_write_ms(page: &Bytes) -> Result<u64, DecodeError> {
+    let (_, rows) = rows(page)?;
+    let times = rows.iter().map(|(_, state)| state.written_ms());
+    Ok(times.max().unwrap_or(0))
+}
+
+/// Returns the page with every timestamp and expiry time moved back by `shift_ms`.
+///
+/// # Errors
+/// If the page cannot be decoded.
+#[doc(hidden)]
+pub fn shifted_back(page: &Bytes, shift_ms: u64) -> Result<ShardPage, DecodeError> {
+    let (cluster, rows) = rows(page)?;
+    let mut shifted = PageBuilder::new(cluster);
+    for (row, state) in rows {
+        shifted.put(&row, &state.shifted_back(shift_ms));
+    }
+    Ok(shifted.finish())
+}
+
 /// Merges pages from several replicas of one shard. The result contains each row once.
 ///
 /// # Errors

@@ -335,12 +335,16 @@ impl Edge {
         deadline: Duration,
         row: Row,
         cluster: ClusterId,
-        state: State,
+        mut state: State,
     ) -> Result<(), Failure> {
-        if self.names().holds_keys(row.shard().keyspace)
-            && !self.should_merge_key(&row, state.bytes(), deadline).await?
-        {
-            return Ok(());
+        if self.names().holds_keys(row.shard().keyspace) {
+            if !self.should_merge_key(&row, state.bytes(), deadline).await? {
+                return Ok(());
+            }
+            // The key may come from a cluster whose time is ahead. Only strong writes create and erase keys, so their timestamps do not
+            // decide which write wins.
+            let ahead_ms = state.written_ms().saturating_sub(self.hlc().ms());
+            state = state.shifted_back(ahead_ms);
         }
         let merge = Command::Merge(row.clone(), cluster, state);
         self.merge_durably(policy, deadline, merge).await?;

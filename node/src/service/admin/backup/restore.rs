@@ -218,9 +218,14 @@ impl Edge {
             keyspace: target.id,
             index: 0,
         };
-        let row = Row::internal(shard, PROGRESS_ROW);
+        let row = match request.backup_id {
+            None => Row::internal(shard, PROGRESS_ROW),
+            Some(id) => Row::internal(shard, format!("backup/{id}").as_bytes()),
+        };
         let mut record = self.read_internal(&row, deadline).await?;
-        let is_in_use = record.is_empty() && self.has_rows(target, deadline).await?;
+        // A single backup is merged into the existing rows.
+        let must_be_empty = record.is_empty() && request.backup_id.is_none();
+        let is_in_use = must_be_empty && self.has_rows(target, deadline).await?;
         if !is_in_use && !request.next.is_empty() && record == request.previous {
             let expect = match record.is_empty() {
                 true => Expect::Absent,
