@@ -22,6 +22,7 @@
 //! 4. `create.rs`, `verify.rs` and `restore.rs`: the three subcommands.
 //! 5. `subjects.rs`: copying the keys of data subjects from another running cluster.
 //! 6. `indexes.rs`: saving and restoring the definitions of secondary indexes, and reporting duplicates.
+//! 7. `shift.rs`: restoring a backup whose times are in the future.
 
 pub(crate) mod args;
 pub(crate) mod create;
@@ -29,6 +30,7 @@ pub(crate) mod files;
 pub(crate) mod indexes;
 mod restore;
 mod shards;
+mod shift;
 mod subjects;
 mod verify;
 

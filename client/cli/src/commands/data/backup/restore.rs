@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use hansa_backup::encryption::Key;
 use hansa_backup::indexes::SavedIndex;
+use hansa_backup::page::shifted_back;
 use hansa_client::admin::KeyspaceInfo;
 use serde_json::json;
 
@@ -14,6 +15,7 @@ use super::args::RestoreArgs;
 use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
 use super::indexes::RestoredIndexes;
 use super::shards::{Progress, each, merge};
+use super::shift::{self, Shifts};
 use super::subjects::copy_keys;
 use super::{indexes, size, verify};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
@@ -30,6 +32,7 @@ struct RestoreJob {
     directory: PathBuf,
     backup: u64,
     key: Key,
+    shifts: Shifts,
     progress: Arc<Progress>,
 }
 
@@ -61,10 +64,12 @@ pub(super) async fn run(
     if !keys.is_empty() && plan.cluster_id != cluster.id {
         copy_keys(reach, args, &plan, &keys, &nodes, &cluster).await?;
     }
+    let shifts = shift::decide(&directory, &plan, &key, &nodes, &cluster).await?;
     let work = Arc::new(RestoreJob {
         nodes,
         directory,
         key,
+        shifts,
         backup: plan.id,
         progress: Progress::new("restored", RESTORE, shards.len()),
     });
@@ -196,7 +201,11 @@ async fn restore(work: Arc<RestoreJob>, shard: Shard) -> Result<(), Failure> {
     let mut failover = work.nodes.failover(&shard.keyspace)?;
     while let Some(page) = pages.next().map_err(damaged)? {
         let (rows, bytes) = (u64::from(page.rows), page.page.len() as u64);
-        let page = work.key.decrypt(&file, page).map_err(damaged)?;
+        let mut page = work.key.decrypt(&file, page).map_err(damaged)?;
+        if let Some(shift_ms) = work.shifts.get(&shard.keyspace) {
+            let shifted = shifted_back(&page.page.into(), *shift_ms);
+            page = shifted.map_err(|it| damaged(it.to_string()))?.into();
+        }
         merge(&mut failover, &shard.keyspace, page).await?;
         work.progress.add(rows, bytes);
     }
@@ -214,12 +223,14 @@ fn print(
     let shards = plan.shards().len();
     let rows = work.progress.rows.load(Ordering::Relaxed);
     let bytes = work.progress.bytes.load(Ordering::Relaxed);
+    let shift_ms = work.shifts.values().copied().max().unwrap_or(0);
     if output.is_json() {
         return output.json(&json!({
             "cluster_id": cluster,
             "shards": shards,
             "rows": rows,
             "bytes": bytes,
+            "shifted_ms": shift_ms,
             "created_indexes": created.len(),
             "skipped_indexes": skipped.iter().map(SavedIndex::command).collect::<Vec<_>>(),
             "index_warnings": restored.warnings,
@@ -229,6 +240,12 @@ fn print(
     let size = size(bytes);
     let mut text =
         format!("restored into cluster {cluster}: {shards} shards, {rows} rows, {size}\n");
+    if shift_ms > 0 {
+        let seconds = shift_ms.div_ceil(1000);
+        text += &format!(
+            "the backup was ahead of the cluster's time, so its timestamps and expiration times were moved back by {seconds} s\n"
+        );
+    }
     for SavedIndex { keyspace, name, .. } in created {
         text += &format!(
             "created index {name} of {keyspace}; `hansa index list` shows whether it is ready\n"
