@@ -6,7 +6,7 @@
 //! with the counts up to it.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
@@ -17,7 +17,8 @@ use serde_json::Value as Json;
 
 use crate::clock::milliseconds;
 use crate::follow::{
-    HistoryProbe, STABLE_LAG, Source, cursor_time_ms, is_caught_up, is_too_old, may_pass,
+    HistoryProbe, STABLE_LAG, Source, cluster_time, cursor_time_ms, is_caught_up, is_too_old,
+    may_pass,
 };
 use crate::health::Dependency;
 
@@ -110,13 +111,17 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
     let mut follower = source.follow(client, start);
     let mut probe = HistoryProbe::default();
     let length_ms = rule.window.as_millis() as i64;
-    let mut fallbacks = fallback_starts(rule.window);
+    let mut fallbacks = fallback_ages(rule.window);
     loop {
         let page = match follower.next().await {
             Ok(page) => page,
             // The missing writes cannot be counted any more. Stopping would lose all later alerts too.
             Err(error) if is_too_old(&error) => {
-                let start = fallbacks.next().ok_or(error)?;
+                let age = fallbacks.next().ok_or(error)?;
+                let start = match cluster_time(client, source).await {
+                    Some(now) if !age.is_zero() => Start::Time(now - age),
+                    _ => Start::Now,
+                };
                 source.health.warn(
                     "the saved position is older than the cluster's change history; resuming \
                      within the history, so alerts for the writes in between are missing",
@@ -126,7 +131,7 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
             }
             Err(error) => return Err(error),
         };
-        fallbacks = fallback_starts(rule.window);
+        fallbacks = fallback_ages(rule.window);
         let after = Restart {
             value: page.cursor.to_string().into(),
             time_ms: cursor_time_ms(&page, last.as_ref().and_then(|it| it.time_ms)),
@@ -182,12 +187,12 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
     }
 }
 
-/// The positions to try when a cursor has left the history: one window ago, half a window ago and so on, and then now.
-fn fallback_starts(window: Duration) -> impl Iterator<Item = Start> + Send {
+/// The ages of the positions to try when a cursor has left the history: one window, half a window and so on, and then zero.
+fn fallback_ages(window: Duration) -> impl Iterator<Item = Duration> + Send {
     let ages = (0..u64::BITS).map(move |halvings| window.as_secs() >> halvings);
     ages.take_while(|&seconds| seconds > 0)
-        .map(|seconds| Start::Time(SystemTime::now() - Duration::from_secs(seconds)))
-        .chain([Start::Now])
+        .map(Duration::from_secs)
+        .chain([Duration::ZERO])
 }
 
 impl Restart {

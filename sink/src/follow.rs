@@ -11,7 +11,9 @@ use hansa_client::{Applied, Change, ChangePage, Changes, Client, Error, Start};
 use crate::fields::Fields;
 use crate::health::{Dependency, Health};
 use crate::pseudonym::Pseudonyms;
-pub(crate) use history::{HistoryProbe, STABLE_LAG, cursor_time_ms, is_caught_up, is_too_old};
+pub(crate) use history::{
+    HistoryProbe, STABLE_LAG, cluster_time, cursor_time_ms, is_caught_up, is_too_old,
+};
 
 /// The pause before a call is retried. It equals the pause of the SDK's change streams.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);

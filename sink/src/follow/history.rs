@@ -2,15 +2,20 @@
 //!
 //! A sink that has read past its saved cursor cannot restart once the nodes have discarded the changes after that
 //! cursor. The length of the history depends on the write rate, so no fixed interval is safe.
+//!
+//! All times are cluster times, which can differ from this machine's clock by any amount.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use hansa_client::{ChangeKind, ChangePage, Client, Error, Start};
+use hansa_consistency::changes::Cursor;
 
 use super::Source;
 use crate::clock::milliseconds;
 
-/// The time between two probes, and the time limit of one. Nodes always keep this much history.
+/// The time between two probes, and the time limit of each call. Nodes always keep this much history.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How far level `stable` can be behind before a page names the replicas that it waits for.
@@ -44,20 +49,43 @@ impl HistoryProbe {
         let is_running_out = match saved_ms {
             None => true,
             Some(saved_ms) => {
-                let age_ms = milliseconds(SystemTime::now()) - saved_ms;
-                let start = Duration::from_millis((saved_ms - age_ms).max(0) as u64);
-                let mut changes = client
-                    .changes(&source.keyspace)
-                    .key_prefix(source.key_prefix.clone())
-                    .keys_only()
-                    .from(Start::Time(UNIX_EPOCH + start));
-                let page = tokio::time::timeout(PROBE_INTERVAL, changes.next()).await;
-                matches!(page, Ok(Some(Err(error))) if is_cursor_too_old(&error))
+                let probe = async {
+                    let age_ms = milliseconds(cluster_time(client, source).await?) - saved_ms;
+                    let start = Duration::from_millis((saved_ms - age_ms).max(0) as u64);
+                    first_page(client, source, Start::Time(UNIX_EPOCH + start)).await
+                };
+                matches!(probe.await, Some(Err(error)) if is_cursor_too_old(&error))
             }
         };
         self.probed_at = Instant::now();
         is_running_out
     }
+}
+
+/// Returns `None` if the cluster does not respond in time.
+async fn first_page(
+    client: &Client,
+    source: &Source,
+    start: Start,
+) -> Option<Result<ChangePage, Error>> {
+    let mut changes = client
+        .changes(&source.keyspace)
+        .key_prefix(source.key_prefix.clone())
+        .keys_only()
+        .from(start);
+    let page = tokio::time::timeout(PROBE_INTERVAL, changes.next()).await;
+    page.ok().flatten()
+}
+
+/// The cluster's present time, or `None` if it does not respond. Unlike a node's status, this needs no further permission.
+pub(crate) async fn cluster_time(client: &Client, source: &Source) -> Option<SystemTime> {
+    newest_time(&first_page(client, source, Start::Now).await?.ok()?)
+}
+
+/// The newest time in a page's cursor.
+fn newest_time(page: &ChangePage) -> Option<SystemTime> {
+    let cursor = BASE64.decode(page.cursor.to_string()).ok()?;
+    Some(UNIX_EPOCH + Duration::from_millis(Cursor::time_of(&cursor)?.ms()))
 }
 
 /// Whether a stream at level `stable` is at most [`STABLE_LAG`] behind after this page. Such pages report no staleness.
@@ -67,12 +95,12 @@ pub(crate) fn is_caught_up(page: &ChangePage) -> bool {
 
 /// Estimates the Unix time of the cursor of a page that has just arrived. `previous` is the time of the cursor before it.
 pub(crate) fn cursor_time_ms(page: &ChangePage, previous: Option<i64>) -> Option<i64> {
-    let recent = SystemTime::now() - STABLE_LAG;
+    let recent = newest_time(page).map(|it| it - STABLE_LAG);
     let time = match page.changes.last() {
-        _ if is_caught_up(page) => Some(recent),
+        _ if is_caught_up(page) => recent,
         Some(change) if change.kind != ChangeKind::Row => Some(change.written_at),
         // The cursor keeps up with the stream during the initial scan, however old the rows are.
-        Some(_) if page.waits_for.is_empty() => Some(recent),
+        Some(_) if page.waits_for.is_empty() => recent,
         _ => None,
     };
     time.map(milliseconds).max(previous)

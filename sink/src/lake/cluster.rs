@@ -40,7 +40,7 @@ pub(super) async fn confirmed_time(
     ensure!(
         has_passed(client, source, now - CLOCK_TOLERANCE).await?,
         "this machine's clock shows {}, which is ahead of the cluster's time by more than {}: \
-         correct the clock",
+         correct the clock, or run `hansa check` if it is right",
         format_time(milliseconds(now).unsigned_abs()),
         humantime::format_duration(CLOCK_TOLERANCE)
     );
