@@ -30,6 +30,7 @@
 //!
 //! 1. `archive/catalog.rs`: the catalog, and the times that can be restored. `archive/policy.rs`, `archive/timeline.rs` and
 //!    `archive/request.rs` define its settings, its clocks and its answers to requests. `archive/coverage.rs` tracks the regions.
+//!    `archive/calendar.rs` and `archive/dates.rs` translate the dates that users state into the cluster times that the archive stores.
 //! 2. `archive/layout.rs`: the names of files.
 //! 3. `archive/storage.rs`: the directory or bucket.
 //! 4. `archive/segment.rs`: the format of a segment.
@@ -40,8 +41,10 @@
 //! 7. `archive/inspect.rs` and `archive/verify.rs`: the commands `backup list` and `backup verify`.
 
 mod anchor;
+pub(crate) mod calendar;
 pub(crate) mod catalog;
 pub(crate) mod coverage;
+mod dates;
 mod fallback;
 pub(crate) mod indexes;
 pub(crate) mod inspect;
@@ -189,8 +192,8 @@ impl Archive {
             bail!(
                 "the backup of keyspace `{}` has no unbroken changes up to {}: they end at {}",
                 point.chain.keyspace.name,
-                crate::clock::format_time(until_ms),
-                crate::clock::format_time(point.chain.end_ms())
+                self.catalog.calendar.format(until_ms),
+                self.catalog.calendar.format(point.chain.end_ms())
             );
         }
         let (storage, chain, archive) =

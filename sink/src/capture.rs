@@ -224,13 +224,18 @@ impl<C> Job<C> {
                 *since_ms = absent.since_ms.min(*since_ms);
             }
         }
+        // Alerts compare these times with the present date.
+        let date_ms = |time_ms: Option<u64>| catalog.calendar.date_ms(time_ms.unwrap_or(0));
+        for since_ms in missing.values_mut() {
+            *since_ms = catalog.calendar.date_ms(*since_ms);
+        }
         self.health.set_backup(BackupGauges {
             is_writer,
-            newest_ms: names.iter().map(newest).min().unwrap_or(0),
-            oldest_ms: names.iter().map(oldest).max().unwrap_or(0),
-            full_ms: names.iter().map(full).min().unwrap_or(0),
+            newest_ms: date_ms(names.iter().map(newest).min()),
+            oldest_ms: date_ms(names.iter().map(oldest).max()),
+            full_ms: date_ms(names.iter().map(full).min()),
             gaps: names.iter().map(|it| catalog.gaps(it).len() as u64).sum(),
-            complete_ms: complete.into_iter().min().unwrap_or(0),
+            complete_ms: date_ms(complete.into_iter().min()),
             missing,
         });
     }

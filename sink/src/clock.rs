@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The last millisecond of the year 9999, which is the latest time that RFC 3339 can express.
-const LATEST_MS: u64 = 253_402_300_799_999;
+pub(crate) const LATEST_MS: u64 = 253_402_300_799_999;
 
 /// Returns the milliseconds since 1970, or 0 for an earlier time.
 pub(crate) fn milliseconds(time: SystemTime) -> i64 {

@@ -146,16 +146,21 @@ async fn find_jobs(
     let time_ms = match records.find(|it| !is_finished && it.requested == at.text) {
         Some(record) => record.goal.time_ms,
         None => {
-            let (time, backup) = (at.resolve(now_ms())?, &options.source.backup);
+            let now = now_ms();
+            let (time, backup) = (at.resolve(now)?, &options.source.backup);
             let needs_keys = options.keys.uses_saved_keys(archive.catalog(), nodes);
-            let time_ms = backup.reach(archive, &names, time, needs_keys).await?;
+            let time_ms = backup.reach(archive, &names, at, now, needs_keys).await?;
             match time {
                 Some(_) => time_ms,
                 None => backup.latest(archive, &names, time_ms).await?,
             }
         }
     };
-    note!("restoring `{}` to {}", names[0], describe(time_ms));
+    note!(
+        "restoring `{}` to {}",
+        names[0],
+        describe(archive.catalog(), time_ms)
+    );
     let mut jobs = Vec::new();
     for (name, earlier) in names.iter().zip(earlier) {
         let (point, target) = (archive.point(name, time_ms)?, options.target_of(name));

@@ -15,6 +15,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::anchor::Anchor;
+use super::calendar::Calendar;
 use super::coverage::{Hole, RegionTimes};
 use super::keys::SavedKeys;
 use super::policy::Policy;
@@ -61,6 +62,9 @@ pub(crate) struct Catalog {
     pub(crate) policy: Option<Policy>,
     #[serde(default)]
     pub(crate) timeline: Timeline,
+    /// Empty unless both the writer and the nodes have version 0.4.0 or later. An earlier writer drops it, which `dates.rs` allows for.
+    #[serde(default)]
+    pub(crate) calendar: Calendar,
     /// The answers to the latest requests, oldest first.
     #[serde(default)]
     pub(crate) answers: Vec<Answer>,
@@ -221,6 +225,7 @@ impl Catalog {
             chains: Vec::new(),
             policy: None,
             timeline: Timeline::default(),
+            calendar: Calendar::default(),
             answers: Vec::new(),
             reach: None,
             nodes: Incarnations::new(),
@@ -341,15 +346,16 @@ impl Catalog {
         }
         let problem = format!(
             "keyspace `{keyspace}` cannot be restored to {}",
-            format_time(time_ms)
+            self.calendar.format(time_ms)
         );
         let gaps = self.gaps(keyspace);
         let contains_time =
             |it: &&Gap| it.from_ms < time_ms && it.to_ms.is_none_or(|to| time_ms < to);
         if let Some(gap) = gaps.iter().find(contains_time) {
-            bail!("{problem}: the backup has a {gap}");
+            bail!("{problem}: the backup has a {}", gap.dated(&self.calendar));
         }
-        let ranges: Vec<String> = self.ranges(keyspace).iter().map(format_range).collect();
+        let format = |it: &RangeInclusive<u64>| format_range(it, &self.calendar);
+        let ranges: Vec<String> = self.ranges(keyspace).iter().map(format).collect();
         if ranges.is_empty() {
             bail!(
                 "{problem}: the backup has not completed its first full backup and the changes during it"
@@ -367,12 +373,34 @@ impl Catalog {
     }
 }
 
-pub(super) fn format_range(range: &RangeInclusive<u64>) -> String {
+pub(super) fn format_range(range: &RangeInclusive<u64>, calendar: &Calendar) -> String {
     format!(
         "from {} to {}",
-        format_time(*range.start()),
-        format_time(*range.end())
+        calendar.format(*range.start()),
+        calendar.format(*range.end())
     )
+}
+
+impl LostWrites {
+    /// The same loss with dates instead of cluster times, for output.
+    pub(crate) fn dated(&self, calendar: &Calendar) -> LostWrites {
+        LostWrites {
+            from_ms: calendar.date_ms(self.from_ms),
+            to_ms: calendar.date_ms(self.to_ms),
+            ..self.clone()
+        }
+    }
+}
+
+impl Gap {
+    /// The same gap with dates instead of cluster times, for output.
+    pub(crate) fn dated(&self, calendar: &Calendar) -> Gap {
+        Gap {
+            from_ms: calendar.date_ms(self.from_ms),
+            to_ms: self.to_ms.map(|it| calendar.date_ms(it)),
+            reason: self.reason.clone(),
+        }
+    }
 }
 
 impl std::fmt::Display for LostWrites {

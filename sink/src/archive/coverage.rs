@@ -11,6 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::calendar::Calendar;
 use super::{Chain, RestorePoint};
 use crate::clock::format_time;
 
@@ -34,6 +35,16 @@ pub(crate) struct Hole {
     pub(crate) missing: Missing,
     /// The full backups with this ID or a higher ID began after the hole.
     pub(crate) filled_from: u64,
+}
+
+impl Missing {
+    /// The same region with a date instead of a cluster time, for output.
+    pub(crate) fn dated(&self, calendar: &Calendar) -> Missing {
+        Missing {
+            region: self.region.clone(),
+            since_ms: calendar.date_ms(self.since_ms),
+        }
+    }
 }
 
 impl fmt::Display for Missing {

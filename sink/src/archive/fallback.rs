@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 
 use super::{Archive, RestorePoint, ShardReader, layout};
-use crate::clock::format_time;
 use crate::store::is_outage;
 
 impl Archive {
@@ -37,7 +36,7 @@ impl Archive {
             };
             note!(
                 "warning: {error:#}; using the older full backup of {}",
-                format_time(older.complete_ms)
+                self.catalog.calendar.format(older.complete_ms)
             );
             let period = older.started_ms..=point.full.complete_ms;
             let mut losses = point.chain.lost_writes.iter();

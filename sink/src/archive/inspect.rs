@@ -6,12 +6,13 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
+use super::calendar::{CLUSTER_PREFIX, Calendar};
 use super::catalog::{Gap, LostWrites, format_range};
 use super::coverage::Missing;
 use super::lacks::Lack;
 use super::verify::{verify, verify_keys};
 use super::{Archive, ArchiveLocation, Catalog, Chain, Full, layout};
-use crate::clock::format_time;
+use crate::clock::{format_time, now_ms};
 
 /// The exit code for an archive with damage or a gap. `hansa backup verify` uses the same code.
 const NOT_INTACT: u8 = 2;
@@ -43,6 +44,14 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (Command::List(options) | Command::Verify { options, .. }) = &command;
     let archive = Archive::open(&options.location).await?;
     let (mut json, mut text) = (list_json(archive.catalog()), list_text(archive.catalog()));
+    let calendar = &archive.catalog().calendar;
+    if archive.catalog().doubtful_dates(now_ms()).is_some() {
+        let _ = writeln!(
+            text,
+            "warning: the cluster's time was ahead of the calendar by an unrecorded amount, so some times above are cluster times: \
+             to restore such a time, write `{CLUSTER_PREFIX}` before it"
+        );
+    }
     let mut code = ExitCode::SUCCESS;
     if let Command::Verify { saved_keys, .. } = &command {
         let store = match archive.catalog().keys.is_empty() {
@@ -61,14 +70,14 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         json["damaged"] = damaged.collect();
         let mut lost_times = Vec::new();
         for (keyspace, range) in &report.lost {
-            let mut period = period_json(*range.start(), Some(*range.end()));
+            let mut period = period_json(calendar, *range.start(), Some(*range.end()));
             period["keyspace"] = keyspace.as_str().into();
             lost_times.push(period);
         }
         json["lost_times"] = lost_times.into();
         json["files"] = report.files.into();
         json["whole"] = report.is_intact().into();
-        text += &report.text();
+        text += &report.text(calendar);
     }
     if options.json {
         text = format!("{json}\n");
@@ -77,7 +86,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-fn period_json(from_ms: u64, to_ms: Option<u64>) -> Value {
+fn period_json(calendar: &Calendar, from_ms: u64, to_ms: Option<u64>) -> Value {
+    let from_ms = calendar.date_ms(from_ms);
+    let to_ms = to_ms.map(|it| calendar.date_ms(it));
     json!({"from_ms": from_ms, "to_ms": to_ms, "from": format_time(from_ms), "to": to_ms.map(format_time)})
 }
 
@@ -93,17 +104,21 @@ fn filled_holes(chain: &Chain, by_ms: u64) -> Vec<(&Missing, u64)> {
 }
 
 /// The restorable times of a chain, or `None` if it has none.
-fn range_json(chain: &Chain) -> Option<Value> {
+fn range_json(calendar: &Calendar, chain: &Chain) -> Option<Value> {
     let (from_ms, to_ms) = chain.range_with_keys()?.into_inner();
     let complete_to_ms = Some(chain.last_complete_ms(to_ms)).filter(|it| from_ms <= *it);
-    let missing = |it: Missing| json!({"region": it.region, "since_ms": it.since_ms, "since": format_time(it.since_ms)});
-    let mut json = period_json(from_ms, Some(to_ms));
+    let complete_to_ms = complete_to_ms.map(|it| calendar.date_ms(it));
+    let missing = |it: Missing| {
+        let it = it.dated(calendar);
+        json!({"region": it.region, "since_ms": it.since_ms, "since": format_time(it.since_ms)})
+    };
+    let mut json = period_json(calendar, from_ms, Some(to_ms));
     json["complete_to_ms"] = json!(complete_to_ms);
     json["complete_to"] = json!(complete_to_ms.map(format_time));
     json["missing_regions"] = chain.missing_at(to_ms).into_iter().map(missing).collect();
     let mut incomplete = Vec::new();
     for (hole, filled_ms) in filled_holes(chain, to_ms) {
-        let mut period = period_json(hole.since_ms, Some(filled_ms));
+        let mut period = period_json(calendar, hole.since_ms, Some(filled_ms));
         period["region"] = hole.region.as_str().into();
         incomplete.push(period);
     }
@@ -112,13 +127,14 @@ fn range_json(chain: &Chain) -> Option<Value> {
 }
 
 pub(crate) fn list_json(catalog: &Catalog) -> Value {
+    let calendar = &catalog.calendar;
     let gap = |it: Gap| {
-        let mut json = period_json(it.from_ms, it.to_ms);
+        let mut json = period_json(calendar, it.from_ms, it.to_ms);
         json["reason"] = it.reason.into();
         json
     };
     let lost = |it: &LostWrites| {
-        let mut json = period_json(it.from_ms, Some(it.to_ms));
+        let mut json = period_json(calendar, it.from_ms, Some(it.to_ms));
         json["region"] = it.region.as_str().into();
         json
     };
@@ -127,13 +143,13 @@ pub(crate) fn list_json(catalog: &Catalog) -> Value {
         let chains = catalog.chains_of(name);
         let (mut fulls, mut lost_writes) = (Vec::new(), Vec::new());
         for chain in &chains {
-            fulls.extend(chain.fulls.iter().map(|it| full_json(chain, it)));
+            fulls.extend(chain.fulls.iter().map(|it| full_json(calendar, chain, it)));
             lost_writes.extend(chain.lost_writes.iter().map(lost));
         }
         keyspaces.push(json!({
             "name": name,
             "type": chains.last().map(|it| &it.keyspace.value_type),
-            "restorable": chains.iter().copied().filter_map(range_json).collect::<Value>(),
+            "restorable": chains.iter().filter_map(|it| range_json(calendar, it)).collect::<Value>(),
             "gaps": catalog.gaps(name).into_iter().map(gap).collect::<Value>(),
             "full_backups": fulls,
             "lost_writes": lost_writes,
@@ -149,17 +165,19 @@ pub(crate) fn list_json(catalog: &Catalog) -> Value {
     })
 }
 
-fn full_json(chain: &Chain, full: &Full) -> Value {
+fn full_json(calendar: &Calendar, chain: &Chain, full: &Full) -> Value {
+    let complete_ms = calendar.date_ms(full.complete_ms);
     json!({
         "directory": layout::full_directory(chain, full).to_string(),
-        "complete_ms": full.complete_ms,
-        "complete": format_time(full.complete_ms),
+        "complete_ms": complete_ms,
+        "complete": format_time(complete_ms),
         "rows": full.rows,
         "bytes": full.bytes,
     })
 }
 
 pub(crate) fn list_text(catalog: &Catalog) -> String {
+    let calendar = &catalog.calendar;
     let encrypted = if catalog.key.is_some() {
         "encrypted"
     } else {
@@ -173,21 +191,24 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
         let (chains, mut lines) = (catalog.chains_of(name), Vec::new());
         for chain in &chains {
             if let Some(range) = chain.range_with_keys() {
-                lines.push(format!("restorable {}", format_range(&range)));
+                lines.push(format!("restorable {}", format_range(&range, calendar)));
                 for (hole, filled_ms) in filled_holes(chain, *range.end()) {
-                    let filled = format_time(filled_ms);
+                    let (filled, hole) = (calendar.format(filled_ms), hole.dated(calendar));
                     lines.push(format!("incomplete before {filled}: {hole}"));
                 }
-                let missing = chain.missing_at(*range.end());
-                lines.extend(missing.iter().map(|it| format!("incomplete: {it}")));
+                for missing in chain.missing_at(*range.end()) {
+                    lines.push(format!("incomplete: {}", missing.dated(calendar)));
+                }
             }
         }
         if lines.is_empty() {
             lines.push("not restorable yet".to_owned());
         }
-        lines.extend(catalog.gaps(name).iter().map(Gap::to_string));
+        for gap in catalog.gaps(name) {
+            lines.push(gap.dated(calendar).to_string());
+        }
         for lost in chains.iter().flat_map(|it| &it.lost_writes) {
-            lines.push(lost.to_string());
+            lines.push(lost.dated(calendar).to_string());
         }
         let newest = chains
             .iter()
@@ -195,7 +216,7 @@ pub(crate) fn list_text(catalog: &Catalog) -> String {
             .find_map(|it| Some((*it, it.fulls.last()?)));
         if let Some((chain, full)) = newest {
             let (time, directory) = (
-                format_time(full.complete_ms),
+                calendar.format(full.complete_ms),
                 layout::full_directory(chain, full),
             );
             lines.push(format!(

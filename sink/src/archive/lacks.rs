@@ -1,7 +1,6 @@
 //! The parts of a cluster that an archive cannot bring back after the loss of all nodes.
 
 use super::Catalog;
-use crate::clock::format_time;
 
 /// The saved keys of data subjects may be this far behind the rows before that is reported.
 const KEYS_LAG_MAX_MS: u64 = 60_000;
@@ -34,11 +33,11 @@ impl Catalog {
             add("access_rules", true, message.to_owned());
         }
         for (index, version) in self.rules.iter().enumerate().filter(|it| it.1.is_denied) {
-            let since = format_time(version.since_ms);
+            let since = self.calendar.format(version.since_ms);
             let message = match self.rules.get(index + 1) {
                 Some(next) => format!(
                     "the backup lacks the access rules from {since} to {}, because its user did not have the `access` permission",
-                    format_time(next.since_ms)
+                    self.calendar.format(next.since_ms)
                 ),
                 None => format!(
                     "the backup lacks the access rules from {since} on, because its user does not have the `access` permission: \
@@ -59,7 +58,7 @@ impl Catalog {
                 }
                 Some(keys_ms) if keys_ms + KEYS_LAG_MAX_MS < chain.end_ms() => format!(
                     "has saved the keys of its data subjects only up to {}: see its log, or restore an earlier time",
-                    format_time(keys_ms)
+                    self.calendar.format(keys_ms)
                 ),
                 Some(_) => continue,
             };

@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::segment::{self, Segment};
 use super::{Archive, Catalog, layout};
-use crate::clock::format_time;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -132,7 +131,7 @@ impl Archive {
         let version = version.filter(|it| !it.is_denied).with_context(|| {
             format!(
                 "the backup lacks the access rules of {}, because its user could not read them",
-                format_time(time_ms)
+                self.catalog.calendar.format(time_ms)
             )
         })?;
         let key = self.key()?;

@@ -7,7 +7,11 @@
 //! A *mark* records the readings of all three clocks at one moment. The marks translate an age on any clock into a time on the cluster's
 //! clock, so the clocks do not have to agree.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
+
+use super::calendar::JUMP_MS;
 
 /// The number of marks in a retention window. After downtime, expiry can be late by the time between two marks.
 const MARKS_PER_WINDOW: u64 = 32;
@@ -75,6 +79,27 @@ impl Timeline {
     pub(crate) fn wall_clock_cutoff_ms(&self, now: Clocks, keep_ms: u64) -> u64 {
         let by_process = self.look_back(now.process_ms, keep_ms, |it| it.process_ms);
         by_process.min(now.cluster_ms.saturating_sub(keep_ms))
+    }
+
+    /// The dates at which the cluster's clock may have been ahead, according to the marks before `until_ms`. `ahead_at_ms` is a date
+    /// after those marks at which it is known to be ahead.
+    pub(super) fn doubtful_dates(
+        &self,
+        until_ms: u64,
+        ahead_at_ms: Option<u64>,
+    ) -> Option<Range<u64>> {
+        let count = self.marks.iter().take_while(|it| it.cluster_ms < until_ms);
+        let marks = &self.marks[..count.count()];
+        let is_ahead = |it: &Mark| it.cluster_ms > it.process_ms + JUMP_MS.unsigned_abs();
+        let first = marks.iter().position(is_ahead);
+        let noticed_ms = first.map(|it| marks[it].process_ms).or(ahead_at_ms)?;
+        // The process's clock may have jumped together with the cluster's.
+        let mut earlier = marks[..first.unwrap_or(marks.len())].iter();
+        let last_right = earlier.rfind(|it| it.cluster_ms <= noticed_ms);
+        let last = marks.iter().rposition(is_ahead);
+        let right_again = last.and_then(|it| marks.get(it + 1));
+        let end = right_again.filter(|_| ahead_at_ms.is_none());
+        Some(last_right.map_or(0, |it| it.cluster_ms + 1)..end.map_or(u64::MAX, |it| it.cluster_ms))
     }
 
     /// Estimates the cluster's time at the moment when another clock showed `now_ms - keep_ms`.

@@ -8,6 +8,7 @@ use anyhow::ensure;
 use hansa_backup::format::{MANIFEST, PLAN, Plan, TextFormat};
 use object_store::path::Path;
 
+use super::calendar::Calendar;
 use super::catalog::format_range;
 use super::keys::KeyStore;
 use super::segment::Segment;
@@ -46,13 +47,13 @@ impl Report {
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn text(&self, calendar: &Calendar) -> String {
         let mut text = String::new();
         for (path, what) in &self.damaged {
             let _ = writeln!(text, "{path}: {what}");
         }
         for (name, range) in &self.lost {
-            let range = format_range(range);
+            let range = format_range(range, calendar);
             let _ = writeln!(text, "lost: `{name}` cannot be restored {range}");
         }
         for name in &self.unharmed {

@@ -21,6 +21,7 @@ use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use super::choice::Choice;
 use super::cursors;
 use crate::archive::Chain;
+use crate::archive::calendar::Reading;
 use crate::archive::catalog::{Incarnations, Reach};
 use crate::archive::indexes::SavedIndexes;
 use crate::connect::ConnectionOptions;
@@ -41,6 +42,8 @@ pub(super) struct Survey {
     pub(super) cluster_id: String,
     /// The earliest clock of any responding node. One clock that jumps ahead therefore cannot make backups expire.
     pub(super) clock_ms: u64,
+    /// From a node that reaches a quorum. `None` if there is no such node, or if it is older than version 0.4.0.
+    pub(super) reading: Option<Reading>,
     pub(super) topology: TopologyReply,
     /// The incarnation of each responding node.
     pub(super) incarnations: Incarnations,
@@ -206,6 +209,12 @@ impl Cluster for LiveCluster {
         let nodes = Nodes::find_again(&self.connection, &known).await?;
         let statuses = || nodes.responding.iter().map(|it| &it.status);
         let clock_ms = statuses().map(|it| Hlc(it.server_hlc).ms()).min();
+        let reading = statuses().filter(|it| it.strong_available).find_map(|it| {
+            it.time_lead_ms.map(|lead_ms| Reading {
+                cluster_ms: Hlc(it.server_hlc).ms(),
+                lead_ms,
+            })
+        });
         let regions = nodes.responding.iter().map(Node::reached_regions).max();
         let (mut voters, mut voting_peers) = (BTreeSet::new(), BTreeMap::new());
         for status in statuses() {
@@ -220,6 +229,7 @@ impl Cluster for LiveCluster {
             cluster_id: nodes.cluster_id.clone(),
             clock_ms: clock_ms
                 .context("only nodes that were removed from the cluster are responding")?,
+            reading,
             topology: nodes.topology.clone(),
             incarnations: statuses()
                 .map(|it| (it.node.clone(), it.incarnation))

@@ -28,13 +28,13 @@ use super::identity::{Identity, UNRECOGNIZED, record_nodes};
 use super::keys::PassReport;
 use super::lease::Lease;
 use super::{Job, Selection, retention};
+use crate::archive::calendar::Reading;
 use crate::archive::catalog::LostWrites;
 use crate::archive::coverage::{Missing, RegionTimes};
 use crate::archive::settings::{Kind, Version};
 use crate::archive::timeline::Clocks;
 use crate::archive::{Chain, Full, layout};
 use crate::backoff::Backoff;
-use crate::clock::format_time;
 use crate::health::Dependency;
 use crate::store::is_disk_full;
 
@@ -73,6 +73,13 @@ struct Progress {
     full_retry_at: Option<Instant>,
 }
 
+/// A moment on both clocks of this process.
+#[derive(Clone, Copy)]
+struct ProcessTime {
+    monotonic: Instant,
+    wall_ms: u64,
+}
+
 /// The result of a task.
 enum Event {
     Surveyed {
@@ -105,6 +112,8 @@ pub(super) struct Writer<C> {
     has_quorum: bool,
     selection: Selection,
     survey_trouble: Option<String>,
+    /// The start of the last survey that had a reading of the cluster's times.
+    read_at: Option<ProcessTime>,
     progress: BTreeMap<String, Progress>,
     tasks: JoinSet<Event>,
     /// The task of each unfinished full backup, by the ID of its chain.
@@ -128,7 +137,10 @@ pub(super) struct Writer<C> {
 }
 
 impl<C: Cluster> Writer<C> {
-    pub(super) fn new(job: Arc<Job<C>>, lease: Lease, survey: Survey) -> Writer<C> {
+    pub(super) fn new(job: Arc<Job<C>>, mut lease: Lease, survey: Survey) -> Writer<C> {
+        if let Some(reading) = survey.reading {
+            lease.catalog.calendar.record(reading, None);
+        }
         Writer {
             selection: Selection::new(&job.settings, &survey),
             clock_ms: survey.clock_ms,
@@ -136,6 +148,7 @@ impl<C: Cluster> Writer<C> {
             job,
             lease,
             survey_trouble: None,
+            read_at: None,
             progress: BTreeMap::new(),
             tasks: JoinSet::new(),
             fulls: BTreeMap::new(),
@@ -240,6 +253,10 @@ impl<C: Cluster> Writer<C> {
         if retention::expire(&mut self.lease.catalog, cutoff_ms, &self.selection.names()) {
             self.sweep_at.get_or_insert_with(Instant::now);
         }
+        let catalog = &mut self.lease.catalog;
+        let fulls = catalog.chains.iter().flat_map(|it| &it.fulls);
+        let oldest_ms = fulls.map(|it| it.complete_ms).fold(cutoff_ms, u64::min);
+        catalog.calendar.expire(oldest_ms);
         if !self.lease.commit(&self.job.destination).await? {
             return Ok(false);
         }
@@ -328,11 +345,28 @@ impl<C: Cluster> Writer<C> {
         if let Ok(survey) = outcome {
             self.selection = Selection::new(&self.job.settings, &survey);
             self.clock_ms = survey.clock_ms;
+            if let Some(reading) = survey.reading {
+                self.record_reading(reading, began);
+            }
             self.has_quorum = survey.reach.has_quorum;
             self.lease.catalog.reach = Some(survey.reach);
             record_nodes(&mut self.lease.catalog.nodes, &survey);
             self.start_settings_copy(*survey, began);
         }
+    }
+
+    /// Records the reading of the survey that started at `began`.
+    fn record_reading(&mut self, reading: Reading, began: Instant) {
+        let now_ms = (self.job.process_clock)();
+        let since_ms = |moment: Instant| moment.elapsed().as_millis() as u64;
+        let previous = self.read_at.replace(ProcessTime {
+            monotonic: began,
+            wall_ms: now_ms.saturating_sub(since_ms(began)),
+        });
+        // The monotonic clock stops while the machine is suspended, and the wall clock can be set back.
+        let passed_ms =
+            previous.map(|it| since_ms(it.monotonic).max(now_ms.saturating_sub(it.wall_ms)));
+        self.lease.catalog.calendar.record(reading, passed_ms);
     }
 
     /// The chain that the next changes of a keyspace continue.
@@ -424,7 +458,7 @@ impl<C: Cluster> Writer<C> {
                     self.job.health.log(&format!(
                         "keyspace `{}` has a gap after {}, because {reason}: starting again with a full backup",
                         keyspace.name,
-                        format_time(chain.end_ms())
+                        self.lease.catalog.calendar.format(chain.end_ms())
                     ));
                 }
             }
@@ -471,8 +505,9 @@ impl<C: Cluster> Writer<C> {
                 outdated_before: catalog.next_id,
             };
             self.job.health.log(&format!(
-                "keyspace `{}`: {lost}: taking a full backup",
-                keyspace.name
+                "keyspace `{}`: {}: taking a full backup",
+                keyspace.name,
+                lost.dated(&catalog.calendar)
             ));
             // A replay from an earlier position would bring the lost writes back.
             chain.outdate_fulls(catalog.next_id);
@@ -498,7 +533,8 @@ impl<C: Cluster> Writer<C> {
         let (health, logged) = (&self.job.health, &progress.missing);
         for new in missing.iter().filter(|it| !logged.contains(&it.region)) {
             health.log(&format!(
-                "keyspace `{keyspace}`: the newest restorable times are incomplete: {new}"
+                "keyspace `{keyspace}`: the newest restorable times are incomplete: {}",
+                new.dated(&self.lease.catalog.calendar)
             ));
         }
         for region in logged.iter().filter(|it| !regions.contains(it)) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use hansa_client::admin::ArchivedRow;
 use hansa_client::{Admin, Bytes, Error, ErrorKind};
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::RowParts;
 use hansa_consistency::limits::SCAN_ROWS_MAX;
@@ -101,6 +102,12 @@ impl Caller {
             nodes: admins,
             preferred: Arc::default(),
         })
+    }
+
+    /// The cluster's present time, by which its rows expire.
+    pub(super) async fn cluster_ms(&self) -> Result<u64, Error> {
+        let status = self.call((), |node, ()| async move { node.status().await });
+        Ok(Hlc(status.await?.server_hlc).ms())
     }
 
     /// Makes an idempotent call. After a temporary error, it tries the next node.

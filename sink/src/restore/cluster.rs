@@ -27,7 +27,6 @@ use super::time::{TimeArgument, describe, now_ms};
 use super::{indexes, target};
 use crate::archive::Archive;
 use crate::archive::settings::Kind;
-use crate::clock::format_time;
 use crate::nodes::Nodes;
 
 /// Options of the restore-cluster command.
@@ -112,7 +111,8 @@ async fn choose_time(
     selector: &Selector<'_>,
     archive: &mut Archive,
 ) -> anyhow::Result<u64> {
-    let requested = options.at.resolve(now_ms())?;
+    let (at, now) = (&options.at, now_ms());
+    let requested = at.locate(archive.catalog(), now)?;
     let time_ms = match requested {
         Some(time_ms) => time_ms,
         None => selector.latest(archive).await?,
@@ -125,7 +125,7 @@ async fn choose_time(
     // The selection reports a keyspace that has no restorable time.
     names.retain(|it| !selector.ranges(archive.catalog(), it).is_empty());
     let (backup, needs_keys) = (&options.backup, selector.needs_keys);
-    backup.reach(archive, &names, requested, needs_keys).await
+    backup.reach(archive, &names, at, now, needs_keys).await
 }
 
 /// Checks that the cluster has, or can be given, a keyspace for these rows.
@@ -183,15 +183,18 @@ async fn make_plan(
             "keyspace `{name}` already holds a restore of cluster `{}` to {}; to finish that restore, pass its backup and its time; \
              for another restore, deploy a new, empty cluster",
             goal.cluster_id,
-            format_time(goal.time_ms)
+            archive.catalog().calendar.format(goal.time_ms)
         );
     }
-    note!("restoring cluster `{old_id}` to {}", describe(time_ms));
+    note!(
+        "restoring cluster `{old_id}` to {}",
+        describe(archive.catalog(), time_ms)
+    );
     let (catalog, topology) = (archive.catalog(), archive.topology_at(time_ms).await?);
     for (kind, what) in [(Kind::Topology, "topology"), (Kind::Rules, "access rules")] {
         let version = catalog.version_at(kind, time_ms);
         if let Some(later) = version.filter(|it| it.since_ms > time_ms) {
-            let since = format_time(later.since_ms);
+            let since = archive.catalog().calendar.format(later.since_ms);
             note!("warning: the backup has the {what} only from {since} on, and uses that time");
         }
     }
@@ -302,7 +305,7 @@ pub(crate) async fn restore_cluster(options: ClusterOptions) -> anyhow::Result<(
     println!(
         "{actor}restored cluster `{}` as of {} into cluster `{}`",
         archive.catalog().cluster_id,
-        format_time(plan.time_ms),
+        archive.catalog().calendar.format(plan.time_ms),
         nodes.cluster_id
     );
     uniqueness

@@ -14,7 +14,6 @@ use super::calls::{Batch, archived_row};
 use super::history::{History, sort_changes};
 use super::progress::Progress;
 use super::record::{Record, RecordStore};
-use super::time::now_ms;
 use crate::archive::{Archive, RestorePoint};
 
 /// As many as a node serves concurrently.
@@ -103,6 +102,9 @@ pub(super) async fn copy_rows(
     let first = done.as_ref().map_or(0, |it| u32::from(it.shard().index));
     let shards = point.chain.keyspace.shards;
     let mut history = History::open(archive, point, (first..shards).collect(), changes).await?;
+    let shift_ms = record.shift_ms.unwrap_or(0);
+    // The target's present time, in the time of the archive.
+    let now_ms = store.caller.cluster_ms().await? + shift_ms;
     let mut upload = Upload {
         target,
         store,
@@ -112,12 +114,13 @@ pub(super) async fn copy_rows(
         sent: VecDeque::new(),
         saved_at: Instant::now(),
     };
-    let (then, now) = (Hlc::from_ms(point.time_ms), Hlc::from_ms(now_ms()));
+    let (then, now) = (Hlc::from_ms(point.time_ms), Hlc::from_ms(now_ms));
     let mut progress = Progress::new(target);
     while let Some(row) = history.next_row().await? {
         match row.state().filter(|_| is_left(&row.key)) {
             Some(state) if state.is_found(now) => {
-                upload.batch.push(archived_row(&row.name, Some(state)));
+                let state = state.clone().shifted_back(shift_ms);
+                upload.batch.push(archived_row(&row.name, Some(&state)));
             }
             Some(state) if state.is_found(then) => upload.expired += 1,
             _ => {}

@@ -20,7 +20,6 @@ use hansa_consistency::version::Tag;
 use super::progress::Progress;
 use super::spool::{Sorted, Sorter};
 use crate::archive::{Archive, Full, RestorePoint, RowReader};
-use crate::clock::format_time;
 
 /// The writer in the registers that an undo has written (`consistency/src/value/restore.rs`).
 const RESTORER_NODE: NodeId = NodeId(u16::MAX);
@@ -72,7 +71,12 @@ pub(super) async fn sort_changes(
         count += changes.len();
         if let Some(last) = changes.last() {
             let reached = last.logged.ms();
-            progress.show(|| format!("read {count} changes, up to {}", format_time(reached)));
+            progress.show(|| {
+                format!(
+                    "read {count} changes, up to {}",
+                    archive.catalog().calendar.format(reached)
+                )
+            });
         }
     }
     sorter.finish()

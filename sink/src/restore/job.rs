@@ -1,6 +1,9 @@
 //! The restore of one keyspace or part, which `restore` and `restore-cluster` share.
 
+use std::time::Duration;
+
 use hansa_client::admin::KeyspaceInfo;
+use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
 use super::basis::Basis;
 use super::calls::Caller;
@@ -10,7 +13,6 @@ use super::record::{Counts, Goal, Record, RecordStore};
 use super::source::ArchiveOptions;
 use super::transactions::Findings;
 use crate::archive::{Archive, RestorePoint};
-use crate::clock::format_time;
 use crate::nodes::Nodes;
 
 pub(super) struct Job {
@@ -50,12 +52,15 @@ impl Job {
                 is_complete: false,
                 basis: None,
                 is_partial: false,
+                time: Some(archive.catalog().calendar.format(point.time_ms)),
+                shift_ms: None,
             },
         };
         let basis = record.basis.get_or_insert(Basis::of(archive, &point));
         if !record.is_complete {
             basis.limit(archive, &mut point)?;
             for missing in &basis.missing {
+                let missing = missing.dated(&archive.catalog().calendar);
                 note!("warning: the backup of `{name}` is incomplete at that time: {missing}");
             }
         }
@@ -114,7 +119,7 @@ impl Job {
             "{actor}restored {} of `{}` as of {} into `{}`",
             row_count(restored),
             self.source.name,
-            format_time(self.point.time_ms),
+            archive.catalog().calendar.format(self.point.time_ms),
             self.target
         );
         for (rows, why) in [(erased, "subject erased"), (expired, "expired since")] {
@@ -122,7 +127,14 @@ impl Job {
                 println!("  left out: {} ({why})", row_count(rows));
             }
         }
+        if let Some(shift_ms) = self.record.shift_ms.filter(|it| *it > 0) {
+            println!(
+                "  the backup was ahead of the cluster's time, so its timestamps and expiration times were moved back by {}",
+                humantime::format_duration(Duration::from_millis(shift_ms))
+            );
+        }
         for missing in self.record.basis.iter().flat_map(|it| &it.missing) {
+            let missing = missing.dated(&archive.catalog().calendar);
             println!("  incomplete: {missing}");
         }
         if self.record.is_partial {
@@ -172,6 +184,13 @@ impl Job {
             return Ok(());
         }
         let mut store = RecordStore::new(Caller::new(nodes, target)?, target);
+        if record.shift_ms.is_none() {
+            let (newest_ms, now_ms) = (
+                archive.catalog().newest_ms(),
+                store.caller.cluster_ms().await?,
+            );
+            record.shift_ms = Some(shift_ms(self.point.time_ms, newest_ms, now_ms));
+        }
         let (stored, mut archive) = (store.save(record).await?, archive.clone());
         // Another command may have begun the same restore in the meantime, with other files.
         if stored.basis != record.basis
@@ -182,12 +201,28 @@ impl Job {
             basis.limit(&archive, &mut self.point)?;
             record.basis = Some(basis);
         }
+        match stored.shift_ms {
+            Some(_) => record.shift_ms = stored.shift_ms,
+            // Version 0.3.0 began the restore. The shift must be stored before a row depends on it.
+            None => record.shift_ms = store.save(record).await?.shift_ms.or(record.shift_ms),
+        }
         match self.is_resumed {
             true => note!("{target}: resuming after {} rows", record.counts.restored),
             false => note!("{target}: writing rows"),
         }
         let (point, temporary) = (&self.point, options.temporary_directory());
         copy_rows(&archive, point, &temporary, target, &mut store, record).await
+    }
+}
+
+/// How far a restore to `time_ms` moves the times in the rows back, if the archive ends at `newest_ms` and the target's time is `now_ms`.
+///
+/// A cluster rejects timestamps from its future. The end of the archive then becomes the present, so each row has as long to live as it had
+/// at that end.
+fn shift_ms(time_ms: u64, newest_ms: u64, now_ms: u64) -> u64 {
+    match time_ms > now_ms + CLOCK_AHEAD_MAX_MS {
+        true => newest_ms.max(time_ms) - now_ms,
+        false => 0,
     }
 }
 
@@ -220,6 +255,12 @@ mod tests {
             complete_ms,
             ..Full::default()
         }
+    }
+
+    #[test]
+    fn only_a_time_that_the_target_would_reject_is_shifted() {
+        assert_eq!(shift_ms(1500, 9000, 1000), 0);
+        assert_eq!(shift_ms(1501, 9000, 1000), 8000);
     }
 
     #[tokio::test]

@@ -17,7 +17,6 @@ use super::record::RecordStore;
 use super::source::check_location;
 use crate::archive::catalog::{Incarnations, share_a_node};
 use crate::archive::{Archive, ArchiveLocation, Catalog};
-use crate::clock::format_time;
 use crate::connect::ConnectionOptions;
 use crate::nodes::Nodes;
 
@@ -79,7 +78,7 @@ impl KeyOptions {
                     "the backup has saved the keys of the data subjects in `{name}` only up to {}; \
                      choose an earlier time, or use --keys-from to name a running cluster that has \
                      the keys",
-                    format_time(keys_ms)
+                    catalog.calendar.format(keys_ms)
                 );
                 check_location(holder, target)?;
             } else if self.keys_from.is_empty() {

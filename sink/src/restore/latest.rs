@@ -6,7 +6,6 @@
 use anyhow::ensure;
 
 use crate::archive::{Catalog, Chain};
-use crate::clock::format_time;
 
 /// Fails if `latest` has selected a time at which the keyspace is empty since a gap. Otherwise, points out the times before the gap.
 pub(super) fn check_gap(catalog: &Catalog, keyspace: &str, time_ms: u64) -> anyhow::Result<()> {
@@ -21,13 +20,13 @@ pub(super) fn check_gap(catalog: &Catalog, keyspace: &str, time_ms: u64) -> anyh
     let Some(earlier) = earlier else {
         return Ok(());
     };
-    let before_gap = format_time(earlier.end_ms());
+    let before_gap = catalog.calendar.format(earlier.end_ms());
     let is_empty = point.full.rows == 0 && point.full.first_segment == point.chain.next_segment;
     ensure!(
         !is_empty,
         "keyspace `{keyspace}` is empty at the newest restorable time, but had rows before a gap in the backup; pass \
          --at {before_gap} for those rows, or --at {} for the empty keyspace",
-        format_time(time_ms)
+        catalog.calendar.format(time_ms)
     );
     note!(
         "warning: the backup of `{keyspace}` has a gap, and `latest` is after it; if rows were lost in the gap, restore the earlier \

@@ -41,6 +41,12 @@ pub(super) struct Record {
     /// Whether the user has accepted partial transactions that the files have or may have.
     #[serde(default)]
     pub(super) is_partial: bool,
+    /// The goal's time as an argument of a command. `None` in a record of version 0.3.0 or earlier.
+    #[serde(default)]
+    pub(super) time: Option<String>,
+    /// How far the times in the rows are moved back, because they are ahead of the target cluster's time. `None` until that is decided.
+    #[serde(default)]
+    pub(super) shift_ms: Option<u64>,
 }
 
 impl Record {
@@ -57,7 +63,9 @@ impl Record {
              `restore --into` to name a new keyspace{advice}",
             other.keyspace,
             other.cluster_id,
-            format_time(other.time_ms)
+            self.time
+                .clone()
+                .unwrap_or_else(|| format_time(other.time_ms))
         );
         Ok(())
     }
@@ -125,6 +133,7 @@ impl RecordStore {
             keyspace: name.clone(),
             previous: self.stored.clone(),
             next,
+            backup_id: None,
         };
         let reply = self.caller.call(request, |node, request| async move {
             node.restore_progress(request).await

@@ -11,10 +11,10 @@ use hansa_backup::selection::is_readable_from;
 use hansa_client::admin::KeyspaceInfo;
 use tokio::time::{Instant, sleep};
 
+use super::time::TimeArgument;
 use super::{latest, transactions};
 use crate::archive::settings::keep_restriction;
 use crate::archive::{Archive, ArchiveLocation, RestorePoint};
-use crate::clock::format_time;
 use crate::connect::ConnectionOptions;
 use crate::nodes::Nodes;
 
@@ -111,9 +111,27 @@ impl ArchiveOptions {
         transactions::latest_whole(archive, keyspaces, newest_ms, &self.temporary_directory()).await
     }
 
+    /// Returns the cluster time that `at` means at the date `now_ms`, after waiting as in [`ArchiveOptions::wait_for`].
+    pub(super) async fn reach(
+        &self,
+        archive: &mut Archive,
+        keyspaces: &[String],
+        at: &TimeArgument,
+        now_ms: u64,
+        needs_keys: bool,
+    ) -> anyhow::Result<u64> {
+        let time = at.locate(archive.catalog(), now_ms)?;
+        let time_ms = self.wait_for(archive, keyspaces, time, needs_keys).await?;
+        // During the wait, the backup may have recorded a change of the clocks.
+        match at.locate(archive.catalog(), now_ms)? {
+            later if later == time => Ok(time_ms),
+            later => self.wait_for(archive, keyspaces, later, needs_keys).await,
+        }
+    }
+
     /// Returns the time, which is the newest restorable time for `None`. If the backup of one of the keyspaces has almost reached the
     /// time, this waits for it and opens the archive again. With `needs_keys`, the saved keys of data subjects must also reach the time.
-    pub(super) async fn reach(
+    async fn wait_for(
         &self,
         archive: &mut Archive,
         keyspaces: &[String],
@@ -127,7 +145,7 @@ impl ArchiveOptions {
         }
         note!(
             "waiting for the backup, which has reached {}",
-            format_time(reached)
+            archive.catalog().calendar.format(reached)
         );
         let began = Instant::now();
         while reached < time_ms && began.elapsed() < self.wait {

@@ -15,7 +15,9 @@ use chrono::{DateTime, Local, MappedLocalTime, NaiveTime, SecondsFormat, TimeZon
 
 use self::spelling::{Day, Form};
 use self::zone::{LocalZone, local_zone};
-use crate::clock::{format_time, milliseconds};
+use crate::archive::Catalog;
+use crate::archive::calendar::{CLUSTER_PREFIX, format_cluster_time};
+use crate::clock::{LATEST_MS, format_time, milliseconds};
 
 /// A time as the user wrote it.
 #[derive(Clone, Debug)]
@@ -30,7 +32,14 @@ impl FromStr for TimeArgument {
 
     fn from_str(text: &str) -> Result<TimeArgument, String> {
         let text = text.trim().to_owned();
-        let form = spelling::parse(&text)?;
+        let cluster_time = text.strip_prefix(CLUSTER_PREFIX);
+        let form = spelling::parse(cluster_time.unwrap_or(&text).trim())?;
+        if cluster_time.is_some() && !matches!(form, Form::Unix(_) | Form::Clock(Day::Date(_), ..))
+        {
+            return Err(format!(
+                "a cluster time needs a date, as in {CLUSTER_PREFIX}2026-03-01T13:04:00Z"
+            ));
+        }
         let zone = match form {
             Form::Clock(_, _, None) => local_zone()?,
             // The instant does not depend on the zone, which only appears in messages.
@@ -56,8 +65,29 @@ fn with_offset<Zone: TimeZone>(time: &DateTime<Zone>) -> String {
 }
 
 impl TimeArgument {
-    /// Returns the Unix time in milliseconds, or `None` for the newest restorable time.
+    /// Returns the cluster time in this archive, or `None` for the newest restorable time.
+    pub(super) fn locate(&self, catalog: &Catalog, now_ms: u64) -> anyhow::Result<Option<u64>> {
+        match self.resolve(now_ms)? {
+            Some(date_ms) if !self.is_cluster_time() => {
+                let is_relative = matches!(self.form, Form::Ago(_));
+                catalog.cluster_ms(date_ms, is_relative, now_ms).map(Some)
+            }
+            time_ms => Ok(time_ms),
+        }
+    }
+
+    fn is_cluster_time(&self) -> bool {
+        self.text.starts_with(CLUSTER_PREFIX)
+    }
+
+    /// Returns the Unix time in milliseconds as the user stated it, or `None` for the newest restorable time.
     pub(super) fn resolve(&self, now_ms: u64) -> anyhow::Result<Option<u64>> {
+        // A cluster time can be in the future.
+        let now_ms = if self.is_cluster_time() {
+            LATEST_MS
+        } else {
+            now_ms
+        };
         match self.zone {
             LocalZone::Utc => self.resolve_in(&Utc, now_ms),
             LocalZone::Loaded => self.resolve_in(&Local, now_ms),
@@ -123,8 +153,18 @@ impl TimeArgument {
     }
 }
 
+/// The date of a cluster time, followed by the cluster time if the two differ.
+pub(super) fn describe(catalog: &Catalog, cluster_ms: u64) -> String {
+    let date_ms = catalog.calendar.date_ms(cluster_ms);
+    let date = describe_date(date_ms);
+    match date_ms == cluster_ms {
+        true => date,
+        false => format!("{date}, which is {}", format_cluster_time(cluster_ms)),
+    }
+}
+
 /// An instant in local time and in UTC, with its age. The local time is left out if the local time zone is unknown.
-pub(super) fn describe(ms: u64) -> String {
+fn describe_date(ms: u64) -> String {
     let age = Duration::from_secs(now_ms().saturating_sub(ms) / 1000);
     let (utc, age) = (format_time(ms), humantime::format_duration(age));
     let local = match local_zone() {

@@ -8,7 +8,6 @@ use serde::Serialize;
 use super::time::{TimeArgument, now_ms};
 use super::valid_name;
 use crate::archive::{Archive, ArchiveLocation};
-use crate::clock::format_time;
 
 /// The end of the default ID of the new cluster.
 const RESTORED: &str = "-restored";
@@ -133,8 +132,9 @@ fn file_text(topology: &TopologyReply, cluster_id: &str) -> anyhow::Result<Strin
 
 /// Returns the text for standard output.
 pub(crate) async fn topology_file(options: &TopologyOptions) -> anyhow::Result<String> {
-    let time_ms = options.at.resolve(now_ms())?.unwrap_or(u64::MAX);
     let archive = Archive::open(&options.location).await?;
+    let time_ms = options.at.locate(archive.catalog(), now_ms())?;
+    let time_ms = time_ms.unwrap_or(u64::MAX);
     let topology = archive.topology_at(time_ms).await?;
     // A full backup of version 0.2.0 is older than the first saved topology.
     let catalog = archive.catalog();
@@ -145,8 +145,8 @@ pub(crate) async fn topology_file(options: &TopologyOptions) -> anyhow::Result<S
         ensure!(
             first_ms <= time_ms,
             "the backup has no topology for {}, because it begins at {}; choose a later time",
-            format_time(time_ms),
-            format_time(first_ms)
+            catalog.calendar.format(time_ms),
+            catalog.calendar.format(first_ms)
         );
     }
     let old_id = &topology.cluster_id;

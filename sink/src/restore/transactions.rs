@@ -15,6 +15,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::mutants::Rules;
 
 use super::spool::Sorter;
+use crate::archive::calendar::Calendar;
 use crate::archive::{Archive, RestorePoint};
 use crate::clock::format_time;
 
@@ -30,7 +31,7 @@ pub(super) struct Findings {
     keyspace: String,
     /// The reasons why a transaction is or may be partial.
     pub(super) problems: Vec<String>,
-    /// The time up to which the archive is complete, if transactions may still have been logging their writes then.
+    /// The date up to which the archive is complete, if transactions may still have been logging their writes then.
     early_end_ms: Option<u64>,
     count: TransactionCount,
 }
@@ -64,18 +65,21 @@ async fn count_rows(
 }
 
 /// Describes the missing and lost writes that can belong to a transaction up to this time.
-fn absent_writes(point: &RestorePoint, until_ms: u64) -> Vec<String> {
+fn absent_writes(point: &RestorePoint, until_ms: u64, calendar: &Calendar) -> Vec<String> {
     let (chain, full) = (&point.chain, point.full.id);
     // A region that has reached the time, but not the minute after it, causes only a warning.
     let ahead_ms = chain
         .through_ms
         .clamp(until_ms, until_ms + LOGGED_WITHIN_MS);
     let missing = chain.missing_from(full, ahead_ms);
-    let mut absent: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    let mut absent: Vec<String> = missing
+        .iter()
+        .map(|it| it.dated(calendar).to_string())
+        .collect();
     // A loss with a known start is also a hole, so it is already listed.
     for lost in &chain.lost_writes {
         if lost.from_ms == 0 && full < lost.outdated_before {
-            absent.push(lost.to_string());
+            absent.push(lost.dated(calendar).to_string());
         }
     }
     absent
@@ -91,6 +95,7 @@ impl Findings {
     ) -> anyhow::Result<Findings> {
         let count = count_rows(archive, point, until_ms, temporary).await?;
         let (chain, mut problems, mut early_end_ms) = (&point.chain, Vec::new(), None);
+        let calendar = &archive.catalog().calendar;
         if let Some((tag, found)) = count.first_partial {
             let others = match count.partial - 1 {
                 0 => String::new(),
@@ -100,18 +105,18 @@ impl Findings {
                 "the backup has {found} of the {} rows of transaction {}, which started at {}{others}",
                 tag.rows,
                 tag.id,
-                format_time(tag.id.started.ms())
+                calendar.format(tag.id.started.ms())
             ));
         }
         if chain.last_transaction_ms > 0 {
-            problems.extend(absent_writes(point, until_ms));
+            problems.extend(absent_writes(point, until_ms, calendar));
             let last_ms = chain.last_transaction_ms.min(until_ms);
             early_end_ms = Some(chain.through_ms).filter(|it| *it < last_ms + LOGGED_WITHIN_MS);
         }
         Ok(Findings {
             keyspace: chain.keyspace.name.clone(),
             problems,
-            early_end_ms,
+            early_end_ms: early_end_ms.map(|it| calendar.date_ms(it)),
             count,
         })
     }

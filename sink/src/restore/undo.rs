@@ -26,7 +26,6 @@ use super::spool::{Sorted, Spool};
 use super::time::{TimeArgument, describe, now_ms};
 use super::transactions::Findings;
 use crate::archive::{Archive, RestorePoint};
-use crate::clock::format_time;
 use crate::nodes::Nodes;
 
 /// The number of rows that the plan lists without `--dry-run`.
@@ -34,6 +33,8 @@ const LISTED_MAX: usize = 20;
 
 /// The action for a quota that cannot be undone now. Every such row is listed.
 const DEFER: &str = "defer";
+
+const FROM_LATEST: &str = "--from cannot be `latest`; give the time before the changes";
 
 /// Options of the undo command.
 #[derive(clap::Args)]
@@ -138,6 +139,8 @@ struct Plan {
     tally: Tally,
     /// The number of rows that may still be listed.
     lines_left: usize,
+    /// The options that select the same window again.
+    same_window: String,
 }
 
 fn quoted(bytes: &[u8]) -> String {
@@ -206,7 +209,7 @@ impl Window {
             bail!(
                 "the backup of `{name}` has a gap after {}, so it lacks some changes in the \
                  window; use a shorter window, or use `hansa-sink restore`",
-                format_time(point.chain.end_ms())
+                archive.catalog().calendar.format(point.chain.end_ms())
             );
         }
         let (source, current) = (
@@ -325,7 +328,7 @@ impl Window {
         self.point.full = point.full.clone();
         let mut history = History::open(archive, &point, shards, changes).await?;
         let (mut writes, mut batch) = (Spool::create(&temporary)?, Batch::default());
-        let now = Hlc::from_ms(now_ms());
+        let now = Hlc::from_ms(self.caller.cluster_ms().await?);
         while let Some(mut row) = history.next_row().await? {
             if history.peek(&row, self.to_ms).is_none() {
                 history.skip_changes(&row)?;
@@ -435,8 +438,8 @@ fn may_hold(name: &str, prefix: &str, nodes: &Nodes) -> bool {
 /// Prints the plan, and returns it with the rows to write and the nodes.
 async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, Spool)>, Nodes)> {
     let (source, backup, now) = (&options.source, &options.source.backup, now_ms());
-    let (from, to) = (options.from.resolve(now)?, options.to.resolve(now)?);
-    let from_ms = from.context("--from cannot be `latest`; give the time before the changes")?;
+    let (from, _) = (options.from.resolve(now)?, options.to.resolve(now)?);
+    from.context(FROM_LATEST)?;
     let (mut archive, nodes) = (backup.open().await?, find_nodes(&backup.connection).await?);
     ensure!(
         nodes.cluster_id == archive.catalog().cluster_id,
@@ -463,19 +466,24 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         }
     }
     names.retain(|it| *it == source.keyspace || may_hold(it, prefix, &nodes));
-    let to_ms = backup.reach(&mut archive, &names, to, false).await?;
+    let reached = backup.reach(&mut archive, &names, &options.to, now, false);
+    let to_ms = reached.await?;
+    let catalog = archive.catalog();
+    let from_ms = options.from.locate(catalog, now)?.context(FROM_LATEST)?;
     note!("undoing the changes to `{}`", source.keyspace);
     note!(
         "  after  {}\n  up to  {}",
-        describe(from_ms),
-        describe(to_ms)
+        describe(catalog, from_ms),
+        describe(catalog, to_ms)
     );
     ensure!(from_ms < to_ms, "--to must be later than --from");
     let mut windows = Vec::new();
     for name in &names {
         windows.push(Window::open(&archive, &nodes, name, from_ms, to_ms)?);
     }
+    let [from, to] = [from_ms, to_ms].map(|it| catalog.calendar.format(it));
     let mut plan = Plan {
+        same_window: format!("--from {from} --to {to}"),
         tally: Tally::default(),
         lines_left: if options.dry_run {
             usize::MAX
@@ -500,7 +508,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
     for (window, _) in &work {
         let point = &window.point;
         for missing in point.chain.missing_from(point.full.id, window.to_ms) {
-            let keyspace = &window.keyspace;
+            let (keyspace, missing) = (&window.keyspace, missing.dated(&catalog.calendar));
             writeln!(stdout(), "  incomplete: in `{keyspace}`, {missing}")?;
         }
         window.check_transactions(&archive, options).await?;
@@ -525,11 +533,10 @@ fn confirm(same_window: &str) -> anyhow::Result<()> {
 pub(crate) async fn undo(options: UndoOptions) -> anyhow::Result<()> {
     let (plan, work, nodes) = make_plan(&options).await.context("nothing was written")?;
     let planned = plan.tally.writes();
-    let Some((first, _)) = work.first().filter(|_| !options.dry_run) else {
+    if work.is_empty() || options.dry_run {
         return Ok(());
-    };
-    let [from, to] = [first.point.time_ms, first.to_ms].map(format_time);
-    let same_window = format!("--from {from} --to {to}");
+    }
+    let same_window = plan.same_window;
     let mut tally = Tally {
         deferred: plan.tally.deferred,
         ..Tally::default()

@@ -11,6 +11,7 @@ mod detect;
 mod dynamodb;
 #[cfg(feature = "delta")]
 mod fields;
+mod future;
 mod history;
 #[cfg(feature = "delta")]
 mod import;

@@ -20,10 +20,14 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node with the register keyspaces `data` and `alerts`.
     pub(crate) async fn start(environment: &[(&str, &str)]) -> Node {
+        Node::start_as("test", environment).await
+    }
+
+    pub(crate) async fn start_as(cluster_id: &str, environment: &[(&str, &str)]) -> Node {
         let (folder, ports) = (TempDir::new().unwrap(), free_ports());
         let [clients, peers, metrics] = [0, 1, 2].map(|it| format!("127.0.0.1:{}", ports + it));
         let topology = format!(
-            r#"cluster_id = "test"
+            r#"cluster_id = "{cluster_id}"
             epoch = 1
             regions = [{{ name = "r", nodes = [{{ name = "n1", peer_address = "{peers}", client_address = "{clients}" }}] }}]
             keyspaces = [{{ name = "data", type = "register", shards = 4 }}, {{ name = "alerts", type = "register", shards = 4 }}]

@@ -10,7 +10,6 @@ use hansa_client::admin::{KeyspaceInfo, TopologyReply};
 
 use crate::archive::settings::Kind;
 use crate::archive::{Archive, Catalog, RestorePoint};
-use crate::clock::format_time;
 
 /// If some keyspaces would take `latest` back by more than this, the operator must choose between them and the newer rows of the others.
 const LATEST_BEHIND_MAX_MS: u64 = 300_000;
@@ -112,7 +111,7 @@ impl Selector<'_> {
         bail!(
             "the backup reaches {}, but not for `{}`; skip those keyspaces with --without, or choose an earlier time from \
              `hansa-sink backup list`",
-            format_time(newest_ms),
+            catalog.calendar.format(newest_ms),
             behind.join("`, `")
         )
     }
@@ -155,7 +154,7 @@ impl Selector<'_> {
         ensure!(
             !selection.restored.is_empty(),
             "no keyspace can be restored to {}; `hansa-sink backup list` shows the restorable times",
-            format_time(time_ms)
+            catalog.calendar.format(time_ms)
         );
         Ok(selection)
     }

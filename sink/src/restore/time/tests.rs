@@ -4,6 +4,8 @@ use chrono::FixedOffset;
 
 use super::zone::LocalZone;
 use super::{TimeArgument, spelling};
+use crate::archive::Catalog;
+use crate::archive::calendar::Reading;
 
 /// 2026-03-01T13:15:00Z, a Sunday.
 const NOW_MS: u64 = 1_772_370_900_000;
@@ -170,4 +172,24 @@ fn future_and_malformed_times_are_rejected() {
         let error = resolve(text).unwrap_err();
         assert!(error.starts_with("expected a time such"), "{text}: {error}");
     }
+}
+
+#[test]
+fn date_is_translated_and_cluster_time_is_not() {
+    let mut catalog = Catalog::new("home".to_owned(), None);
+    let reading = Reading {
+        cluster_ms: THEN_MS + HOUR_MS,
+        lead_ms: HOUR_MS as i64,
+    };
+    catalog.calendar.record(reading, None);
+    for text in [
+        "2026-03-01T13:04:00Z",
+        "11m ago",
+        "cluster:2026-03-01T14:04:00Z",
+    ] {
+        let time: TimeArgument = text.parse().unwrap();
+        let located = time.locate(&catalog, NOW_MS).unwrap();
+        assert_eq!(located, Some(reading.cluster_ms), "{text}");
+    }
+    assert!("cluster:11m ago".parse::<TimeArgument>().is_err());
 }
