@@ -310,6 +310,12 @@ impl SessionToken {
         check_ahead(now, context.newest())?;
         Ok(context)
     }
+
+    /// The newest timestamp in a token, without checking that the token is valid.
+    pub(crate) fn time_of(token: &[u8]) -> Option<Hlc> {
+        let body = token.get(5..token.len().checked_sub(4)?)?;
+        fields(Bytes::copy_from_slice(body), token[0]).map(|it| it.newest())
+    }
 }
 
 fn fields(body: Bytes, version: u8) -> Option<Context> {

@@ -188,6 +188,17 @@ impl Cursor {
         }
     }
 
+    /// The newest timestamp in an encoded cursor. Only [`Cursor::decode`] checks that the cursor is valid.
+    #[doc(hidden)]
+    pub fn time_of(cursor: &[u8]) -> Option<Hlc> {
+        match *cursor {
+            [VERSION, _, _, length, ref rest @ ..] => {
+                SessionToken::time_of(rest.get(..usize::from(length))?)
+            }
+            _ => None,
+        }
+    }
+
     /// Decodes a cursor from a client.
     ///
     /// # Errors
@@ -249,6 +260,7 @@ mod tests {
         for place in [None, Some(&b""[..]), Some(b"\0\x03\0\x01ada")] {
             let bytes = cursor(place).encode(OURS.0, OURS.1);
             assert_eq!(Cursor::decode(OURS, NOW, &bytes), Ok(cursor(place)));
+            assert_eq!(Cursor::time_of(&bytes), Some(Hlc::from_ms(900)));
             for at in 0..bytes.len() {
                 let mut flipped = bytes.to_vec();
                 flipped[at] ^= 1;
