@@ -128,7 +128,9 @@ use hansa_consistency::limits::OPEN_REQUESTS_MAX;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::replica::{Config, Opened, Replica, Status, digest};
 use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Command, Envelope, Event, Reason, Refusal, Reply, Request, TimeStatus};
+use hansa_consistency::unstable::{
+    Command, Envelope, Event, Reason, Refusal, Reply, Request, TimeStatus,
+};
 use tokio::sync::{oneshot, watch};
 
 use self::intents::IntentReports;

@@ -152,7 +152,8 @@ impl Replica {
         self.tally.count_later(turn.moved());
         // Make the first step on a new store always write. An empty store then proves data loss if peers have heard from this node before.
         let begins = self.store_sequence == 0;
-        let may_issue = turn.has_written() || turn.has_effects() || begins || self.sessions.listens();
+        let may_issue =
+            turn.has_written() || turn.has_effects() || begins || self.sessions.listens();
         self.store_time(&mut turn, may_issue);
         if turn.has_written() {
             self.store_closed_timestamps(&mut turn);

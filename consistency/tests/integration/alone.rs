@@ -20,7 +20,7 @@ use hansa_consistency::message::{Snapshot, Vote};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::Family;
 use hansa_consistency::register::StrongValue;
-use hansa_consistency::replica::{Config, Opened, Replica, Retention};
+use hansa_consistency::replica::{Config, Opened, Replica, Retention, inspection};
 use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::unstable::{
@@ -91,7 +91,9 @@ fn open(disk: &DurableDisk, start: u64, now: Now) -> Replica {
         start,
         lost: false,
     };
-    Replica::open(config, opened, start, now, disk).unwrap()
+    let mut replica = Replica::open(config, opened, start, now, disk).unwrap();
+    inspection::assume_equal_clocks(&mut replica, now);
+    replica
 }
 
 fn row(keyspace: u16, key: &str) -> Row {

@@ -9,7 +9,9 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{Append, Place, Prefix, Receiver, Run, Statement, Vote};
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
-use hansa_consistency::unstable::{ClockReport, Batches, Delegate, Delegated, Envelope, Message, Progress};
+use hansa_consistency::unstable::{
+    Batches, ClockReport, Delegate, Delegated, Envelope, Message, Progress,
+};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1;
 use hansa_proto::v1::envelope::Message as Body;

@@ -30,9 +30,9 @@ use hansa_consistency::unstable::range::{
     RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
 };
 use hansa_consistency::unstable::transaction::{IntentAnswer, IntentStep};
-use hansa_consistency::unstable::{ClockReport, 
-    Action, Answer, Batch, Combined, Delegate, Delegated, Envelope, Executed, Message, Operation,
-    Outcome, Reason, Refusal, Reply, Scan,
+use hansa_consistency::unstable::{
+    Action, Answer, Batch, ClockReport, Combined, Delegate, Delegated, Envelope, Executed, Message,
+    Operation, Outcome, Reason, Refusal, Reply, Scan,
 };
 use hansa_consistency::value::{Counter, Seen, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};

@@ -1394,7 +1394,8 @@ pub mod changes_request {
         #[prost(string, tag = "5")]
         Cursor(::prost::alloc::string::String),
         /// Start with the changes made at or after this Unix time in milliseconds. Fails with CURSOR_TOO_OLD if
-        /// the time is older than the retained history.
+        /// the time is older than the retained history. While the cluster's time differs from the calendar, the stream
+        /// may start earlier.
         #[prost(uint64, tag = "6")]
         TimeMs(u64),
         /// Start with a paginated scan of the existing rows, interleaved with the changes made during the scan.
@@ -1955,6 +1956,10 @@ pub struct Hello {
     /// Whether the node supports `PipeRequest.cancel`.
     #[prost(bool, tag = "12")]
     pub supports_cancel: bool,
+    /// How far the cluster's timestamps are ahead of the calendar, in milliseconds. It is negative if they are behind, and 0
+    /// unless clocks are or were wrong.
+    #[prost(sint64, tag = "13")]
+    pub time_lead_ms: i64,
 }
 /// The regions that may serve a range of keys. If several entries match a key, the entry with the longest
 /// prefix applies.
@@ -3931,6 +3936,21 @@ pub mod kv_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A request to adopt a jump of the clocks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTimeRequest {
+    /// The time that the operator has found to be right, as in `StatusReply.calendar_time_ms`. The call fails with
+    /// CONDITION_FAILED if calendar time differs from it by more than a minute.
+    #[prost(uint64, tag = "1")]
+    pub calendar_time_ms: u64,
+}
+/// The reply to a successful ConfirmTime.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTimeReply {
+    /// How far cluster time has moved ahead, in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub advanced_ms: u64,
+}
 /// A request for the progress of compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactRequest {
@@ -4172,6 +4192,21 @@ pub struct StatusReply {
     /// The keyspaces in which this node holds locks of a transaction that it has recently failed to recover.
     #[prost(string, repeated, tag = "44")]
     pub stuck_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How far cluster time is ahead of calendar time, in milliseconds. Negative if it is behind. Cluster time orders
+    /// writes and measures TTLs. Absent from nodes of version 0.3.0 and older.
+    #[prost(sint64, optional, tag = "45")]
+    pub time_lead_ms: ::core::option::Option<i64>,
+    /// Calendar time, which the clocks of a majority of regions show, as Unix time in milliseconds. 0 if
+    /// `time_lead_ms` is absent.
+    #[prost(uint64, tag = "46")]
+    pub calendar_time_ms: u64,
+    /// If calendar time has jumped ahead, the milliseconds until the cluster adopts it without `Admin.ConfirmTime`.
+    #[prost(uint64, optional, tag = "47")]
+    pub time_jump_adopted_in_ms: ::core::option::Option<u64>,
+    /// A description of a difference of more than a minute between the two times, with advice. Otherwise empty. It
+    /// concerns the whole cluster.
+    #[prost(string, tag = "48")]
+    pub time_trouble: ::prost::alloc::string::String,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4835,6 +4870,10 @@ pub struct RestoreProgressRequest {
     /// The new record, or empty to only read. The first record is written only to a keyspace without rows.
     #[prost(bytes = "bytes", tag = "3")]
     pub next: ::prost::bytes::Bytes,
+    /// Selects a separate record for the single backup with this ID. That record can also be written to a keyspace
+    /// with rows. Nodes before version 0.4.0 ignore this field.
+    #[prost(fixed64, optional, tag = "4")]
+    pub backup_id: ::core::option::Option<u64>,
 }
 /// The reply to a successful RestoreProgress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5625,6 +5664,34 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "HotKeys"));
             self.inner.unary(req, path, codec).await
         }
+        /// Confirms that the clocks of a majority of regions are right after they have jumped ahead. Cluster time moves
+        /// ahead to them on all nodes, and values whose TTL ends in between expire at once. This cannot be undone. Fails
+        /// with INVALID unless cluster time is behind the clocks, and with QUORUM_UNREACHABLE if the node cannot reach a
+        /// majority of regions.
+        pub async fn confirm_time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmTimeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTimeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/ConfirmTime",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Admin", "ConfirmTime"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5807,6 +5874,19 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::HotKeysRequest>,
         ) -> std::result::Result<tonic::Response<super::HotKeysReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Confirms that the clocks of a majority of regions are right after they have jumped ahead. Cluster time moves
+        /// ahead to them on all nodes, and values whose TTL ends in between expire at once. This cannot be undone. Fails
+        /// with INVALID unless cluster time is behind the clocks, and with QUORUM_UNREACHABLE if the node cannot reach a
+        /// majority of regions.
+        async fn confirm_time(
+            &self,
+            request: tonic::Request<super::ConfirmTimeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTimeReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -6654,6 +6734,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HotKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Admin/ConfirmTime" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmTimeSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ConfirmTimeRequest>
+                    for ConfirmTimeSvc<T> {
+                        type Response = super::ConfirmTimeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmTimeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::confirm_time(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmTimeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8105,12 +8228,11 @@ pub struct PeerHeartbeat {
     /// Whether the sender supports `more`. A node without this support receives the whole list in one heartbeat.
     #[prost(bool, tag = "16")]
     pub takes_more: bool,
-    /// The sender's local wall clock as Unix time in milliseconds. This can differ from the time that the sender
-    /// uses.
+    /// The sender's cluster time as Unix time in milliseconds. Versions before 0.4.0 send their wall clock.
     #[prost(uint64, optional, tag = "17")]
     pub clock_ms: ::core::option::Option<u64>,
-    /// The latest time that the sender knows the clocks of a majority of regions to have reached, as Unix time
-    /// in milliseconds. 0 if it is unknown.
+    /// The latest cluster time that the sender knows a majority of regions to have reached, as Unix time in
+    /// milliseconds. 0 if it is unknown.
     #[prost(uint64, tag = "18")]
     pub agreed_ms: u64,
     /// A copy of `Envelope.configuration` for older builds that read it only here.
@@ -8127,6 +8249,12 @@ pub struct PeerHeartbeat {
     /// if the sender cannot determine it.
     #[prost(fixed64, optional, tag = "22")]
     pub applied_hlc: ::core::option::Option<u64>,
+    /// The sender's wall clock as Unix time in milliseconds. Absent before version 0.4.0.
+    #[prost(uint64, optional, tag = "23")]
+    pub wall_ms: ::core::option::Option<u64>,
+    /// Whether `clock_ms` is established, as opposed to being the sender's guess after startup.
+    #[prost(bool, tag = "24")]
+    pub is_time_established: bool,
 }
 /// A roster that a shard's replicas in the sender's region may choose. A receiver that knows only older
 /// rosters must ignore what the heartbeat reports about those replicas' shards.

@@ -8,9 +8,9 @@
 //! 2. **A jump needs proof.** If calendar time is more than a minute ahead, cluster time keeps its exact rate. It adopts the jump after an
 //!    hour, or when an operator confirms it.
 //! 3. **Nodes stay together.** A node that is far ahead of a majority of the others falls back to their time. A node that is far behind
-//!    the *agreed time* advances to it. The agreed time is the latest cluster time that a majority has reached, and in a tie the later one.
-//!    Nodes store it and send it to each other, so one node's observation counts for all. It runs 10% slower between observations, so that
-//!    one fast monotonic clock cannot pull it ahead.
+//!    a majority, or behind in a tie, advances. The *agreed time* is the latest cluster time that a majority has reached. Nodes store it
+//!    and send it to each other, so one node's observation counts for all. It runs 10% slower between observations, so that one fast
+//!    monotonic clock cannot pull it ahead.
 //! 4. **After startup or suspension, the time is a guess.** It is *established* by a peer whose time is established, or else by the
 //!    guesses of a majority. Until then, the node issues no timestamp from its guess, unless it has to serve a write.
 //!
@@ -79,6 +79,9 @@ struct Survey {
     at: Duration,
     /// The wall clocks of a majority, counting this node's clock.
     wall_clocks: Option<Bounds>,
+    /// The established time that a majority has reached, or the later time in a tie. A tie is normal while a node reconnects, so this
+    /// time is not sent to peers.
+    latest: Option<Offset>,
     /// The cluster time that a majority does not exceed, not counting this node.
     others: Option<Bounds>,
 }
@@ -295,7 +298,8 @@ impl Time {
         }) else {
             return;
         };
-        let right = found.least - APART_MAX..=found.most.max(found.least + APART_MAX);
+        let transit = (found.most - found.least).clamp(APART_MAX, millis(CONTACT_INTERVAL));
+        let right = found.least - APART_MAX..=found.least + transit;
         if !right.contains(&self.time) {
             self.time = self.prefer_wall(found.least);
         }
@@ -305,22 +309,25 @@ impl Time {
     /// Evaluates the readings, and advances the agreed time. The time of an older version follows its wall clock, so it can only hold
     /// this node back.
     fn take_survey(&mut self, now: Duration) -> Survey {
-        let ceiling = |own, value: fn(&Reading) -> Option<Offset>| {
-            self.readings.majority_ceiling(now, own, value)
+        let ceiling = |value: fn(&Reading) -> Option<Offset>| {
+            self.readings.majority_ceiling(now, None, value)
         };
         fn settled(reading: &Reading) -> Option<Bounds> {
             (reading.is_established != Some(false)).then_some(reading.time)
         }
-        let others = ceiling(None, |it| Some(settled(it)?.least))
-            .zip(ceiling(None, |it| Some(settled(it)?.most)))
+        let others = ceiling(|it| Some(settled(it)?.least))
+            .zip(ceiling(|it| Some(settled(it)?.most)))
             .map(|(least, most)| Bounds { least, most });
         let own = self.is_established().then_some(self.time);
-        if let Some(reached) = ceiling(own, |it| it.is_established?.then_some(it.time.least)) {
+        let established = |it: &Reading| it.is_established?.then_some(it.time.least);
+        let latest = self.readings.majority_ceiling(now, own, established);
+        if let Some(reached) = self.readings.majority_floor(now, own, established) {
             self.agree(reached, now);
         }
         Survey {
             at: now,
             wall_clocks: self.readings.wall_clocks(now, Some(self.wall)),
+            latest,
             others,
         }
     }
@@ -360,15 +367,21 @@ impl Time {
     }
 
     fn stay_together(&mut self, now: Duration) {
-        let agreed = self.agreed(now);
+        let reached = self.reached_by_peers(now);
         if let Some(others) = self.survey.and_then(|it| it.others)
-            && self.time > others.least + APART_MAX
+            && self.time > others.least.max(reached) + APART_MAX
         {
-            self.time = self.time.min(others.most.max(agreed));
+            self.time = self.time.min(others.most.max(reached));
         }
-        if self.time < agreed - APART_MAX {
-            self.time = self.prefer_wall(agreed);
+        if self.time < reached - APART_MAX {
+            self.time = self.prefer_wall(reached);
         }
+    }
+
+    /// The latest time whose timestamps this node must accept.
+    fn reached_by_peers(&self, now: Duration) -> Offset {
+        let latest = self.survey.and_then(|it| it.latest);
+        latest.unwrap_or(Offset::MIN).max(self.agreed(now))
     }
 
     /// This node's wall clock if it is close to `time`, because it is then the more precise value. Otherwise `time`.
@@ -429,7 +442,7 @@ impl Time {
     pub(crate) fn present_ms(&self) -> Offset {
         match self.rules.broken(Mutant::OwnClockRules) {
             true => self.time,
-            false => self.time.max(self.agreed(self.read_at)),
+            false => self.time.max(self.reached_by_peers(self.read_at)),
         }
     }
 

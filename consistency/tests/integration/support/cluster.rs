@@ -483,8 +483,9 @@ impl Cluster {
     }
 
     /// Sends a request to a node.
-    pub(crate) fn ask(&mut self, node: NodeId, request: Request) -> OpId {
+    pub(crate) fn ask(&mut self, node: NodeId, mut request: Request) -> OpId {
         let id = self.fresh_op();
+        request.deadline += self.machines[&node].monotonic_lead;
         self.feed(node, Event::Request { id, request });
         self.run_until(self.now);
         id

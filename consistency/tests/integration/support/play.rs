@@ -193,10 +193,10 @@ impl Play {
                 self.mail(&words)
             }
             "freeze" | "sync" | "crash" | "start" | "destroy" | "wipe" | "copy" | "rewind"
-            | "restore" | "epoch" | "evict" | "discard" | "discard_log" => {
-                self.machine(&words)
+            | "restore" | "epoch" | "evict" | "discard" | "discard_log" => self.machine(&words),
+            "clock" | "leap" | "confirm" | "time" => {
+                clocks::run(&mut self.cluster, self.size, &words)
             }
-            "clock" | "leap" | "confirm" | "time" => clocks::run(&mut self.cluster, self.size, &words),
             "lose" | "damage" | "revert" | "repair" | "compare" | "repairs" => self.rows(&words),
             "show" | "conflicts" | "logs" | "stored" | "status" | "digests" | "notes" => {
                 self.look(&words)

@@ -159,7 +159,10 @@ impl Model {
     /// The date that a node treats as certainly passed.
     pub(super) fn passed(&self, node: usize) -> i64 {
         let time = self.node(node);
-        self.error(node, time.present_ms() - time.status().unconfirmed_ms as i64)
+        self.error(
+            node,
+            time.present_ms() - time.status().unconfirmed_ms as i64,
+        )
     }
 
     /// The newest timestamp that a node has issued.

@@ -111,12 +111,13 @@ impl Readings {
     }
 
     pub(super) fn record(&mut self, peer: NodeId, newer: Reading) {
-        let known = self.peers.entry(peer).or_insert(newer);
-        *known = Reading {
+        let known = self.recent(peer, newer.at).unwrap_or(&newer);
+        let combined = Reading {
             time: known.time.then(newer.time),
             wall: known.wall.then(newer.wall),
             ..newer
         };
+        self.peers.insert(peer, combined);
     }
 
     /// A peer's reading, unless the peer has been silent for so long that its clocks may have been changed.

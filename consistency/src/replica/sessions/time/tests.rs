@@ -5,12 +5,12 @@ use super::*;
 
 const LAYOUTS: [&[u16]; 5] = [&[1, 1], &[1, 1, 1], &[3], &[3, 3, 3], &[1, 1, 1, 1, 1]];
 
-/// Asserts that cluster time and calendar time are this far from the true time on all running nodes, within a round trip.
+/// Asserts that cluster time and calendar time are this far from the true time on all running nodes, apart from the age of a heartbeat.
 #[track_caller]
 fn assert_times(model: &Model, cluster_time: i64, calendar: i64) {
     for node in model.running() {
         let found = (model.cluster_time(node), model.calendar(node));
-        let is_close = (found.0 - cluster_time).abs() <= 110 && (found.1 - calendar).abs() <= 110;
+        let is_close = (found.0 - cluster_time).abs() <= 160 && (found.1 - calendar).abs() <= 160;
         assert!(is_close, "node {node}: {found:?}");
     }
 }
@@ -146,7 +146,7 @@ fn a_machine_whose_clocks_stood_still_follows_the_others() {
         model.machines[0].is_cut_off = false;
         model.run(3);
         for node in model.all() {
-            assert!(model.cluster_time(node).abs() <= 110, "{regions:?} {node}");
+            assert!(model.cluster_time(node).abs() <= 160, "{regions:?} {node}");
         }
     }
 }

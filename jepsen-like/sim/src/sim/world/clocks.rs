@@ -24,8 +24,7 @@ use std::collections::BTreeMap;
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::limits::{
-    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_SLEW, CLOCKS_APART_MAX_MS,
-    CLOCKS_HEARD_MS,
+    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_SLEW, CLOCKS_APART_MAX_MS, CLOCKS_HEARD_MS,
 };
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::Level;
