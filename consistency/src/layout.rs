@@ -38,6 +38,8 @@ pub const CLOCK: &[u8] = b"clock";
 pub const AGREED: &[u8] = b"agreed";
 /// The key of the milliseconds by which this node's wall clock has jumped ahead of cluster time. Versions before 0.4.0 ignore it.
 pub(crate) const WALL_LEAD: &[u8] = b"wall-lead";
+/// The key of the last start number that had to be raised above one that peers knew. Versions before 0.4.0 ignore it.
+pub(crate) const RAISED_START: &[u8] = b"raised-start";
 /// The key of the newest stored format that all nodes have reported that they can read.
 pub const FORMAT: &[u8] = b"format";
 /// The key of the newest configuration that is known to be chosen.

@@ -1081,6 +1081,8 @@ rules! {
     GuessCommitted: Script("a_node_that_starts_alone_commits_to_no_time");
     /// A node trusts its monotonic clock after a long interval without a step.
     SuspensionTrusted: Script("a_machine_that_resumes_with_wrong_clocks_affects_no_other_node");
+    /// A node does not store a start number that it has raised, so each later restart counts as a data loss.
+    RaisedStartForgotten: Script("a_start_with_a_fast_clock_does_not_outlive_the_disk");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

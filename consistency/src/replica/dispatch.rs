@@ -330,8 +330,8 @@ impl Replica {
         if !self.time.is_guess() {
             self.shorten_conflict_log(turn);
             self.truncate_next_logs(turn);
-            self.shorten_history(turn);
         }
+        self.shorten_history(turn);
         self.advance_repairs(turn);
         self.maintain_indexes(turn);
         self.advance_chain(turn);

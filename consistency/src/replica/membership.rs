@@ -75,6 +75,8 @@ pub(super) struct Membership {
     /// confirmed the store, this is the value from the first of those starts. A peer that saw a higher value proves that the store lost
     /// data.
     opened_sequence: u64,
+    /// The stored start number that an earlier start had to raise, or 0.
+    raised_start: u64,
     /// The highest store sequence that a peer has reported from an earlier start of this node.
     seen_by_peers: u64,
     /// Whether peers confirmed the store during the previous run, if there was one.
@@ -110,6 +112,7 @@ impl Membership {
             silence: absence::UnresponsivePeers::default(),
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
+            raised_start: stored.raised_start,
             seen_by_peers: 0,
             previous_start_confirmed: stored.sure == start::VerifiedPrefix::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),

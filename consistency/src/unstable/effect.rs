@@ -15,6 +15,10 @@ use crate::version::{Origin, Seq};
 
 /// An output of [`crate::replica::Replica::handle`].
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each message"
+)]
 pub enum Effect {
     /// Apply these writes atomically.
     Persist(Vec<Write>),

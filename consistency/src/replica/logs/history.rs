@@ -382,6 +382,9 @@ impl Replica {
     /// Closes the segments that are due, and discards those that exceed the age or size limit.
     pub(crate) fn shorten_history(&mut self, turn: &mut Turn<'_>) {
         self.update_horizons(turn);
+        if self.time.is_guess() {
+            return;
+        }
         let history = &mut self.logs.history;
         history.remove_purged(|id| self.topology.is_purged(id));
         let (age, most) = (self.retention.history, self.retention.history_bytes);

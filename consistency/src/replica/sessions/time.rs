@@ -100,6 +100,7 @@ pub(crate) struct Time {
     readings: Readings,
     survey: Option<Survey>,
     phase: Phase,
+    started_at: Duration,
     /// Whether the guess is so close to the last known time that a wrong guess does little harm.
     is_guess_plausible: bool,
     /// When the node stops waiting for its peers' clocks after startup or suspension.
@@ -138,6 +139,7 @@ impl Time {
             readings: Readings::new(me, topology, rules),
             survey: None,
             phase: Phase::Guess { floor: agreed },
+            started_at: now,
             is_guess_plausible: false,
             wait_ends_at: now + CONTACT_INTERVAL,
             read_at: now,
@@ -235,11 +237,10 @@ impl Time {
         self.survey.take_if(|it| moved > ROUNDED || is_old(it));
         // A long interval without a step may be a jump of the monotonic clock, for example when a machine resumes with a wrong clock.
         if gap > CONTACT_INTERVAL && !self.rules.broken(Mutant::SuspensionTrusted) {
-            let unseen = gap - CONTACT_INTERVAL;
-            self.agreed = self.agreed(now - unseen) - millis(unseen);
+            self.agreed = self.agreed(now - gap) - millis(gap);
             self.agreed_at = now;
             if millis(gap) > JUMP {
-                let floor = self.floor() - millis(unseen);
+                let floor = self.floor() - millis(gap);
                 self.phase = Phase::Guess { floor };
                 self.wait_ends_at = now + CONTACT_INTERVAL;
             }
@@ -417,6 +418,11 @@ impl Time {
     /// The latest value that the hybrid clock may take while the time is a guess.
     pub(crate) fn certain(&self, now: Duration) -> Hlc {
         Hlc::from_ms(at(now, self.floor()).wall_ms)
+    }
+
+    /// Cluster time just before this node's startup.
+    pub(crate) fn at_startup(&self) -> Hlc {
+        Hlc::from_ms(at(self.started_at, self.time - ROUNDED).wall_ms)
     }
 
     pub(crate) fn is_established(&self) -> bool {

@@ -38,8 +38,8 @@ struct Horizon {
 pub(super) struct Horizons {
     current: Horizon,
     stored: Horizon,
-    /// The time of this startup, if the store was empty at that time. Cleared when the node learns that it has lost an earlier store.
-    empty_at: Option<Hlc>,
+    /// Whether the store was empty at this startup. Cleared when the node learns that it has lost an earlier store.
+    began_empty: bool,
 }
 
 impl Horizons {
@@ -65,7 +65,7 @@ impl Replica {
         self.logs.history.horizons = Horizons {
             current,
             stored,
-            empty_at,
+            began_empty: empty_at.is_some(),
         };
         Ok(())
     }
@@ -119,13 +119,16 @@ impl Replica {
         let (me, may_store) = (self.me.node, self.writes_format_3());
         let horizons = &mut self.logs.history.horizons;
         horizons.current.cluster = cluster;
-        if is_lost && let Some(empty_at) = horizons.empty_at.take() {
+        if is_lost && !self.time.is_guess() && std::mem::take(&mut horizons.began_empty) {
             // This empty store replaces a lost one, so the cluster is older than the store by an unknown time. Its startup time is
             // therefore not a valid cluster horizon.
             horizons.current.cluster = Hlc::ZERO;
             for (shard, held) in &self.shards {
                 if held.logs.is_empty() && held.holders().nodes().all(|it| it == me) {
-                    horizons.current.shards.insert(*shard, empty_at);
+                    horizons
+                        .current
+                        .shards
+                        .insert(*shard, self.time.at_startup());
                 }
             }
         }

@@ -143,6 +143,7 @@ pub(crate) struct StoredState {
     /// The *agreed time*, the latest time that the clocks of a majority of regions had shown, at the moment when `clock` was stored.
     pub(crate) agreed: Hlc,
     pub(crate) wall_lead_ms: u64,
+    pub(crate) raised_start: u64,
     /// The timestamp of this node's newest entry in any shard.
     pub(crate) newest: Hlc,
     pub(crate) sequence: u64,
@@ -235,6 +236,7 @@ impl StoredState {
             clock: read_meta(reader, layout::CLOCK)?.unwrap_or(Hlc::ZERO),
             agreed: read_meta(reader, layout::AGREED)?.unwrap_or(Hlc::ZERO),
             wall_lead_ms: read_meta(reader, layout::WALL_LEAD)?.unwrap_or(0),
+            raised_start: read_meta(reader, layout::RAISED_START)?.unwrap_or(0),
             newest,
             sequence: read_meta(reader, layout::SEQUENCE)?.unwrap_or(0),
             sure: read_meta(reader, layout::SURE)?.unwrap_or(VerifiedPrefix::ALL),
@@ -289,6 +291,9 @@ impl Replica {
     /// Handles the first event after startup.
     pub(crate) fn on_started(&mut self, turn: &mut Turn<'_>) {
         self.eventual.recent_mut().begin_start(turn.now);
+        if self.membership.raised_start >= self.me.start {
+            self.raise_start(turn, self.membership.raised_start);
+        }
         if self.is_lost() {
             self.membership.store_loss(turn);
             self.lose_data(turn);
@@ -442,9 +447,7 @@ impl Replica {
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.lose_data(turn);
             if seen_start > self.me.start {
-                // Raise this start's number, because peers drop messages from a start that is older than one they know. The raised number
-                // is not stored, because the next start gets the same response and raises its own number.
-                self.me.start = seen_start.saturating_add(1 + self.random.next() % START_STEP_MAX);
+                self.raise_start(turn, seen_start);
             }
             return;
         }
@@ -463,6 +466,15 @@ impl Replica {
                 peer.answered_lost = true;
             }
             self.vote_if_vouched_for(turn);
+        }
+    }
+
+    /// Raises this start's number, because peers drop messages from a start that is older than one they know. That start may have had a
+    /// clock far in the future, so the number is stored. Otherwise every start until then would look like a data loss.
+    fn raise_start(&mut self, turn: &mut Turn<'_>, above: u64) {
+        self.me.start = next_start(above, Duration::ZERO, self.random.next());
+        if !self.rules.broken(Mutant::RaisedStartForgotten) {
+            turn.store(Family::Meta, layout::RAISED_START.into(), &self.me.start);
         }
     }
 
