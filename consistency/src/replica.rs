@@ -235,8 +235,7 @@ pub struct Replica {
     batches: BatchSizes,
     clock: Clock,
     time: time::Time,
-    /// The value of the record [`layout::WALL_LEAD`](crate::layout::WALL_LEAD).
-    stored_wall_lead_ms: u64,
+    stored_time: time::StoredTime,
     random: Random,
     store_sequence: u64,
     bookkeeping: bookkeeping::Bookkeeping,
@@ -289,7 +288,7 @@ impl Replica {
         let first_number = first_number(opened.start);
         let replica = Replica {
             time: time::Time::new(me.node, clocks, rules, stored.time(), now),
-            stored_wall_lead_ms: stored.wall_lead_ms,
+            stored_time: stored.time(),
             clock: stored.resumed_clock(rules),
             strong: strong::StrongState::open(stored.resumed_clock(rules).last(), stored.sequence),
             eventual: eventual::EventualState::new(stored.clock),

@@ -323,6 +323,7 @@ impl Replica {
     }
 
     fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {
+        self.select_clocks();
         self.repeat_startup_checks(turn);
         self.advance_recovery(turn);
         self.recover_due_rows(turn);

@@ -147,6 +147,7 @@ pub fn assume_equal_clocks(replica: &mut Replica, now: Now) {
     let time = HeartbeatTime {
         clock_ms: now.wall_ms,
         agreed_ms: 0,
+        hlc_ms: now.wall_ms,
         report: None,
     };
     for peer in replica.peers.keys() {

@@ -157,10 +157,9 @@ impl Time {
         time
     }
 
-    /// Uses the clocks of this topology's nodes from now on.
-    pub(crate) fn set_regions(&mut self, topology: &Topology) {
-        self.readings.set_regions(topology);
-        self.survey = None;
+    /// Uses the clocks of these regions from now on.
+    pub(crate) fn set_regions(&mut self, regions: Vec<Vec<NodeId>>) {
+        self.readings.set_regions(regions);
     }
 
     /// Whether a heartbeat that was sent at most `trip` ago contradicts the known bounds of the peer's clocks.
@@ -185,7 +184,10 @@ impl Time {
     ) {
         self.read_clocks(now);
         let now = now.monotonic;
-        self.readings.record(peer, Reading::new(sent, trip, now));
+        // A heartbeat that may have waited through a suspension says nothing about the present.
+        if millis(trip) <= JUMP {
+            self.readings.record(peer, Reading::new(sent, trip, now));
+        }
         self.survey = None;
         if !self.rules.broken(Mutant::AgreedTimeKept) {
             self.agree(offset(sent.agreed_ms, now) - ROUNDED, now);
@@ -249,7 +251,8 @@ impl Time {
 
     fn update(&mut self, now: Duration) {
         self.update_guess();
-        if self.survey.is_none() || self.is_guess() {
+        let wait_has_ended = |it: Survey| it.at < self.wait_ends_at && self.wait_ends_at <= now;
+        if self.survey.is_none_or(wait_has_ended) {
             self.establish(now);
             self.survey = Some(self.take_survey(now));
         }
@@ -292,23 +295,41 @@ impl Time {
         let running = self.readings.latest_established(now);
         let running = running.filter(|_| !self.rules.broken(Mutant::RunningPeerIgnored));
         let has_waited = now >= self.wait_ends_at || self.readings.is_complete(now);
-        let Some(found) = running.or_else(|| {
-            let guess = |it: &Reading| has_waited.then_some(it.time.least);
-            let least = self.readings.majority_floor(now, Some(self.time), guess)?;
-            Some(Bounds { least, most: least })
-        }) else {
+        let guessed = || self.majority_guess(now).filter(|_| has_waited);
+        let Some(found) = running.or_else(guessed) else {
             return;
         };
         let transit = (found.most - found.least).clamp(APART_MAX, millis(CONTACT_INTERVAL));
-        let right = found.least - APART_MAX..=found.least + transit;
-        if !right.contains(&self.time) {
+        if !(found.least - APART_MAX..=found.least + transit).contains(&self.time) {
             self.time = self.prefer_wall(found.least);
+            self.calendar = self.calendar.min(self.time);
         }
+        self.agreed = self.agreed(now);
         (self.phase, self.agreed_at) = (Phase::Established, now);
     }
 
-    /// Evaluates the readings, and advances the agreed time. The time of an older version follows its wall clock, so it can only hold
-    /// this node back.
+    /// The time that a majority has guessed. A tie is decided by the node with the later guess, because it may have used that guess. It
+    /// then waits for another node, or for the wall clocks to agree. Otherwise it takes the earlier guess.
+    fn majority_guess(&self, now: Duration) -> Option<Bounds> {
+        let (readings, own) = (&self.readings, Some(self.time));
+        let earlier = Bounds {
+            least: readings.majority_floor(now, own, |it| Some(it.time.least))?,
+            most: readings.majority_floor(now, own, |it| Some(it.time.most))?,
+        };
+        let later = readings.majority_ceiling(now, own, |it| Some(it.time.least))?;
+        if later <= earlier.most + APART_MAX {
+            return Some(earlier);
+        }
+        let shown = readings.wall_clocks(now, Some(self.wall));
+        let shown = shown.filter(|_| self.time >= later)?;
+        if self.is_guess() || shown.most < self.time - APART_MAX {
+            return Some(earlier);
+        }
+        let (least, most) = (self.time, self.time);
+        (shown.least >= self.time - APART_MAX).then_some(Bounds { least, most })
+    }
+
+    /// Evaluates the readings, and advances the agreed time.
     fn take_survey(&mut self, now: Duration) -> Survey {
         let ceiling = |value: fn(&Reading) -> Option<Offset>| {
             self.readings.majority_ceiling(now, None, value)
@@ -320,9 +341,12 @@ impl Time {
             .zip(ceiling(|it| Some(settled(it)?.most)))
             .map(|(least, most)| Bounds { least, most });
         let own = self.is_established().then_some(self.time);
-        let established = |it: &Reading| it.is_established?.then_some(it.time.least);
-        let latest = self.readings.majority_ceiling(now, own, established);
-        if let Some(reached) = self.readings.majority_floor(now, own, established) {
+        // A node of an older version may have issued timestamps from a wrong clock, so it cannot win a tie by much.
+        let is_near = |time: &Offset| *time <= self.time + JUMP;
+        let latest = self.readings.majority_ceiling(now, own, |it| {
+            (it.reached()).filter(|time| it.is_established.is_some() || is_near(time))
+        });
+        if let Some(reached) = self.readings.majority_floor(now, own, Reading::reached) {
             self.agree(reached, now);
         }
         Survey {
@@ -360,9 +384,11 @@ impl Time {
         let most = millis(now.saturating_sub(self.slewed_at)) / CLOCK_SLEW;
         self.slewed_at += Duration::from_millis((most * CLOCK_SLEW).unsigned_abs());
         let behind = self.calendar - self.time;
-        if behind.abs() <= ROUNDED {
+        if let Phase::Guess { floor } = &mut self.phase {
+            *floor -= (*floor - self.calendar).clamp(0, most);
+        } else if behind.abs() <= ROUNDED {
             self.time = self.calendar;
-        } else if behind <= JUMP && !self.is_guess() {
+        } else if behind <= JUMP {
             self.time += behind.clamp(-most, most);
         }
     }
@@ -393,12 +419,14 @@ impl Time {
         }
     }
 
-    /// The agreed time. Until the time is established, it is the only record of the cluster's time, so it runs at the full rate.
+    /// The agreed time. Until the time is established, it is the only record of the cluster's time, so it runs as slowly as cluster time
+    /// can, but not more slowly.
     fn agreed(&self, now: Duration) -> Offset {
-        match self.is_established() {
-            true => self.agreed - millis(now.saturating_sub(self.agreed_at)) / CLOCK_SLOWED,
-            false => self.agreed,
-        }
+        let divisor = match self.is_established() {
+            true => CLOCK_SLOWED,
+            false => CLOCK_SLEW,
+        };
+        self.agreed - millis(now.saturating_sub(self.agreed_at)) / divisor
     }
 
     fn agree(&mut self, reached: Offset, now: Duration) {
@@ -466,6 +494,7 @@ impl Time {
         HeartbeatTime {
             clock_ms: at(now, self.time).wall_ms,
             agreed_ms: at(now, self.agreed(now)).wall_ms,
+            hlc_ms: self.certain(now).ms(),
             report: Some(ClockReport {
                 wall_ms: at(now, wall).wall_ms,
                 is_established: self.is_established(),
@@ -477,7 +506,7 @@ impl Time {
     pub(crate) fn last_established(&self, now: Duration) -> Hlc {
         let reached = match self.is_established() {
             true => self.present_ms(),
-            false => self.agreed,
+            false => self.agreed(now),
         };
         Hlc::from_ms(at(now, reached).wall_ms)
     }

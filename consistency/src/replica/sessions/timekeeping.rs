@@ -56,6 +56,7 @@ impl Replica {
             let sent = HeartbeatTime {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
                 agreed_ms: heartbeat.agreed_ms,
+                hlc_ms: envelope.hlc.ms(),
                 report: envelope.clocks,
             };
             // The echo of an outdated heartbeat is often forgotten, so `trip` can be far too short. The delay would then look like a
@@ -66,6 +67,17 @@ impl Replica {
             if !is_ignored {
                 self.time.record_peer_time(envelope.from, sent, trip, now);
             }
+        }
+    }
+
+    /// Counts the clocks of the regions that were there before any current rebalancing, unless a region is evicted.
+    pub(crate) fn select_clocks(&mut self) {
+        let counts = |node: &NodeId| *node == self.me.node || !self.is_evicted(*node);
+        let regions = self.established().regions.values();
+        let regions = regions.filter(|nodes| nodes.iter().any(counts));
+        let regions: Vec<_> = regions.cloned().collect();
+        if !regions.is_empty() {
+            self.time.set_regions(regions);
         }
     }
 
@@ -108,14 +120,20 @@ impl Replica {
     /// Stores a new upper bound of the hybrid clock if one is due, and the times with which the node resumes after a restart.
     pub(crate) fn store_time(&mut self, turn: &mut Turn<'_>, may_issue: bool) {
         let lead_ms = self.time.wall_lead_ms();
-        if lead_ms.abs_diff(self.stored_wall_lead_ms) > WALL_LEAD_PRECISION_MS {
-            self.stored_wall_lead_ms = lead_ms;
+        if lead_ms.abs_diff(self.stored_time.wall_lead_ms) > WALL_LEAD_PRECISION_MS {
+            self.stored_time.wall_lead_ms = lead_ms;
             turn.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
         }
-        if may_issue && let Some((bound, urgent)) = self.clock.reserve() {
-            turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
-            let agreed = self.time.last_established(turn.now.monotonic);
+        let reserved = may_issue.then(|| self.clock.reserve()).flatten();
+        // A node that has fallen back to the time of its peers must not offer them its old time after a restart.
+        let agreed = self.time.last_established(turn.now.monotonic);
+        if reserved.is_some() || agreed.plus_ms(CLOCK_AHEAD_MAX_MS) < self.stored_time.agreed {
+            self.stored_time.agreed = agreed;
             turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
+        }
+        if let Some((bound, urgent)) = reserved {
+            self.stored_time.reserved = bound;
+            turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
             if urgent {
                 turn.make_replies_wait();
             }

@@ -311,8 +311,7 @@ impl Replica {
         if is_other_move {
             self.keep_rolled_back_peers(before, removed);
         }
-        let clocks = established(&self.topology, self.membership.configuration.as_ref());
-        self.time.set_regions(clocks);
+        self.select_clocks();
         self.place_shards(turn);
         if is_other_move && before.under_way.is_some() && self.keeps_history() {
             // During the move, the store had to keep all log entries of the incoming shards. Report which entries it may delete now.

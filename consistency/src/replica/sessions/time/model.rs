@@ -97,10 +97,31 @@ impl Model {
         self.elapsed_ms += ms;
     }
 
+    /// Serves a write at a node whose time is not established.
+    pub(super) fn write(&mut self, node: usize) {
+        let time = self.machines[node].time.as_mut().expect("a running node");
+        time.commit();
+    }
+
     pub(super) fn confirm(&mut self, node: usize, off: i64) {
         let (now, calendar_ms) = (self.now(node), WALL_MS + self.elapsed_ms + off);
         let time = self.machines[node].time.as_mut().expect("a running node");
         time.confirm(calendar_ms as u64, now);
+    }
+
+    /// Delivers a heartbeat of version 0.3.0, whose agreed time and hybrid clock have these errors.
+    pub(super) fn receive_from_0_3(&mut self, from: u16, to: usize, agreed: i64, hlc: i64) {
+        let [agreed_ms, hlc_ms] = [agreed, hlc].map(|it| (WALL_MS + self.elapsed_ms + it) as u64);
+        let sent = HeartbeatTime {
+            clock_ms: agreed_ms,
+            agreed_ms,
+            hlc_ms,
+            report: None,
+        };
+        let now = self.now(to);
+        let time = self.machines[to].time.as_mut().expect("a running node");
+        time.record_peer_time(NodeId(from), sent, Duration::ZERO, now);
+        time.step(now);
     }
 
     pub(super) fn run(&mut self, seconds: u64) {

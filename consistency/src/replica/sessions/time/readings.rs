@@ -20,6 +20,8 @@ pub(crate) struct HeartbeatTime {
     pub(crate) clock_ms: u64,
     /// The agreed time, or 0 if the sender does not know it.
     pub(crate) agreed_ms: u64,
+    /// The sender's hybrid clock.
+    pub(crate) hlc_ms: u64,
     /// `None` from versions before 0.4.0.
     pub(crate) report: Option<ClockReport>,
 }
@@ -60,6 +62,8 @@ pub(super) struct Reading {
     pub(super) wall: Bounds,
     /// Whether `time` is established. `None` if the peer's version does not report that.
     pub(super) is_established: Option<bool>,
+    /// The lower bound of the peer's hybrid clock.
+    issued: Offset,
     /// When the last heartbeat arrived.
     at: Duration,
 }
@@ -72,11 +76,25 @@ impl Reading {
             let most = least.saturating_add(millis(trip) + 1);
             Bounds { least, most }
         };
+        let time_ms = match sent.report {
+            Some(_) => sent.clock_ms,
+            None => sent.clock_ms.max(sent.hlc_ms),
+        };
         Reading {
-            time: bounds(sent.clock_ms),
+            time: bounds(time_ms),
+            issued: bounds(sent.hlc_ms).least,
             wall: bounds(sent.report.map_or(sent.clock_ms, |it| it.wall_ms)),
             is_established: sent.report.map(|it| it.is_established),
             at: now,
+        }
+    }
+
+    /// The time that the peer has reached together with other nodes. Versions before 0.4.0 report a clock that they do not necessarily
+    /// use, and in a cluster that is in the future their timestamps run ahead of the agreed time. So their hybrid clock counts.
+    pub(super) fn reached(&self) -> Option<Offset> {
+        match self.is_established {
+            Some(is_established) => is_established.then_some(self.time.least),
+            None => Some(self.issued),
         }
     }
 }
@@ -101,8 +119,8 @@ impl Readings {
         }
     }
 
-    pub(super) fn set_regions(&mut self, topology: &Topology) {
-        self.regions = topology.regions.values().cloned().collect();
+    pub(super) fn set_regions(&mut self, regions: Vec<Vec<NodeId>>) {
+        self.regions = regions;
     }
 
     pub(super) fn is_contradicted(&self, peer: NodeId, by: Reading) -> bool {

@@ -146,7 +146,8 @@ fn a_machine_whose_clocks_stood_still_follows_the_others() {
         model.machines[0].is_cut_off = false;
         model.run(3);
         for node in model.all() {
-            assert!(model.cluster_time(node).abs() <= 160, "{regions:?} {node}");
+            let off = model.cluster_time(node);
+            assert!(off.abs() <= 250, "{regions:?}: node {node} is off by {off}");
         }
     }
 }
@@ -173,4 +174,92 @@ fn an_isolated_node_ignores_a_jump_of_its_clock() {
         model.run(60);
         assert_times(&model, 0, 0);
     }
+}
+
+#[test]
+fn a_slow_clock_at_a_cold_start_does_not_set_back_a_node_that_has_written() {
+    for is_corrected in [false, true] {
+        let mut model = Model::new(&[1, 1, 1], 0);
+        model.all().for_each(|node| model.stop(node));
+        model.skip(DAY);
+        model.start(0);
+        model.run(3);
+        model.write(0);
+        model.set_clocks([1], -DAY);
+        model.start(1);
+        model.run(5);
+        model.write(1);
+        assert_eq!(model.cluster_time(0), 0);
+        match is_corrected {
+            true => model.set_clocks([1], 0),
+            false => model.start(2),
+        }
+        model.run(3);
+        assert_times(&model, 0, 0);
+    }
+}
+
+#[test]
+fn two_regions_that_start_with_different_clocks_take_the_earlier_time() {
+    let mut model = Model::new(&[1, 1], 0);
+    model.all().for_each(|node| model.stop(node));
+    model.skip(DAY);
+    model.set_clocks([1], DAY);
+    model.all().for_each(|node| model.start(node));
+    model.run(4);
+    assert_times(&model, 0, 0);
+    assert!(model.all().all(|node| model.node(node).is_established()));
+}
+
+#[test]
+fn a_node_that_restarts_in_isolation_does_not_delay_the_return_from_the_future() {
+    let mut model = Model::new(&[1, 1, 1], DAY);
+    model.set_clocks(model.all(), 0);
+    model.run(3);
+    model.machines[0].is_cut_off = true;
+    model.start(0);
+    model.run(1000);
+    let reached = model.cluster_time(1);
+    model.machines[0].is_cut_off = false;
+    model.run(3);
+    assert_times(&model, reached - 30, 0);
+}
+
+#[test]
+fn a_node_that_wrote_with_a_fast_clock_falls_back_when_two_wall_clocks_agree() {
+    let mut model = Model::new(&[1, 1], 0);
+    model.all().for_each(|node| model.stop(node));
+    model.set_clocks([0], HOUR);
+    model.start(0);
+    model.run(3);
+    model.write(0);
+    model.set_clocks([0], 0);
+    model.start(1);
+    model.run(4);
+    assert_times(&model, 0, 0);
+}
+
+#[test]
+fn an_upgraded_node_follows_the_timestamps_of_older_nodes_in_the_future() {
+    let mut model = Model::new(&[1, 1, 1], 0);
+    model.all().for_each(|node| model.stop(node));
+    model.start(0);
+    // The second node stops after a while, to be upgraded.
+    for second in 0..300 {
+        model.run(1);
+        for peer in if second < 10 { 1..3 } else { 2..3 } {
+            model.receive_from_0_3(peer, 0, DAY - HOUR - 100 * second, DAY);
+        }
+        let behind = DAY - model.cluster_time(0);
+        assert!((0..=APART_MAX).contains(&behind), "{second}: {behind}");
+    }
+}
+
+#[test]
+fn one_older_node_with_timestamps_far_ahead_is_not_followed() {
+    let mut model = Model::new(&[1, 1, 1], 0);
+    (1..3).for_each(|node| model.stop(node));
+    model.run(3);
+    model.receive_from_0_3(1, 0, 0, DAY);
+    assert_times(&model, 0, 0);
 }

@@ -27,6 +27,12 @@ pub(super) struct Cell {
     pub(super) has_token: bool,
 }
 
+impl Cell {
+    pub(super) fn is_transaction(&self) -> bool {
+        matches!(self.feature, Feature::Transaction | Feature::UniqueWrite)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Subject {
     Shard(ShardId),

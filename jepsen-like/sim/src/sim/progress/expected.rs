@@ -18,40 +18,52 @@ use crate::sim::simulate_with_report;
 struct ExpectedFailure {
     cause: &'static str,
     explains: fn(&Situation<'_>) -> bool,
-    example: Case,
+    /// At least one of these outages causes the stall.
+    examples: &'static [Case],
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 6] = [
+static EXPECTED_FAILURES: [ExpectedFailure; 7] = [
     ExpectedFailure {
         cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
         explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
-        example: Case::new(Condition::RestartsDuringCut, 3, Load::Regional),
+        examples: &[Case::new(Condition::RestartsDuringCut, 3, Load::Regional)],
     },
     ExpectedFailure {
         cause: "A node that restarts without a quorum of each of its shards does not vote, and holds back sessions and streams.",
         explains: |it| !it.is_local_read() && it.has_unconfirmed_node(),
-        example: Case::new(Condition::RestartsDuringCut, 1, Load::Levels),
+        examples: &[Case::new(Condition::RestartsDuringCut, 1, Load::Levels)],
     },
     ExpectedFailure {
         cause: "A replica without a majority in its region does not forward writes and strong requests to an intact region.",
         explains: |it| !it.is_local_read() && it.uses_minority(),
-        example: Case::new(Condition::MajorityDown, 3, Load::Levels),
+        examples: &[Case::new(Condition::MajorityDown, 3, Load::Levels)],
     },
     ExpectedFailure {
         cause: "A token has one timestamp per region, so a new session waits for a failed node whose region keeps writing.",
         explains: |it| it.cell.has_token && it.has_partly_failed_region(),
-        example: Case::new(Condition::NodeDown, 1, Load::Levels),
+        examples: &[Case::new(Condition::NodeDown, 1, Load::Levels)],
     },
     ExpectedFailure {
         cause: "A stream has one resolved timestamp per region, so a failed node holds back the writes of the other nodes there.",
         explains: |it| it.cell.feature == Feature::Stream && it.has_partly_failed_region(),
-        example: Case::new(Condition::NodeDown, 1, Load::Levels),
+        examples: &[Case::new(Condition::NodeDown, 1, Load::Levels)],
     },
     ExpectedFailure {
         cause: "A region seals the logs of silent replicas only, so requests wait for a replica that is partly cut off or recovering.",
         explains: |it| it.waits_for_writers() && it.has_unsealed_replica(),
-        example: Case::new(Condition::NodeCutFromRegions, 3, Load::Levels),
+        examples: &[Case::new(Condition::NodeCutFromRegions, 3, Load::Levels)],
+    },
+    ExpectedFailure {
+        cause: "Transactions on the same rows take no turns, so the transactions of some regions can keep another region from committing.",
+        explains: |it| it.cell.is_transaction() && it.has_rivals,
+        examples: &[
+            Case::new(Condition::HeavyNeighbor, 1, Load::Transactions),
+            Case::new(Condition::SlowLink, 1, Load::Transactions),
+            Case::new(Condition::RegionDown, 1, Load::Transactions),
+            Case::new(Condition::FullDisk, 1, Load::Transactions),
+            Case::new(Condition::NodeDown, 3, Load::Transactions),
+        ],
     },
 ];
 
@@ -61,14 +73,16 @@ pub(super) fn cause_of(stall: &Situation<'_>) -> Option<&'static str> {
     entry.map(|it| it.cause)
 }
 
-/// Runs the example of each expected failure, and returns the causes that no longer stall it.
+/// Runs the examples of each expected failure, and returns the causes that no longer stall them.
 #[must_use]
 pub fn fixed_failures() -> Vec<&'static str> {
     let is_fixed = |entry: &&ExpectedFailure| {
-        let profile = Profile::of(1, Some(Shape::Busy));
-        let setup = entry.example.setup(profile, &mut Random::new(1));
-        let (_, reports) = simulate_with_report(1, setup, Rules::default(), &[]);
-        !reports.expected_failures.contains(entry.cause)
+        !entry.examples.iter().any(|example| {
+            let profile = Profile::of(1, Some(Shape::Busy));
+            let setup = example.setup(profile, &mut Random::new(1));
+            let (_, reports) = simulate_with_report(1, setup, Rules::default(), &[]);
+            reports.expected_failures.contains(entry.cause)
+        })
     };
     let fixed = EXPECTED_FAILURES.iter().filter(is_fixed);
     fixed.map(|it| it.cause).collect()

@@ -20,8 +20,10 @@ pub(super) struct Trial {
     pub(super) attempts: Vec<Attempt>,
     /// The last error since the last success.
     pub(super) error: Option<Reason>,
+    /// The expected failure that has explained the second half of the current stall at some time.
+    pub(super) cause: Option<&'static str>,
     tried_us: u64,
-    succeeded_us: u64,
+    pub(super) succeeded_us: u64,
 }
 
 impl Trial {
@@ -36,6 +38,12 @@ impl Trial {
     pub(super) fn succeed(&mut self, now_us: u64) {
         self.attempts.clear();
         (self.error, self.succeeded_us) = (None, now_us);
+    }
+
+    /// The first attempt, if it was made at least half the time of a stall ago.
+    pub(super) fn overdue(&self, now_us: u64) -> Option<&Attempt> {
+        let first = self.attempts.first();
+        first.filter(|it| it.sent_us + STALL_US / 2 <= now_us)
     }
 
     /// Removes and returns the attempts if they form a stall.
