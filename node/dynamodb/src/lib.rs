@@ -18,6 +18,7 @@
 //! | `native.rs` | The node's operations |
 //! | `catalog.rs` | The definitions of all tables |
 //! | `write.rs` | Committing writes |
+//! | `future_times.rs` | Table definitions that were restored from the future |
 //! | `maintenance.rs` | Time to live, and other background jobs |
 //! | `call.rs`, `operations.rs` | One request, and the handler of each operation |
 //! | `server.rs` | HTTP and signatures |
@@ -30,6 +31,7 @@ mod catalog;
 mod constraints;
 mod error;
 mod expression;
+mod future_times;
 mod item;
 mod limits;
 mod maintenance;

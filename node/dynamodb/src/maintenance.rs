@@ -19,6 +19,7 @@ use crate::catalog::rows::{self, Kind, Statistics, address};
 use crate::catalog::{Catalog, DeletedTable};
 use crate::error::{CONDITION_FAILED, Result};
 use crate::expression::{Condition, Operand, Path};
+use crate::future_times::is_future;
 use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
 use crate::native::{Native, Page, Swap, Version, at, lock, value_of};
@@ -275,11 +276,15 @@ impl Maintenance {
             .map_or(Ok(()), Err)
     }
 
-    async fn purge(
-        self: Arc<Self>,
-        DeletedTable { table, deleted_ms }: DeletedTable,
-    ) -> Result<Duration> {
-        let is_last_run = self.node.now_ms() >= deleted_ms + PURGE_AGAIN_AFTER.as_millis() as u64;
+    async fn purge(self: Arc<Self>, mut deleted: DeletedTable) -> Result<Duration> {
+        let now_ms = self.node.now_ms();
+        if is_future(deleted.deleted_ms, now_ms) {
+            deleted.deleted_ms = now_ms;
+            let (native, generation) = (Native::new(&self.node), &deleted.table.generation);
+            rows::write(&native, Kind::Deleted, generation, &deleted, Duration::ZERO).await?;
+        }
+        let DeletedTable { table, deleted_ms } = deleted;
+        let is_last_run = now_ms >= deleted_ms + PURGE_AGAIN_AFTER.as_millis() as u64;
         match self.remove_data(&table).await {
             Err(error) if error.reason == "UNKNOWN_KEYSPACE" => {}
             removed => removed?,

@@ -102,6 +102,9 @@ pub(crate) struct Stream {
     pub(crate) is_enabled: bool,
     /// The time after which a disabled stream has no records. It is set once no node writes any.
     pub(crate) closed_ms: Option<u64>,
+    /// Whether `created_ms` was once in this cluster's future, so that records can precede it. Version 0.3.0 rejects this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_postdated: bool,
 }
 
 /// Settings that are reported but not enforced, each for reads and then for writes.

@@ -52,7 +52,9 @@ impl Table {
 impl Catalog {
     /// Starts to complete the table's changes in the background, unless there are none or this node is already completing them.
     pub(crate) fn complete(self: &Arc<Catalog>, table: &Table) {
-        let has_work = table.is_changing() || !self.missing_indexes(table).is_empty();
+        let has_work = table.is_changing()
+            || !self.missing_indexes(table).is_empty()
+            || table.without_future_times(self.node.now_ms()).is_some();
         if !has_work
             || !self
                 .completing
@@ -124,7 +126,8 @@ impl Catalog {
         if matches!(table.status, Status::Updating | Status::Deleting) {
             self.announce().await?;
         }
-        let mut next = Table::clone(&table);
+        let corrected = table.without_future_times(self.node.now_ms());
+        let mut next = corrected.unwrap_or_else(|| Table::clone(&table));
         if table.status == Status::Deleting {
             let (native, deleted) = (
                 Native::new(&self.node),

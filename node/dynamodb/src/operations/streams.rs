@@ -18,9 +18,6 @@ use crate::table::{Status, Stream, Table};
 
 const SHARDS_MAX: u32 = 4;
 
-/// A record can be older than its stream by the difference between the clocks of two nodes.
-const CLOCK_MARGIN_MS: u64 = 1000;
-
 /// The parameters of all operations on streams.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -91,8 +88,8 @@ fn shard_ids(call: &Call<'_>, table: &Table, stream: &Stream) -> Result<Vec<Stri
         .collect())
 }
 
-fn first_sequence(stream: &Stream) -> Sequence {
-    Sequence::at(stream.created_ms.saturating_sub(CLOCK_MARGIN_MS))
+fn first_sequence(call: &Call<'_>, stream: &Stream) -> Sequence {
+    Sequence::at(stream.start_ms(call.service.node.now_ms()))
 }
 
 pub(super) async fn list(call: &Call<'_>, request: StreamRequest) -> Result<Response> {
@@ -148,7 +145,7 @@ pub(super) async fn describe(call: &Call<'_>, request: StreamRequest) -> Result<
         .take(request.limit.unwrap_or(100) as usize)
         .collect();
     let range = without_nulls(json!({
-        "StartingSequenceNumber": first_sequence(&stream).to_string(),
+        "StartingSequenceNumber": first_sequence(call, &stream).to_string(),
         "EndingSequenceNumber": stream.closed_ms.map(|it| Sequence::at(it).to_string()),
     }));
     let status = match (stream.is_enabled, stream.closed_ms) {

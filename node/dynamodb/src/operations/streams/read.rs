@@ -9,10 +9,11 @@ use hansa_proto::v1::{ChangesRequest, Level};
 use serde_json::{Value as Json, json};
 
 use super::position::{Position, Sequence};
-use super::{CLOCK_MARGIN_MS, StreamRequest, find, first_sequence, shard_ids};
+use super::{StreamRequest, find, first_sequence, shard_ids};
 use crate::call::{Call, Response, end, without_nulls};
 use crate::constraints::Constraints;
 use crate::error::{Error, NOT_FOUND, Result, ensure, invalid};
+use crate::future_times::CLOCK_MARGIN_MS;
 use crate::item::size_of;
 use crate::limits::{PAGE_BYTES_MAX, STREAM_RETENTION};
 use crate::native::at;
@@ -74,7 +75,7 @@ pub(in crate::operations) async fn shard_iterator(
     let (kind, now, first) = (
         request.shard_iterator_type.as_deref().unwrap_or_default(),
         call.service.node.now_ms(),
-        first_sequence(&stream),
+        first_sequence(call, &stream),
     );
     let from = match (kind, &request.sequence_number) {
         ("TRIM_HORIZON", None) => first,

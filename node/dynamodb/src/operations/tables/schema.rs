@@ -8,6 +8,7 @@ use super::request::{
 use crate::call::Call;
 use crate::catalog::rows::Settings;
 use crate::error::{Result, ensure, invalid, invalid_parameter};
+use crate::future_times::is_future;
 use crate::limits::{PROJECTED_ATTRIBUTES_MAX, STREAM_RETENTION};
 use crate::table::{Capacity, Index, KeyAttribute, KeySchema, Status, Stream, Table};
 
@@ -227,6 +228,7 @@ fn apply_stream(table: &mut Table, given: &StreamSpecification, now_ms: u64) -> 
                 view: view.clone(),
                 is_enabled: true,
                 closed_ms: None,
+                is_postdated: is_future(created_ms, now_ms),
             });
         }
     }
