@@ -104,24 +104,11 @@ fn failed(error: Error) -> Failure {
     Failure::Call(error, ACCESS.to_owned())
 }
 
-/// A node's time, in seconds since 1970. This machine's clock is not used, because the nodes decide when a token expires.
-#[derive(Clone, Copy, PartialEq, Debug)]
-struct NodeTime {
-    /// Calendar time, from which a new token's lifetime counts.
-    calendar: u64,
-    /// The earlier of calendar time and cluster time. Nodes reject the tokens that have expired by then.
-    earlier: u64,
-}
-
-impl NodeTime {
-    fn of(status: &StatusReply) -> NodeTime {
-        let cluster_ms = status.server_hlc >> 16;
-        let calendar_ms = cluster_ms.saturating_add_signed(-status.time_lead_ms.unwrap_or(0));
-        NodeTime {
-            calendar: calendar_ms / 1000,
-            earlier: calendar_ms.min(cluster_ms) / 1000,
-        }
-    }
+/// The time by which nodes check tokens and keys, in seconds since 1970: the earlier of cluster time and calendar time. Lifetimes count from
+/// the same time, so that a jump of the clocks does not extend them.
+fn credential_time(status: &StatusReply) -> u64 {
+    let lead_ms = status.time_lead_ms.unwrap_or(0).max(0).unsigned_abs();
+    (status.server_hlc >> 16).saturating_sub(lead_ms) / 1000
 }
 
 /// Returns the newest rules and the node that supplied them. That node has just read the rules from a majority of regions, so the
@@ -158,7 +145,8 @@ struct ClusterRules {
     cluster: ClusterInfo,
     rules: Rules,
     teller: Admin,
-    time: NodeTime,
+    /// See [`credential_time`].
+    time: u64,
 }
 
 /// The nodes that have not confirmed a change, each with the reason.
@@ -188,7 +176,7 @@ impl ClusterRules {
     async fn at(reach: &ConnectionOptions) -> Result<ClusterRules, Failure> {
         let (nodes, cluster) = ReachableNodes::find(reach).await?;
         let (rules, teller) = newest(&nodes).await?;
-        let time = NodeTime::of(cluster.median_status());
+        let time = credential_time(cluster.median_status());
         Ok(ClusterRules {
             nodes,
             cluster,
@@ -286,7 +274,7 @@ impl ClusterRules {
         let before = self.before().await;
         // A removal cannot be undone, so this machine's clock must agree.
         let local = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let passed = self.time.earlier.min(local);
+        let passed = self.time.min(local);
         for round in 1.. {
             let unknown = || {
                 Failure::local(format!(
@@ -310,7 +298,7 @@ impl ClusterRules {
     }
 
     async fn issue(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
-        let (token, text) = Token::fresh(name, self.time.calendar + u64::from(days) * 86_400);
+        let (token, text) = Token::fresh(name, self.time + u64::from(days) * 86_400);
         let pending = self
             .change_credentials(name, |user| user.tokens.push(token.clone()))
             .await?;
@@ -319,7 +307,7 @@ impl ClusterRules {
     }
 
     async fn issue_key(&mut self, output: Output, name: &str, days: u32) -> Result<Code, Failure> {
-        let key = AccessKey::fresh(self.time.calendar + u64::from(days) * 86_400);
+        let key = AccessKey::fresh(self.time + u64::from(days) * 86_400);
         let pending = self
             .change_credentials(name, |user| user.keys.push(key.clone()))
             .await?;
@@ -367,7 +355,7 @@ impl ClusterRules {
         }
         // The topology is needed only to warn that the last administrator token was revoked, so an invalid topology must not prevent
         // the revocation.
-        let (names, now) = (self.cluster.names().ok(), self.time.earlier);
+        let (names, now) = (self.cluster.names().ok(), self.time);
         let has_administrator = |rules: &Rules| {
             let names = names.as_ref();
             names.is_some_and(|it| rules.has_administrator_without_certificate(it, now))
@@ -388,21 +376,17 @@ impl ClusterRules {
 
 #[cfg(test)]
 mod tests {
-    use super::{NodeTime, StatusReply};
+    use super::{StatusReply, credential_time};
 
     #[test]
-    fn access_counts_from_the_calendar_and_expires_by_the_earlier_time() {
-        for (time_lead_ms, calendar, earlier) in [
-            (None, 100, 100),
-            (Some(30_000), 70, 70),
-            (Some(-30_000), 130, 100),
-        ] {
+    fn access_counts_lifetimes_from_the_earlier_time() {
+        for (time_lead_ms, earlier) in [(None, 100), (Some(30_000), 70), (Some(-30_000), 100)] {
             let status = StatusReply {
                 server_hlc: 100_000 << 16,
                 time_lead_ms,
                 ..StatusReply::default()
             };
-            assert_eq!(NodeTime::of(&status), NodeTime { calendar, earlier });
+            assert_eq!(credential_time(&status), earlier);
         }
     }
 }
