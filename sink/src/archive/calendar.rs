@@ -6,6 +6,8 @@
 //!
 //! The clocks changed at an unknown moment between two periods, so the dates in between cannot be translated. Neither can a date that the
 //! clocks showed twice. Users then state a cluster time instead.
+//!
+//! While the cluster ignores a jump of its clocks, cluster time continues the earlier calendar, and is therefore also accepted as a date.
 
 #[cfg(test)]
 mod tests;
@@ -175,8 +177,29 @@ impl Calendar {
 
     /// The date of a cluster time. A time before the first reading is returned unchanged.
     pub(crate) fn date_ms(&self, cluster_ms: u64) -> u64 {
+        if self.is_in_ignored_jump(cluster_ms) {
+            return cluster_ms;
+        }
         let period = self.periods.iter().rfind(|it| it.from_ms <= cluster_ms);
         period.map_or(cluster_ms, |it| it.date_ms(cluster_ms))
+    }
+
+    /// Whether this cluster time falls into a jump that the cluster was still ignoring at the last reading.
+    fn is_in_ignored_jump(&self, cluster_ms: u64) -> bool {
+        let is_ignored = |it: &&Period| it.lead_ms < -JUMP_MS && it.skipped_ms == 0;
+        let count = self.periods.iter().rev().take_while(is_ignored).count();
+        let (before, jump) = self.periods.split_at(self.periods.len() - count);
+        let (Some(first), Some(last)) = (jump.first(), jump.last()) else {
+            return false;
+        };
+        let from_ms = match before.last() {
+            None => first.from_ms,
+            // Cluster time was not the date before the jump either.
+            Some(it) if it.lead_at(it.to_ms).abs() > DRIFT_MS => return false,
+            Some(it) => it.to_ms + 1,
+        };
+        // The cluster has continued since the last reading. Its clocks showed a later date than this end even then.
+        (from_ms..=last.to_ms + JUMP_MS.unsigned_abs()).contains(&cluster_ms)
     }
 
     /// Formats a cluster time as an argument that selects exactly that time. This is its date whenever possible.
@@ -207,6 +230,9 @@ impl Calendar {
     }
 
     pub(crate) fn look_up(&self, date_ms: u64) -> Lookup {
+        if self.is_in_ignored_jump(date_ms) {
+            return Lookup::Found(date_ms);
+        }
         let (mut candidates, mut certain) = (Vec::new(), None);
         for (index, period) in self.periods.iter().enumerate() {
             let (cluster_ms, next) = (period.cluster_ms(date_ms), self.periods.get(index + 1));

@@ -58,7 +58,7 @@ impl Catalog {
             }
             Lookup::Uncertain(candidates) if candidates.is_empty() => bail!(
                 "the backup cannot locate {date}, because the cluster was stopped at that time or its clocks skipped it; choose another \
-                 time, or use `latest`"
+                 time, use `latest`, or pass a cluster time, as in `{CLUSTER_PREFIX}{date}`"
             ),
             Lookup::Uncertain(candidates) => {
                 let choices: Vec<String> =
@@ -117,6 +117,21 @@ mod tests {
         assert_eq!(located(&[(1, 1), (26, 26), (27, 3)], 30), [1]);
         // The calendar has caught up.
         assert_eq!(located(&[(1, 1), (3, 2), (4, 4)], 6), [1, 4, 5]);
+    }
+
+    #[test]
+    fn rejection_of_a_skipped_date_names_the_spelling_of_cluster_times() {
+        let mut catalog = catalog(&[], 30);
+        for hour in [1, 26] {
+            let reading = Reading {
+                cluster_ms: hour * HOUR_MS,
+                lead_ms: 0,
+            };
+            catalog.calendar.record(reading, Some(1000));
+        }
+        let found = catalog.cluster_ms(12 * HOUR_MS, false, 30 * HOUR_MS);
+        let error = found.unwrap_err().to_string();
+        assert!(error.contains("`cluster:1970-01-01T12:00:00"), "{error}");
     }
 
     #[test]

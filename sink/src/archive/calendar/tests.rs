@@ -114,6 +114,22 @@ fn short_jump_leaves_no_trace() {
 }
 
 #[test]
+fn cluster_time_is_the_date_during_an_ignored_jump() {
+    for before_ms in [0, HOUR_MS] {
+        let mut model = Model::new(0);
+        model.run(before_ms);
+        let jumped_ms = model.cluster_ms;
+        model.date_ms += DAY_MS;
+        let (shown_ms, cluster_ms) = model.run(10 * MINUTE_MS);
+        for time_ms in [jumped_ms + EVERY_MS, cluster_ms, model.cluster_ms + 1] {
+            model.check((time_ms, time_ms));
+        }
+        assert_eq!(model.calendar.look_up(shown_ms), Lookup::Found(cluster_ms));
+        model.check_uncertain(START_MS + 12 * HOUR_MS, 0);
+    }
+}
+
+#[test]
 fn dates_around_an_adopted_jump_are_translated_or_rejected() {
     for passed_ms in [Some(EVERY_MS), None] {
         let mut model = Model {
