@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
 use hansa_client::{Change, ChangePage, Changes, Client, Cursor, Field, Key, Start};
+use hansa_consistency::limits::CLOCK_JUMP_MS;
 use hansa_node::settings::Span;
 use serde_json::{Map, Value as Json, json};
 
@@ -19,7 +20,7 @@ use crate::terminal::output::{
     Output, OutputOptions, WITHHELD, bytes, put_bytes, put_expiry, put_value, show_value,
 };
 use crate::terminal::parse::word;
-use crate::terminal::text::Encoding;
+use crate::terminal::text::{Encoding, about};
 
 /// The maximum number of bytes to read from a cursor file. Every valid cursor is shorter.
 const FILE_BYTES_MAX: u64 = 32 << 10;
@@ -148,6 +149,34 @@ impl StartArg {
             StartArg::Ago(ago) => Start::Time(now.checked_sub(*ago).unwrap_or(UNIX_EPOCH)),
         }
     }
+
+    /// Warns if a Unix time was probably meant as a date, although the cluster is in the future and takes it as a cluster time.
+    pub(super) fn warn_if_date(&self, client: &Client, output: Output) {
+        let warning = client.server_time().and_then(|time| {
+            let now = time.timestamp();
+            self.date_warning(now, time.date_of(now))
+        });
+        if let Some(warning) = warning {
+            output.remark(&warning);
+        }
+    }
+
+    /// `now` is the current cluster time, and `date` is the current date.
+    fn date_warning(&self, now: SystemTime, date: SystemTime) -> Option<String> {
+        let StartArg::At(Start::Time(given)) = self else {
+            return None;
+        };
+        let lead_ms = now.duration_since(date).ok()?.as_millis() as u64;
+        let given_ms = given.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
+        (lead_ms > CLOCK_JUMP_MS && *given <= date).then(|| {
+            format!(
+                "warning: {given_ms} is taken as a cluster time, like the timestamps in replies, and cluster time is about {} ahead of \
+                 the calendar; if you meant a date, this starts too early, so pass {} instead",
+                about(lead_ms),
+                given_ms + lead_ms
+            )
+        })
+    }
 }
 
 pub(super) fn start(text: &str) -> Result<StartArg, String> {
@@ -178,6 +207,11 @@ pub(crate) async fn changes(args: &ChangesArgs) -> Result<Code, Failure> {
         ));
     }
     let client = client(following).await?;
+    // An existing cursor file overrides `--from`.
+    if !following.cursor_file.as_deref().is_some_and(Path::exists) {
+        args.from
+            .warn_if_date(&client, Output::new(following.printing.format));
+    }
     let from = args.from.resolve(cluster_time(&client));
     let stream = client
         .changes(&following.keyspace)
@@ -433,5 +467,16 @@ mod tests {
         let resolved = |text| start(text).unwrap().resolve(at(1000));
         assert_eq!(resolved("10m"), Start::Time(at(400)));
         assert_eq!(resolved("7000"), Start::Time(at(7)));
+    }
+
+    #[test]
+    fn changes_warn_about_a_date_in_a_cluster_that_is_in_the_future() {
+        let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
+        let warning = |text, now| start(text).unwrap().date_warning(at(now), at(1000));
+        let text = warning("1000000", 1061).unwrap();
+        assert!(text.contains("pass 1061000 instead"), "{text}");
+        for (text, now) in [("1000000", 1060), ("1000001", 5000), ("2h", 5000)] {
+            assert_eq!(warning(text, now), None);
+        }
     }
 }

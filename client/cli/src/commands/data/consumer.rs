@@ -88,11 +88,13 @@ pub(crate) async fn run(args: ClusterCommandArgs<ConsumerCommand>) -> Result<Cod
     let (name, done) = match &args.command {
         ConsumerCommand::List => return list(output, &client.consumers().await?),
         ConsumerCommand::Create(new) => {
+            new.from.warn_if_date(&client, output);
             let spec = spec(new, new.from.resolve(now));
             client.create_consumer(&new.name, &spec).await?;
             (&new.name, "created")
         }
         ConsumerCommand::Rewind { name, to } => {
+            to.warn_if_date(&client, output);
             client.rewind_consumer(name, &to.resolve(now)).await?;
             (name, "rewound")
         }
