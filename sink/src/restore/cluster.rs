@@ -270,12 +270,13 @@ async fn prepare(options: &ClusterOptions) -> anyhow::Result<(Archive, Nodes, Pl
     let connection = &options.backup.connection;
     let mut archive = options.backup.open().await?;
     let mut nodes = find_nodes(connection).await?;
-    let plan = make_plan(options, &mut archive, &nodes).await?;
+    let mut plan = make_plan(options, &mut archive, &nodes).await?;
     restore_settings(options, &plan, &mut nodes).await?;
     let provided = options
         .keys
         .provide(&archive, &plan.jobs, connection, &nodes);
     provided.await?;
+    Job::share_shift(&mut plan.jobs, plan.time_ms, &archive, &nodes).await?;
     Ok((archive, nodes, plan))
 }
 

@@ -148,6 +148,23 @@ impl Job {
         Ok(())
     }
 
+    /// Gives all unfinished jobs of a restore to `time_ms` the same shift, because transactions span keyspaces.
+    pub(super) async fn share_shift(
+        jobs: &mut [Job],
+        time_ms: u64,
+        archive: &Archive,
+        nodes: &Nodes,
+    ) -> anyhow::Result<()> {
+        let now_ms = Caller::any(nodes)?.cluster_ms().await?;
+        let fresh_ms = shift_ms(time_ms, archive.catalog().newest_ms(), now_ms);
+        let stored = jobs.iter().map(|it| it.record.shift_ms);
+        let shared_ms = shared_shift_ms(stored, fresh_ms);
+        for job in jobs.iter_mut().filter(|it| !it.is_complete()) {
+            job.record.shift_ms.get_or_insert(shared_ms);
+        }
+        Ok(())
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.record.is_complete
     }
@@ -226,6 +243,11 @@ fn shift_ms(time_ms: u64, newest_ms: u64, now_ms: u64) -> u64 {
     }
 }
 
+/// A resumed restore continues with the shift that its first keyspaces have stored.
+fn shared_shift_ms(stored: impl IntoIterator<Item = Option<u64>>, fresh_ms: u64) -> u64 {
+    stored.into_iter().flatten().max().unwrap_or(fresh_ms)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -255,6 +277,12 @@ mod tests {
             complete_ms,
             ..Full::default()
         }
+    }
+
+    #[test]
+    fn resumed_restore_shifts_the_remaining_keyspaces_by_the_stored_amount() {
+        assert_eq!(shared_shift_ms([None, None], 7000), 7000);
+        assert_eq!(shared_shift_ms([None, Some(8000)], 7000), 8000);
     }
 
     #[test]
