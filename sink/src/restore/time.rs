@@ -165,13 +165,21 @@ pub(super) fn describe(catalog: &Catalog, cluster_ms: u64) -> String {
 
 /// An instant in local time and in UTC, with its age. The local time is left out if the local time zone is unknown.
 fn describe_date(ms: u64) -> String {
-    let age = Duration::from_secs(now_ms().saturating_sub(ms) / 1000);
-    let (utc, age) = (format_time(ms), humantime::format_duration(age));
+    let (utc, age) = (format_time(ms), describe_age(ms, now_ms()));
     let local = match local_zone() {
         Ok(LocalZone::Utc) => date_time(ms).fixed_offset(),
         Ok(LocalZone::Loaded) => date_time(ms).with_timezone(&Local).fixed_offset(),
-        Err(_) => return format!("{utc} ({age} ago; the local time zone is unknown)"),
+        Err(_) => return format!("{utc} ({age}; the local time zone is unknown)"),
     };
     let local = local.format("%Y-%m-%d %H:%M:%S%.3f %:z");
-    format!("{local} local time ({utc}, {age} ago)")
+    format!("{local} local time ({utc}, {age})")
+}
+
+fn describe_age(ms: u64, now_ms: u64) -> String {
+    let seconds = now_ms.abs_diff(ms) / 1000;
+    let distance = humantime::format_duration(Duration::from_secs(seconds));
+    match ms > now_ms && seconds > 0 {
+        true => format!("{distance} in the future"),
+        false => format!("{distance} ago"),
+    }
 }

@@ -193,3 +193,10 @@ fn date_is_translated_and_cluster_time_is_not() {
     }
     assert!("cluster:11m ago".parse::<TimeArgument>().is_err());
 }
+
+#[test]
+fn age_of_a_later_time_says_that_it_is_in_the_future() {
+    assert_eq!(super::describe_age(0, 60_000), "1m ago");
+    assert_eq!(super::describe_age(999, 0), "0s ago");
+    assert_eq!(super::describe_age(3_600_000, 0), "1h in the future");
+}

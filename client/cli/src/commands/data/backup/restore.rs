@@ -22,6 +22,7 @@ use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, RESTORE, code_after_printing};
 use crate::terminal::output::Output;
+use crate::terminal::text::about;
 
 /// The maximum number of damaged files that an error lists. `verify` lists all of them.
 const NAMED_MAX: usize = 3;
@@ -241,9 +242,9 @@ fn print(
     let mut text =
         format!("restored into cluster {cluster}: {shards} shards, {rows} rows, {size}\n");
     if shift_ms > 0 {
-        let seconds = shift_ms.div_ceil(1000);
+        let amount = about(shift_ms);
         text += &format!(
-            "the backup was ahead of the cluster's time, so its timestamps and expiration times were moved back by {seconds} s\n"
+            "the backup was ahead of the cluster's time, so its timestamps and expiration times were moved back by about {amount}\n"
         );
     }
     for SavedIndex { keyspace, name, .. } in created {
