@@ -51,13 +51,29 @@ groups:
           summary: "{{ $labels.node }} is rejecting writes because it lost data or wrote while its clock was ahead"
           runbook: docs/operate/runbooks.md#hansanotwritable
       - alert: HansaClockOff
-        expr: "abs(hansa_clock_off_seconds) > 0.5"
+        expr: "abs(hansa_clock_off_seconds) > 0.5 unless hansa_time_lead_seconds < -60"
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "The clock of {{ $labels.node }} differs by {{ $value }} s from the clocks of a majority of the regions"
           runbook: docs/operate/runbooks.md#hansaclockoff
+      - alert: HansaClocksJumped
+        expr: "-hansa_time_lead_seconds > 60"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.node }} reports that the clocks have jumped ahead by {{ $value | humanizeDuration }}; the cluster adopts that time an hour after the jump"
+          runbook: docs/operate/runbooks.md#hansaclocksjumped
+      - alert: HansaClusterTimeAhead
+        expr: "hansa_time_lead_seconds > 60"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster time at {{ $labels.node }} is {{ $value | humanizeDuration }} ahead of the clocks"
+          runbook: docs/operate/runbooks.md#hansaclustertimeahead
       - alert: HansaCertificateEnds
         expr: "hansa_certificate_expires_seconds > 0 and hansa_certificate_expires_seconds - time() < 30 * 86400"
         for: 5m

@@ -75,6 +75,18 @@ UNDO_OUTCOME_ERASED: UndoOutcome
 UNDO_OUTCOME_IRREVERSIBLE: UndoOutcome
 UNDO_OUTCOME_DEFERRED: UndoOutcome
 
+class ConfirmTimeRequest(_message.Message):
+    __slots__ = ("calendar_time_ms",)
+    CALENDAR_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    calendar_time_ms: int
+    def __init__(self, calendar_time_ms: _Optional[int] = ...) -> None: ...
+
+class ConfirmTimeReply(_message.Message):
+    __slots__ = ("advanced_ms",)
+    ADVANCED_MS_FIELD_NUMBER: _ClassVar[int]
+    advanced_ms: int
+    def __init__(self, advanced_ms: _Optional[int] = ...) -> None: ...
+
 class CompactRequest(_message.Message):
     __slots__ = ("start",)
     START_FIELD_NUMBER: _ClassVar[int]
@@ -160,7 +172,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster_id", "node", "region", "epoch", "version", "uptime_ms", "standing", "levels", "open_requests", "peers", "start", "server_hlc", "writable", "strong_available", "store_sequence", "shards", "entries_applied", "entries_uncommitted", "sessions_waiting", "unsettled", "damage", "disk_trouble", "incarnation", "keyspaces", "shards_refilling", "awaiting", "drained", "trips", "clock_trouble", "certs_trouble", "witness", "configuration_version", "removed", "move_stage", "joining", "leaving", "lost_keyspaces", "node_numbers_trouble", "zone", "healed", "hub_warnings", "hub_failures", "stuck_keyspaces")
+    __slots__ = ("cluster_id", "node", "region", "epoch", "version", "uptime_ms", "standing", "levels", "open_requests", "peers", "start", "server_hlc", "writable", "strong_available", "store_sequence", "shards", "entries_applied", "entries_uncommitted", "sessions_waiting", "unsettled", "damage", "disk_trouble", "incarnation", "keyspaces", "shards_refilling", "awaiting", "drained", "trips", "clock_trouble", "certs_trouble", "witness", "configuration_version", "removed", "move_stage", "joining", "leaving", "lost_keyspaces", "node_numbers_trouble", "zone", "healed", "hub_warnings", "hub_failures", "stuck_keyspaces", "time_lead_ms", "calendar_time_ms", "time_jump_adopted_in_ms", "time_trouble")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +216,10 @@ class StatusReply(_message.Message):
     HUB_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     HUB_FAILURES_FIELD_NUMBER: _ClassVar[int]
     STUCK_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    TIME_LEAD_MS_FIELD_NUMBER: _ClassVar[int]
+    CALENDAR_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    TIME_JUMP_ADOPTED_IN_MS_FIELD_NUMBER: _ClassVar[int]
+    TIME_TROUBLE_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     region: str
@@ -247,7 +263,11 @@ class StatusReply(_message.Message):
     hub_warnings: _containers.RepeatedScalarFieldContainer[str]
     hub_failures: _containers.RepeatedScalarFieldContainer[str]
     stuck_keyspaces: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., standing: _Optional[_Union[Standing, str]] = ..., levels: _Optional[_Iterable[str]] = ..., open_requests: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., start: _Optional[int] = ..., server_hlc: _Optional[int] = ..., writable: bool = ..., strong_available: bool = ..., store_sequence: _Optional[int] = ..., shards: _Optional[int] = ..., entries_applied: _Optional[int] = ..., entries_uncommitted: _Optional[int] = ..., sessions_waiting: _Optional[int] = ..., unsettled: _Optional[int] = ..., damage: _Optional[str] = ..., disk_trouble: _Optional[str] = ..., incarnation: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ..., shards_refilling: _Optional[int] = ..., awaiting: _Optional[str] = ..., drained: bool = ..., trips: _Optional[_Iterable[_Union[RegionTrip, _Mapping]]] = ..., clock_trouble: _Optional[str] = ..., certs_trouble: _Optional[str] = ..., witness: bool = ..., configuration_version: _Optional[int] = ..., removed: bool = ..., move_stage: _Optional[str] = ..., joining: _Optional[_Iterable[str]] = ..., leaving: _Optional[_Iterable[str]] = ..., lost_keyspaces: _Optional[_Iterable[_Union[LostKeyspace, _Mapping]]] = ..., node_numbers_trouble: _Optional[str] = ..., zone: _Optional[str] = ..., healed: _Optional[str] = ..., hub_warnings: _Optional[_Iterable[str]] = ..., hub_failures: _Optional[_Iterable[str]] = ..., stuck_keyspaces: _Optional[_Iterable[str]] = ...) -> None: ...
+    time_lead_ms: int
+    calendar_time_ms: int
+    time_jump_adopted_in_ms: int
+    time_trouble: str
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., standing: _Optional[_Union[Standing, str]] = ..., levels: _Optional[_Iterable[str]] = ..., open_requests: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., start: _Optional[int] = ..., server_hlc: _Optional[int] = ..., writable: bool = ..., strong_available: bool = ..., store_sequence: _Optional[int] = ..., shards: _Optional[int] = ..., entries_applied: _Optional[int] = ..., entries_uncommitted: _Optional[int] = ..., sessions_waiting: _Optional[int] = ..., unsettled: _Optional[int] = ..., damage: _Optional[str] = ..., disk_trouble: _Optional[str] = ..., incarnation: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ..., shards_refilling: _Optional[int] = ..., awaiting: _Optional[str] = ..., drained: bool = ..., trips: _Optional[_Iterable[_Union[RegionTrip, _Mapping]]] = ..., clock_trouble: _Optional[str] = ..., certs_trouble: _Optional[str] = ..., witness: bool = ..., configuration_version: _Optional[int] = ..., removed: bool = ..., move_stage: _Optional[str] = ..., joining: _Optional[_Iterable[str]] = ..., leaving: _Optional[_Iterable[str]] = ..., lost_keyspaces: _Optional[_Iterable[_Union[LostKeyspace, _Mapping]]] = ..., node_numbers_trouble: _Optional[str] = ..., zone: _Optional[str] = ..., healed: _Optional[str] = ..., hub_warnings: _Optional[_Iterable[str]] = ..., hub_failures: _Optional[_Iterable[str]] = ..., stuck_keyspaces: _Optional[_Iterable[str]] = ..., time_lead_ms: _Optional[int] = ..., calendar_time_ms: _Optional[int] = ..., time_jump_adopted_in_ms: _Optional[int] = ..., time_trouble: _Optional[str] = ...) -> None: ...
 
 class LostKeyspace(_message.Message):
     __slots__ = ("keyspace", "shards", "message")
@@ -719,14 +739,16 @@ class LostWrites(_message.Message):
     def __init__(self, region: _Optional[str] = ..., from_ms: _Optional[int] = ..., to_ms: _Optional[int] = ...) -> None: ...
 
 class RestoreProgressRequest(_message.Message):
-    __slots__ = ("keyspace", "previous", "next")
+    __slots__ = ("keyspace", "previous", "next", "backup_id")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_ID_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     previous: bytes
     next: bytes
-    def __init__(self, keyspace: _Optional[str] = ..., previous: _Optional[bytes] = ..., next: _Optional[bytes] = ...) -> None: ...
+    backup_id: int
+    def __init__(self, keyspace: _Optional[str] = ..., previous: _Optional[bytes] = ..., next: _Optional[bytes] = ..., backup_id: _Optional[int] = ...) -> None: ...
 
 class RestoreProgressReply(_message.Message):
     __slots__ = ("record", "is_in_use")

@@ -1281,7 +1281,7 @@ class PipeReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexReply, _Mapping]] = ..., indexes: _Optional[_Union[IndexesReply, _Mapping]] = ..., batch_write: _Optional[_Union[BatchWriteReply, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel")
+    __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel", "time_lead_ms")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -1292,6 +1292,7 @@ class Hello(_message.Message):
     HOMES_FIELD_NUMBER: _ClassVar[int]
     WAITING_MAX_FIELD_NUMBER: _ClassVar[int]
     SUPPORTS_CANCEL_FIELD_NUMBER: _ClassVar[int]
+    TIME_LEAD_MS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     region: str
@@ -1302,7 +1303,8 @@ class Hello(_message.Message):
     homes: _containers.RepeatedCompositeFieldContainer[Home]
     waiting_max: int
     supports_cancel: bool
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., server_hlc: _Optional[int] = ..., version: _Optional[str] = ..., in_flight_max: _Optional[int] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., waiting_max: _Optional[int] = ..., supports_cancel: bool = ...) -> None: ...
+    time_lead_ms: int
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., server_hlc: _Optional[int] = ..., version: _Optional[str] = ..., in_flight_max: _Optional[int] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., waiting_max: _Optional[int] = ..., supports_cancel: bool = ..., time_lead_ms: _Optional[int] = ...) -> None: ...
 
 class Home(_message.Message):
     __slots__ = ("keyspace", "prefix", "regions")

@@ -29,7 +29,10 @@ pub(super) struct Cell {
 
 impl Cell {
     pub(super) fn is_transaction(&self) -> bool {
-        matches!(self.feature, Feature::Transaction | Feature::UniqueWrite)
+        match self.feature {
+            Feature::StrongInSession => self.subject == Subject::AnyKeys,
+            feature => matches!(feature, Feature::Transaction | Feature::UniqueWrite),
+        }
     }
 }
 
