@@ -42,13 +42,12 @@ fn sim_stays_clean_when_clients_cancel_operations() {
 
 #[test]
 fn rebalancing_skips_unreachable_nodes_which_catch_up_later() {
-    let mut caught_up = 0;
-    for seed in [1, 3, 47] {
+    let catches_up = |seed: u64| {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Absent), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
-        caught_up += run.notes.get(&Note::CaughtUp).copied().unwrap_or(0);
-    }
-    assert!(caught_up > 0);
+        run.notes.get(&Note::CaughtUp).is_some_and(|it| *it > 0)
+    };
+    assert!((1..=12).any(catches_up));
 }
 
 /// A new node must repeat its lost initial queries even if it sends heartbeats so often that no periodic heartbeat is

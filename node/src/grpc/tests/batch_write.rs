@@ -218,7 +218,8 @@ async fn isolated_node_returns_temporary_errors_for_whole_calls() {
     let node = run(&format!("{ALONE}{UNREACHABLE_REGION}")).await;
     let items =
         json!([{"key": "", "put": "invalid"}, {"key": "a", "put": "x"}, {"key": "b", "put": "x"}]);
-    let batch = json!({"keyspace": "locks", "items": items, "options": {"deadline_ms": 1000}});
+    // After startup, writes wait for up to 1.5 s for the clock of the other region.
+    let batch = json!({"keyspace": "locks", "items": items, "options": {"deadline_ms": 3000}});
     assert_eq!(
         call(&node, "batch_write", &batch).await,
         Err("QUORUM_UNREACHABLE")
