@@ -565,6 +565,8 @@ async fn a_client_that_has_seen_a_fast_clock_still_writes_through_a_healthy_node
 async fn wall_clocks_follow_the_injected_faults() {
     /// The error from reading and setting a clock in whole milliseconds.
     const SLACK_MS: f64 = 5.0;
+    /// The shortest interval between two statuses.
+    const STATUS_AGE_MS: f64 = 100.0;
     let layout = Layout {
         regions: 1,
         nodes_per_region: 1,
@@ -602,25 +604,23 @@ async fn wall_clocks_follow_the_injected_faults() {
         // passes any value that it showed before.
         tokio::time::sleep(Duration::from_millis(600)).await;
         let before = wall_ms();
-        let value = format!("v{number}");
-        let written = scribe.put("registers/r", &value, Level::Eventual).await;
-        // Use the write's timestamp, whose milliseconds follow the four bytes of the strong version. The clock in a node's status is
-        // unsuitable, because it is extrapolated at the true rate from the driver's last update. The timestamp is in cluster time, so
-        // subtract its lead over calendar time, which is a single node's wall clock.
-        let etag = written.etag.unwrap();
-        let lead_ms = admin.status().await.unwrap().time_lead_ms.unwrap();
-        let after = wall_ms();
-        let shown = (i64::from_str_radix(&etag[8..20], 16).unwrap() - lead_ms) as f64;
+        // Calendar time is a single node's wall clock, extrapolated at the true rate from the driver's last status. The second write
+        // ensures that the driver has published any status that was due at the first.
+        for write in 0..2 {
+            let value = format!("v{number}.{write}");
+            scribe.put("registers/r", &value, Level::Eventual).await;
+        }
+        let shown = admin.status().await.unwrap().calendar_time_ms as f64;
+        let (read, after) = (before - STATUS_AGE_MS, wall_ms());
         let (low, high) = match clock {
             Clock::True => (before, after),
             Clock::Offset(ms) => (before + ms as f64, after + ms as f64),
             Clock::Rate(permille) => {
                 let gained = permille as f64 / 1000.0 - 1.0;
-                let [a, b] = [before - late - loading, after - early].map(|it| it * gained);
+                let [a, b] = [read - late - loading, after - early].map(|it| it * gained);
                 (before + a.min(b), after + a.max(b))
             }
-            // The lead keeps growing between the write and the status.
-            Clock::Frozen => (early - (after - before), after),
+            Clock::Frozen => (early, late + after - read),
         };
         assert!(
             (low - SLACK_MS..=high + SLACK_MS).contains(&shown),
