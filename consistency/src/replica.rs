@@ -286,9 +286,14 @@ impl Replica {
         let mut stored = start::StoredState::load(&me, &topology, configuration.as_ref(), reader)?;
         let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = first_number(opened.start);
+        let stored_time = time::StoredTime {
+            reserved: stored.clock,
+            agreed: stored.agreed,
+            wall_lead_ms: stored.wall_lead_ms,
+        };
         let replica = Replica {
-            time: time::Time::new(me.node, clocks, rules, stored.time(), now),
-            stored_time: stored.time(),
+            time: time::Time::new(me.node, clocks, rules, stored_time, now),
+            stored_time,
             clock: stored.resumed_clock(rules),
             strong: strong::StrongState::open(stored.resumed_clock(rules).last(), stored.sequence),
             eventual: eventual::EventualState::new(stored.clock),

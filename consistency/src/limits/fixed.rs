@@ -17,6 +17,7 @@
 //! | `GROUPS_AWAY_MAX`, `GROUPS_AWAY_AT_ONCE` | They are already small. |
 //! | `COMBINE_BYTES_MAX` | The largest possible batch fits, so no node reaches it. |
 //! | `PINGS_KEPT`, `REPAIR_LAG_MAX` | A low value would make healthy peers look silent or behind. |
+//! | `STALL_MAX`, `RECOVERY_MAX` | They specify availability, and no replica reads them. |
 //! | `ENDS_MAX`, `REQUEST_ID_LINK_BYTES_MIN`, `REQUEST_IDS_PER_PAGE`, `RIVALS_AT_ONCE` | They belong to expiries in streams, links and transaction coordinators, which are outside the replica. |
 //! | `REQUEST_ID_CACHE_BYTES` | With a small cache, a step would evict the tables on which its prediction relies. |
 //! | `TASK_RANGES_MAX`, `RANGE_BYTES_MAX`, `RANGE_RECORDS_FIRST` | They limit only predictions, on which no result depends. |

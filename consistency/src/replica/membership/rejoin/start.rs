@@ -57,7 +57,6 @@ use crate::replica::membership::reconfigure::moving::{
 };
 use crate::replica::peer::Peer;
 use crate::replica::pending::JobId;
-use crate::replica::sessions::time::StoredTime;
 use crate::replica::shard::{LogStates, Shard};
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
@@ -162,14 +161,6 @@ impl StoredState {
     pub(crate) fn lost_since(&self, opened: Opened) -> bool {
         let readmitted = self.readmitted == Some(opened.incarnation.into());
         self.lost || (opened.lost && !readmitted)
-    }
-
-    pub(crate) fn time(&self) -> StoredTime {
-        StoredTime {
-            reserved: self.clock,
-            agreed: self.agreed,
-            wall_lead_ms: self.wall_lead_ms,
-        }
     }
 
     /// Resumes the clock from the upper bound that the previous start stored, regardless of the machine's clock.
