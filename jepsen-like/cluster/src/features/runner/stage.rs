@@ -309,7 +309,10 @@ fn with_members(file: &str, members: &[String]) -> String {
         let is_named = |name: &String| table.contains(&format!("name = \"{name}\""));
         !table.starts_with("[[regions.nodes]]") || members.iter().any(is_named)
     };
-    file.split_inclusive("\n\n").filter(is_kept).collect()
+    let starts = file.match_indices("\n[").map(|(at, _)| at + 1);
+    let bounds: Vec<usize> = [0].into_iter().chain(starts).chain([file.len()]).collect();
+    let tables = bounds.windows(2).map(|it| &file[it[0]..it[1]]);
+    tables.filter(is_kept).collect()
 }
 
 #[cfg(test)]
@@ -328,5 +331,7 @@ mod tests {
             let expected = format!("{region}{}{keyspace}", node(name));
             assert_eq!(with_members(&file, &[name.to_owned()]), expected);
         }
+        let dense = with_members(&file.replace("\n\n", "\n"), &["a-1".to_owned()]);
+        assert!(dense.ends_with(keyspace), "{dense}");
     }
 }
