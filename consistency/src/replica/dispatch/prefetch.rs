@@ -46,9 +46,17 @@ impl Replica {
     #[doc(hidden)]
     pub fn predict_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
         let is_query = matches!(request.command, Command::QueryIndex(_));
-        if !(is_query || self.shards.contains_key(&request.command.shard()))
-            || self.rules.broken(Mutant::RequestNotPredicted)
-        {
+        // A request whose token has a later stage waits here for a newer configuration, which may assign the shard to this node.
+        let is_early =
+            request.level != Level::Eventual && request.context.stage() > self.moves().since;
+        if is_query || is_early || self.shards.contains_key(&request.command.shard()) {
+            self.prefetch_served_request(now, request, reads);
+        }
+    }
+
+    /// The records that a request reads if this node serves it.
+    fn prefetch_served_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
+        if self.rules.broken(Mutant::RequestNotPredicted) {
             return;
         }
         match &request.command {
@@ -77,7 +85,8 @@ impl Replica {
     pub fn predict_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
         match message {
             Message::Relayed(envelope) => self.predict_message(now, &envelope.message, reads),
-            Message::Forward { request, .. } => self.predict_request(now, request, reads),
+            // The sender's configuration assigns the shard to this node. If that configuration is newer, the message waits for it.
+            Message::Forward { request, .. } => self.prefetch_served_request(now, request, reads),
             Message::Append(append) => {
                 self.prefetch_logged(append.shard, append.run.origin, append.committed, reads);
                 self.prefetch_run(append.shard, &append.run, reads);

@@ -2,7 +2,7 @@
 //! sends and the state that it keeps.
 //!
 //! `forwarding.rs` covers forwarded requests, and `large_sets.rs` covers the cost of changing a large set. `costs.rs` counts the work of a
-//! put. `pulls.rs` covers catch-up that takes several pulls.
+//! put. `pulls.rs` covers catch-up that takes several pulls. `predictions.rs` covers the prefetching for requests.
 //!
 //! A *push* sends new log entries unasked, and a *pull* requests missing entries. A peer's *closed timestamp* is the time up to which this
 //! replica has all of that peer's writes. A *neighbour* is another replica in the same region.
@@ -11,6 +11,7 @@ mod costs;
 mod forwarding;
 mod indexes;
 mod large_sets;
+mod predictions;
 mod pulls;
 mod ranges;
 
