@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::Placement;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
-use hansa_consistency::replica::ChangeLevel;
+use hansa_consistency::replica::{ChangeLevel, Resolved};
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::availability::Feature;
 use hansa_consistency::unstable::transaction::Call;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::unstable::{Command, Reason, Request};
 
+use crate::sim::node::Node;
 use crate::sim::world::World;
 
 /// The lowest staleness bound that must be met. A lower bound can be impossible on a slow link.
@@ -185,12 +187,49 @@ impl Attempt {
 
     /// Whether this is a delivery, and the stream at the client's node has reached the write.
     pub(super) fn is_delivered(&self, world: &World) -> bool {
-        let has_reached = |it: Delivery| {
-            let node = world.nodes.get(&self.node)?;
-            let (replica, now) = (node.replica.as_ref()?, node.now(world.now_us));
-            let resolved = replica.resolved_times(now, it.keyspace, it.level).ok()?;
-            Some(resolved.times.get(it.region) >= it.hlc)
+        let (Some(delivery), Some(node)) = (self.delivery, world.nodes.get(&self.node)) else {
+            return false;
         };
-        self.delivery.and_then(has_reached) == Some(true)
+        match delivery.resolved_at(world, node) {
+            Some(Ok(resolved)) => delivery.is_reached(&resolved),
+            Some(Err(Reason::NotHere)) => {
+                let mut shards = self.shards.iter();
+                shards.all(|it| delivery.can_be_gathered(world, node, *it))
+            }
+            Some(Err(_)) | None => false,
+        }
+    }
+}
+
+impl Delivery {
+    /// The resolved timestamps of the stream at a node. Returns `None` if the node is down.
+    fn resolved_at(self, world: &World, node: &Node) -> Option<Result<Resolved, Reason>> {
+        let (replica, now) = (node.replica.as_ref()?, node.now(world.now_us));
+        let resolved = replica.resolved_times(now, self.keyspace, self.level);
+        Some(resolved.map_err(|it| it.reason))
+    }
+
+    fn is_reached(self, resolved: &Resolved) -> bool {
+        resolved.times.get(self.region) >= self.hlc
+    }
+
+    /// Whether a node that reads no shard, such as a joining node, can get a shard's changes up to the write from a peer. Like a real
+    /// node, it uses the replicas of its region. While a whole region joins, its readers use the replicas of another region.
+    fn can_be_gathered(self, world: &World, node: &Node, shard: ShardId) -> bool {
+        let configuration = node.replica.as_ref().and_then(|it| it.configuration());
+        let is_region_joining = configuration.is_some_and(|it| {
+            let placement = Placement::of(&it.topology, &it.moves, shard);
+            !placement.readers().regions().contains_key(&node.region)
+        });
+        let is_source = |peer: &&Node| {
+            (peer.region == node.region || is_region_joining)
+                && !peer.paused
+                && world.network.is_usable(node.id, peer.id)
+                && world.network.is_usable(peer.id, node.id)
+        };
+        let sources = world.nodes.values().filter(is_source);
+        sources
+            .filter_map(|it| self.resolved_at(world, it)?.ok())
+            .any(|it| it.shards.contains(&shard) && self.is_reached(&it))
     }
 }

@@ -1,4 +1,4 @@
-//! The known stalls still occur, and corrected clocks cause none.
+//! The known stalls still occur, and corrected clocks and joining nodes cause none.
 
 use hansa_consistency::mutants::Rules;
 use hansa_jepsen_sim::sim::focus::Focus;
@@ -11,6 +11,13 @@ fn progress_continues_after_wrong_clocks_are_corrected() {
         let run = run_focused(seed, Rules::default(), None, Some(Focus::Outages), |_| {});
         assert_eq!(run.violations, [], "seed {seed}");
     }
+}
+
+/// In this run, two nodes need more than 15 seconds to join, because an evicted region returns during the rebalancing.
+#[test]
+fn progress_continues_for_streams_at_a_joining_node() {
+    let run = run_focused(76, Rules::default(), None, Some(Focus::Outages), |_| {});
+    assert_eq!(run.violations, []);
 }
 
 #[test]
