@@ -4,7 +4,7 @@
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
-//!        unrecoverable/<shard>
+//!        unrecoverable/<shard> | unchecked/<keyspace u16><number u64>
 //!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16>
 //! data   <row>        <keyspace u16> ffff <index u32><hash u64><position> (index entry)
 //! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs, format 3)
@@ -108,6 +108,8 @@ pub(crate) const INDEXES_VERSION: &[u8] = b"indexes";
 pub(crate) const INDEX: &[u8] = b"index/";
 /// The key prefix of each indexed keyspace's upper bound for the writes that have removed a row from an index.
 pub(crate) const INDEX_CONTEXTS: &[u8] = b"index-contexts/";
+/// The key prefix of the rows that a unique index has yet to check. Versions before 0.4.0 ignore it.
+pub(crate) const UNCHECKED: &[u8] = b"unchecked/";
 /// The key prefix of log positions.
 pub const LOGS: &[u8] = b"logs/";
 /// The key of the start and end of the *conflict log*, which keeps the values that lost to concurrent writes.
@@ -173,6 +175,23 @@ pub(crate) fn index(keyspace: KeyspaceId, number: u32) -> Bytes {
 /// The key of a keyspace's record under [`INDEX_CONTEXTS`].
 pub(crate) fn index_contexts(keyspace: KeyspaceId) -> Bytes {
     named(&[INDEX_CONTEXTS, &keyspace.0.to_be_bytes()])
+}
+
+/// The key prefix of a keyspace's records under [`UNCHECKED`].
+pub(crate) fn unchecked_in(keyspace: KeyspaceId) -> Bytes {
+    named(&[UNCHECKED, &keyspace.0.to_be_bytes()])
+}
+
+/// The key of a row in a keyspace's queue of unchecked rows.
+pub(crate) fn unchecked(keyspace: KeyspaceId, number: u64) -> Bytes {
+    named(&[UNCHECKED, &keyspace.0.to_be_bytes(), &number.to_be_bytes()])
+}
+
+/// The keyspace and number of a key made by [`unchecked`].
+pub(crate) fn unchecked_of(key: &[u8]) -> Option<(KeyspaceId, u64)> {
+    let (keyspace, number) = key.strip_prefix(UNCHECKED)?.split_first_chunk()?;
+    let number = u64::from_be_bytes(number.try_into().ok()?);
+    Some((KeyspaceId(u16::from_be_bytes(*keyspace)), number))
 }
 
 /// The key of a region's eviction.

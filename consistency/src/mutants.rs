@@ -25,6 +25,7 @@
 //! - A *backfill* adds the index entries of older rows, and a *sweep* deletes entries that no row has.
 //! - A *removal marker* keeps the session context of a row that has left its place in an index. The *floor* covers all older markers.
 //! - For a strong scan, each voter sends a *report* on its rows in the range. A row is *unsettled* if its accepted value may be newer.
+//! - A *barrier* separates the writes from before a unique index from later writes. A value's *owner row* names the row that has the value.
 //!
 //! Logs and sessions:
 //!
@@ -1083,6 +1084,24 @@ rules! {
     SuspensionTrusted: Script("a_machine_that_resumes_with_wrong_clocks_affects_no_other_node");
     /// A node does not store a start number that it has raised, so each later restart counts as a data loss.
     RaisedStartForgotten: Script("a_start_with_a_fast_clock_does_not_outlive_the_disk");
+    /// A replica admits a strong write that was planned without a unique index that the replica knows.
+    OutdatedPlanAdmitted: Simulator, Script("a_write_from_an_older_catalog_is_rejected");
+    /// A coordinator keeps proposing a batch from before a unique index.
+    OutdatedBatchProposed: Script("a_barrier_voids_the_batches_in_progress");
+    /// An acceptor accepts a proposal from a node that does not know a unique index.
+    OutdatedProposalAccepted: Script("a_late_proposal_from_before_a_barrier_is_rejected");
+    /// The proposer of a contended row keeps the batches that were forwarded to it before a unique index.
+    ForwardedBatchPassesBarrier: Script("a_barrier_returns_forwarded_batches");
+    /// The check of a unique index starts although an acceptor has an earlier write that may still be chosen.
+    BarrierIgnoresAcceptedWrites: Simulator, Script("a_barrier_settles_writes_that_timed_out");
+    /// The check of a unique index starts although earlier weak writes have not arrived.
+    BarrierIgnoresWeakWrites: Simulator, Script("a_barrier_waits_for_earlier_weak_writes");
+    /// A replica does not queue a row that has received a value without a check of the unique indexes.
+    UncheckedRowNotQueued: Simulator, Script("a_row_that_bypasses_a_unique_index_is_queued");
+    /// A write can take a duplicated value that its owner has given up, although another row still has it.
+    DuplicateValueReleased: Simulator, Script("a_duplicated_value_stays_taken");
+    /// A prepare with a time to live is applied so late that its row outlives its owner row.
+    LatePrepareOutlivesOwner: Script("a_late_prepare_does_not_outlive_its_owner_row");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

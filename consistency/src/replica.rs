@@ -57,6 +57,7 @@
 //! | `stored.rs` | Helpers that read records, pages and log entries |
 //! | `rows.rs` | Reading and merging rows |
 //! | `indexes.rs` | Writing rows together with their index entries |
+//! | `barriers.rs` | Ending the writes under a keyspace's earlier rules |
 //! | `listing.rs` | The stored rows of a page of an index query or a strong scan |
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
@@ -66,6 +67,7 @@
 
 mod admission;
 mod audit;
+mod barriers;
 mod bookkeeping;
 mod damage;
 mod dispatch;
@@ -248,6 +250,7 @@ pub struct Replica {
     finished_parts: Vec<pending::FinishedPart>,
     index_queries: dispatch::IndexQueries,
     indexes: indexes::Indexes,
+    barriers: barriers::Barriers,
     next_job: u64,
     next_round: u64,
     timers: BTreeSet<(Duration, Timer)>,
@@ -323,6 +326,7 @@ impl Replica {
             finished_parts: Vec::new(),
             index_queries: dispatch::IndexQueries::default(),
             indexes: indexes::Indexes::load(reader)?,
+            barriers: barriers::Barriers::default(),
             next_job: first_number,
             next_round: first_number,
             timers: BTreeSet::new(),

@@ -159,6 +159,7 @@ impl From<Request> for new::Request {
             ack_regions: it.ack_regions,
             ttl: it.ttl,
             max_staleness: it.max_staleness,
+            catalog: 0,
             ..new::Request::new(it.command.into(), it.level, it.deadline)
         }
     }

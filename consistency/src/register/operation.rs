@@ -54,6 +54,18 @@ pub enum Expect {
     Value(Bytes),
 }
 
+/// Differs from the etag of every row, because no etag has exactly one byte.
+pub(crate) const NO_ETAG: Bytes = Bytes::from_static(&[0]);
+
+impl Expect {
+    /// An expectation that no row meets. A write with it changes nothing, but is recorded under its request ID like any other write, and
+    /// returns the outcome of an earlier write with that ID.
+    #[doc(hidden)]
+    pub fn never() -> Expect {
+        Expect::Etag(NO_ETAG)
+    }
+}
+
 /// One strong operation in a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {

@@ -59,6 +59,7 @@ impl Replica {
         self.restore_history(reader)?;
         self.restore_tally();
         self.restore_closed_timestamps(reader)?;
+        self.raise_barriers();
         Ok(self)
     }
 
@@ -128,6 +129,9 @@ impl Replica {
             Event::Listening(listens) => self.on_listening(&mut turn, listens),
             Event::Evict(region) => self.on_evict(&mut turn, region),
             Event::Indexes(list) => self.adopt_indexes(&mut turn, &list),
+            Event::RowsChecked { keyspace, last } => {
+                self.on_rows_checked(&mut turn, keyspace, last)
+            }
             Event::DamagedIndexEntry(key) if is_index_entry(&key) => {
                 self.indexes.drop_damaged_entry(&mut turn, &key)
             }
@@ -170,7 +174,7 @@ impl Replica {
         self.buffers = turn.finish(self.store_sequence, effects);
     }
 
-    fn on_received(&mut self, turn: &mut Turn<'_>, envelope: Envelope) {
+    fn on_received(&mut self, turn: &mut Turn<'_>, mut envelope: Envelope) {
         let Envelope {
             from,
             hlc,
@@ -207,8 +211,13 @@ impl Replica {
             turn.note(Note::Fenced);
             return;
         }
-        if !self.admit_version(turn, &envelope) {
+        if !self.admit_version(turn, &envelope) || self.reject_outdated_proposal(turn, &envelope) {
             return;
+        }
+        self.barriers.note_heartbeat(&envelope);
+        if let Message::Forward { request, .. } = &mut envelope.message {
+            // The sender has admitted the request under its own configuration.
+            request.catalog = envelope.configuration;
         }
         self.relay_to_neighbours(turn, &envelope);
         self.on_message(turn, from, hlc, envelope.message);
@@ -327,6 +336,7 @@ impl Replica {
         self.repeat_startup_checks(turn);
         self.advance_recovery(turn);
         self.recover_due_rows(turn);
+        self.settle_rows(turn);
         self.spread_shares(turn);
         if !self.time.is_guess() {
             self.shorten_conflict_log(turn);

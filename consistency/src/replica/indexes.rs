@@ -13,9 +13,11 @@
 //! | --- | --- |
 //! | `indexes/removals.rs` | The session contexts of rows that have left an index |
 //! | `indexes/passes.rs` | The backfill and the sweep |
+//! | `indexes/unchecked.rs` | The rows that a unique index has yet to check |
 
 mod passes;
 mod removals;
+mod unchecked;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,6 +25,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::removals::Removals;
+use self::unchecked::UncheckedRows;
+pub(crate) use self::unchecked::is_unchecked;
 use super::step::Turn;
 use super::stored::read_meta;
 use super::summaries::SummaryAudit;
@@ -48,6 +52,7 @@ pub(crate) struct Indexes {
     stalled: BTreeSet<IndexId>,
     /// The timer of the background passes, and when it fires.
     timer: Option<(Duration, Timer)>,
+    unchecked: UncheckedRows,
 }
 
 /// The value from which a row's entries were computed. It is `None` if the row has no value, or if its keyspace has no index.
@@ -58,6 +63,7 @@ impl Indexes {
     pub(crate) fn load(reader: &dyn Reader) -> Result<Indexes, Damaged> {
         let mut indexes = Indexes {
             version: read_meta(reader, layout::INDEXES_VERSION)?.unwrap_or(0),
+            unchecked: UncheckedRows::load(reader)?,
             ..Indexes::default()
         };
         for stored in StoredIndex::load_all(reader)? {
@@ -80,6 +86,8 @@ impl Indexes {
             let stored = reader.get(Family::Meta, &index.record_key())?;
             audit.compare("index progress", id, Some(index.to_record()), stored);
         }
+        let stored = UncheckedRows::load(reader)?;
+        audit.compare("unchecked rows", (), self.unchecked.clone(), stored);
         for (keyspace, removals) in &self.removals {
             removals.audit(*keyspace, &Removals::load(reader, *keyspace)?, audit);
         }

@@ -55,7 +55,7 @@
 //! * Votes from different shard epochs never count together.
 //! * A coordinator proposes one batch of its own per row at a time. Further batches can be in progress at the row's
 //!   owner.
-//! * The operations of a batch never change once it has been proposed, delegated or forwarded.
+//! * The operations of a batch never change once it has been proposed, delegated or forwarded, except that a barrier voids them.
 //! * A reserved ballot is removed before it is used.
 //! * Only a chosen value is logged or returned to a client. Eventual reads never see a value that is merely accepted.
 //!
@@ -77,9 +77,11 @@
 //! 14. `intents.rs`: the locks of transactions.
 //! 15. `ranges.rs`: strong scans and index queries.
 //! 16. `regional.rs`: keyspaces in which each region has its own quorums.
+//! 17. `barrier.rs`: the writes that are in progress when a unique index is created.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
+mod barrier;
 pub(super) mod combining;
 pub(super) mod coordinator;
 pub(super) mod delegation;
@@ -120,6 +122,7 @@ pub(super) struct StrongState {
     ranges: ranges::RangeReads,
     unsettled: recovery::Unsettled,
     intents: intents::HeldIntents,
+    settling: barrier::Settling,
     /// Tracks the writes that must be durable before each Paxos message may be sent.
     dependencies: dependencies::Dependencies,
     tables: stored::StoredTables,

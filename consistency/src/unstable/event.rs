@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::BackgroundTask;
 use super::index::IndexList;
 use crate::configuration::{Configuration, Proposal};
-use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
+use crate::key::{KeyspaceId, NodeId, OpId, RegionId, Row, ShardId};
 use crate::limits::batches::BatchSizes;
 use crate::unstable::{Envelope, Request};
 use crate::version::ShardEpoch;
@@ -53,6 +53,14 @@ pub enum Event {
     DamagedIndexEntry(Bytes),
     /// Maintain these indexes from now on. The caller sends the list after every startup, and whenever it changes.
     Indexes(Arc<IndexList>),
+    /// The caller has checked a keyspace's [unchecked rows](super::index::unchecked_rows) up to the number `last`. One event removes at most
+    /// [`SCAN_ROWS_MAX`](crate::limits::SCAN_ROWS_MAX) rows from the queue.
+    RowsChecked {
+        /// The keyspace.
+        keyspace: KeyspaceId,
+        /// The number of the last checked row.
+        last: u64,
+    },
     /// Replace the size limits of steps, messages and tables. The nodes of a cluster may use different limits. Only tests send this
     /// event.
     Resize(Box<BatchSizes>),

@@ -19,6 +19,7 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
+//! | `barrier.rs` | Waiting for the writes from before a unique index, and the rows that arrive later |
 //! | `field.rs` | The sources and types of fields, and the encoding of numbers |
 //! | `json.rs` | Finding the fields in a JSON value |
 //! | `query.rs` | Queries and their pages |
@@ -26,6 +27,7 @@
 //! | `unique.rs` | The owner rows of unique indexes |
 //! | `verify.rs` | Comparing a store's entries with its rows |
 
+mod barrier;
 mod field;
 mod json;
 mod query;
@@ -45,6 +47,10 @@ use crate::limits::KEY_BYTES_MAX;
 pub use crate::limits::indexes::{
     CLUSTER_INDEXES_MAX, INDEX_FIELDS_MAX, MATCH_BYTES_MAX, ORDER_BYTES_MAX, POINTER_BYTES_MAX,
     ROW_INDEXES_MAX, UNIQUE_INDEXES_MAX,
+};
+pub use barrier::{
+    BarrierGoal, BarrierReport, CatalogReader, ListedUnique, UncheckedRow, awaited_nodes,
+    unchecked_rows,
 };
 pub use field::{FieldKind, IndexField, Source};
 pub use query::{Criteria, IndexPage, IndexQuery, IndexedRow, InvalidCriteria, Selection};
@@ -165,13 +171,24 @@ impl Index {
         indexes.map(|it| it?.key_from(fields.as_ref()?)).collect()
     }
 
-    fn key_from(&self, fields: &RowFields<'_>) -> Option<IndexKey> {
+    /// Whether the index would have to parse a row's value, but the value is not valid JSON or is nested too deeply.
+    pub fn is_invalid_json(&self, row: &Row, value: &[u8]) -> bool {
+        let mut all = self.matched.iter().chain(&self.ordered);
+        all.any(|it| matches!(it.source, Source::Json(_)))
+            && RowFields::new(row, value).is_some_and(|it| self.covers(&it) && !it.is_json())
+    }
+
+    fn covers(&self, fields: &RowFields<'_>) -> bool {
         let is_covered = match (&self.map_field, fields.row.field()) {
             (None, _) => !fields.row.has_element(),
             (Some(name), Some(it)) => it.name == name && it.field_type == FieldType::Register,
             (Some(_), None) => false,
         };
-        if !is_covered || !fields.parts.partition.starts_with(&self.key_prefix) {
+        is_covered && fields.parts.partition.starts_with(&self.key_prefix)
+    }
+
+    fn key_from(&self, fields: &RowFields<'_>) -> Option<IndexKey> {
+        if !self.covers(fields) {
             return None;
         }
         let mut matched = BytesMut::with_capacity(USUAL_FIELD_BYTES * self.matched.len());

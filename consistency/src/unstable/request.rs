@@ -237,6 +237,9 @@ pub struct Request {
     /// The staleness bound of an eventual read. The read waits for missing writes, and is rejected if they cannot
     /// arrive. With `None`, the read returns immediately.
     pub max_staleness: Option<Duration>,
+    /// For a strong write, the configuration version whose unique indexes the caller has applied to it. The replica rejects the write if they
+    /// have changed since. The field is not sent to peers.
+    pub catalog: u64,
     /// The time by which the reply must be sent, on the replica's monotonic clock.
     pub deadline: Duration,
 }
@@ -253,6 +256,7 @@ impl Request {
             ttl: None,
             max_staleness: None,
             ack_regions: 0,
+            catalog: 0,
             deadline,
         }
     }

@@ -129,6 +129,8 @@ pub struct Call {
     pub region: Option<crate::key::RegionId>,
     /// The unique indexes of the targets' keyspaces.
     pub unique: Vec<UniqueIndex>,
+    /// The configuration version from which `unique` comes.
+    pub catalog: u64,
     /// Whether the targets that are only read also become the owners of their unique values. This is for rows that were written without
     /// a check, before the index existed or by a restore.
     pub registers_owners: bool,
@@ -159,6 +161,7 @@ impl Call {
             targets,
             region: None,
             unique: Vec::new(),
+            catalog: 0,
             registers_owners: false,
             context: Context::new(),
             request_id: None,

@@ -60,6 +60,7 @@ pub(super) fn request_from(request: v1::ForwardedRequest) -> Read<Request> {
         ack_regions: small(request.ack_regions, "number of regions")?,
         ttl: ttl_from_ms(request.ttl_ms),
         max_staleness: request.max_staleness_us.map(Duration::from_micros),
+        catalog: 0,
         deadline: Duration::from_micros(request.deadline_us),
     })
 }

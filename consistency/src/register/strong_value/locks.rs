@@ -16,6 +16,7 @@ use super::request_ids::Remembered;
 use super::{Place, StrongValue, put_each};
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::limits::indexes::OWNER_MARGIN_MS;
 use crate::limits::transactions::{CLAIM_MS, CLAIMS_MAX, INTENT_BYTES_MAX, INTENTS_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::transaction::TransactionId;
@@ -263,7 +264,11 @@ impl StrongValue {
             return Outcome::Locked;
         }
         let found = self.etag_at(place.hlc);
-        if prepare.expect.as_ref().is_some_and(|it| *it != found) {
+        // An owner row of a unique index outlives its row only if their prepares are less than this margin apart.
+        let is_late = operation.ttl.is_some()
+            && place.hlc > prepare.owner.tag.id.started.plus_ms(OWNER_MARGIN_MS)
+            && !place.rules.broken(Mutant::LatePrepareOutlivesOwner);
+        if is_late || prepare.expect.as_ref().is_some_and(|it| *it != found) {
             return Outcome::ConditionFailed { etag: found };
         }
         let write = prepare.write.clone().map(|value| {

@@ -123,7 +123,8 @@ impl Replica {
                  node of this cluster, and remove the setting `format_max`",
             ));
         }
-        self.admit_in_shard(request, request.command.shard())
+        self.admit_in_shard(request, request.command.shard())?;
+        self.check_plan(request)
     }
 
     /// Checks that this node is in a state to serve a request in a shard.

@@ -18,6 +18,7 @@ use crate::record::{Change, Entry, Record};
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;
+use crate::replica::indexes::is_unchecked;
 use crate::replica::logs::append::last_of;
 use crate::replica::step::Turn;
 
@@ -237,6 +238,16 @@ impl Replica {
         let (record, changed) = Record::apply(before, region, entry, change, self.rules);
         if !changed {
             self.note_losing_write(turn, &change.row, change.state.bytes(), &record);
+        }
+        // A weak write can arrive after a strong operation has brought its value. A chosen value is often logged again.
+        let is_new = changed || change.chosen == Ballot::ZERO;
+        if self.barriers.has_unique_index(change.row.shard().keyspace)
+            && is_new
+            && is_unchecked(entry, change)
+            && change.state.bytes().is_some()
+            && change.state.stamp() == record.state.stamp()
+        {
+            self.queue_unchecked_row(turn, &change.row);
         }
         if change.chosen > Ballot::ZERO {
             self.strong.note_chosen(&change.row, change.chosen);

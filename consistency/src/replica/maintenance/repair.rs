@@ -849,7 +849,10 @@ impl Replica {
         // A change does not count as a repair if replication would have delivered it anyway.
         let missed = self.missing(shard, &record.touched).is_empty();
         match self.join_row(turn, &row, record, retired) {
-            Ok(true) if missed => self.count_repaired_row(turn, from),
+            Ok(true) if missed => {
+                self.count_repaired_row(turn, from);
+                self.queue_unchecked_row(turn, &row);
+            }
             Ok(_) => {}
             Err(damage) => {
                 self.handle_damage(turn, damage);

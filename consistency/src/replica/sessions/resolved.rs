@@ -270,7 +270,7 @@ impl Replica {
     }
 
     /// The time up to which all writes of one region's writers to a shard are applied.
-    pub(super) fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
+    pub(crate) fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
         let open = writers.iter().filter(|it| !held.is_closed(**it));
         let closed = open.map(|it| self.closed_timestamp(shard, *it));
         let applied = |origin| held.logs.get(&origin).map_or(Hlc::ZERO, |it| it.hlc);

@@ -57,6 +57,12 @@ impl Replica {
                 self.wait_for_lock(turn, id, trips);
                 continue;
             }
+            if group.is_void && step.is_none() && matches!(outcome, Outcome::ConditionFailed { .. })
+            {
+                needs_entry = true;
+                results.push((id, Err(Refusal::outdated_plan())));
+                continue;
+            }
             let mut context = job.request.context.clone();
             context.join(&value.deps);
             self.add_expiry_to_token(&mut context, value.state.as_ref(), proposal.moment);

@@ -35,7 +35,7 @@ use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::request::Path;
 use crate::unstable::{Batch, Combined, Executed, Message};
-use crate::version::Ballot;
+use crate::version::{Ballot, Origin};
 
 use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::unreported;
@@ -100,7 +100,7 @@ impl Replica {
             if !self.ranks_before(now, owner) {
                 return false;
             }
-            self.return_forwarded_batches(turn, row, promised);
+            self.return_forwarded_batches(turn, row, |_| promised);
         }
         let Some(group) = self.group_mut(row) else {
             return false;
@@ -154,8 +154,18 @@ impl Replica {
             && !self.ranks_before(now, promised.origin.node)
     }
 
-    /// Returns all forwarded batches to their coordinators, which should send them to the proposer of `promised`.
-    fn return_forwarded_batches(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
+    /// Returns all forwarded batches to their coordinators, which should propose them.
+    pub(super) fn return_batches_to_senders(&mut self, turn: &mut Turn<'_>, row: &Row) {
+        self.return_forwarded_batches(turn, row, |origin| Ballot { n: 1, origin });
+    }
+
+    /// Returns all forwarded batches. For each coordinator, `winner` gives a ballot of the node to which it should send its batch.
+    fn return_forwarded_batches(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        winner: impl Fn(Origin) -> Ballot,
+    ) {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
@@ -163,14 +173,13 @@ impl Replica {
         if let Some(group) = &mut coordinator.group {
             handed.append(&mut group.handed);
         }
-        for ForwardedGroup { from, vote, .. } in handed {
-            let ballot = Ballot::ZERO;
+        for forwarded in handed {
             let message = Message::Nack {
-                vote,
-                ballot,
-                promised,
+                vote: forwarded.vote,
+                ballot: Ballot::ZERO,
+                promised: winner(forwarded.batch.proposer),
             };
-            self.send(turn, from, message);
+            self.send(turn, forwarded.from, message);
         }
     }
 

@@ -156,6 +156,7 @@ impl Replica {
             jobs: Vec::new(),
             operations: Vec::new(),
             proposed: false,
+            is_void: false,
             handed: Vec::new(),
             delegates: Vec::new(),
             combiners: Vec::new(),
@@ -638,6 +639,7 @@ impl Replica {
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
         self.end_attempt(row, group.round, group.round_ends);
         if let GroupPhase::Accept(proposal) = &group.phase {
+            self.strong.settling.note_chosen(row, proposal.ballot);
             self.answer_batch(turn, row, group, proposal);
             self.answer_forwarded_batches(turn, row, group, proposal);
             #[cfg(feature = "mutants")]

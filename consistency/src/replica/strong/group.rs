@@ -53,6 +53,8 @@ pub(crate) struct Group {
     pub(crate) operations: Vec<Operation>,
     /// Whether the batch has been proposed, which fixes its operations.
     pub(crate) proposed: bool,
+    /// Whether a barrier has voided the batch's writes (`barrier.rs`).
+    pub(crate) is_void: bool,
     /// Batches of other coordinators that are proposed under the same ballot.
     pub(crate) handed: Vec<ForwardedGroup>,
     /// The regions to which the batch has been delegated. Each region is tried at most once.

@@ -132,6 +132,11 @@ impl<'a> RowFields<'a> {
         })
     }
 
+    pub(super) fn is_json(&self) -> bool {
+        let document = self.document.get_or_init(|| Document::parse(self.value));
+        document.is_some()
+    }
+
     /// The sortable bytes of a field, or `None` if the field is missing, has another type or exceeds `most` bytes.
     pub(super) fn extract(&self, field: &IndexField, most: usize) -> Option<Cow<'_, [u8]>> {
         let text = match &field.source {

@@ -36,6 +36,10 @@ pub struct UniqueIndex {
     pub shards: u16,
     /// The keyspace's default time to live.
     pub default_ttl: Option<Duration>,
+    /// Whether a write is rejected if its value is not valid JSON. Otherwise, the index does not include such a value.
+    pub requires_json: bool,
+    /// Whether duplicates have been found, and no later check has ended without any. An owner row then names only one of a value's rows.
+    pub has_duplicates: bool,
 }
 
 impl UniqueIndex {

@@ -393,6 +393,7 @@ impl<H: Host> Coordinator<'_, H> {
             Request {
                 request_id: Some(id.request()),
                 ttl,
+                catalog: self.call.catalog,
                 ..self.in_session(self.steps.request(row, step))
             }
         };

@@ -85,6 +85,8 @@ impl Definitions {
                 salt: (1, 2),
                 shards: keyspace.shards,
                 default_ttl: keyspace.ttl,
+                requires_json: false,
+                has_duplicates: false,
             });
         }
         let mut list = self.lists.last().cloned().unwrap_or_default();

@@ -202,6 +202,11 @@ impl Replica {
         if chosen.is_applied() {
             self.topology = chosen.topology.clone();
         }
+        // Everything below can send a message with the new version, so no outdated write may remain.
+        let risen = self.raise_barriers();
+        for keyspace in &risen {
+            self.stop_unchecked_writes(turn, *keyspace);
+        }
         if self.topology.has(self.me.node) && !self.established().has(self.me.node) {
             self.eventual.recent_mut().note_join();
         }
@@ -225,6 +230,9 @@ impl Replica {
             self.place_shards(turn);
         }
         self.follow_evictions(turn, &chosen.evictions);
+        for keyspace in risen {
+            self.begin_settling(turn, keyspace);
+        }
         turn.emit(InternalEvent::Configured);
     }
 

@@ -3,8 +3,11 @@
 //! A write *takes* the owner row of its new value, and *releases* that of its old value. If the owner row names another row, the
 //! transaction also reads that row, and fails if the row still has the value. All of these rows become targets, so the transaction is
 //! serializable with every other write of the value. The record depends only on the client's targets, so a retry finds it.
+//!
+//! While an index has duplicates, the transaction also queries the index for further rows that have the value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,11 +15,13 @@ use bytes::Bytes;
 use super::{Coordinator, Evaluation};
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::limits::indexes::OWNER_CHANGES_MAX;
+use crate::limits::indexes::{JSON_DEPTH_MAX, OWNER_CHANGES_MAX};
 use crate::mutants::Mutant;
-use crate::unstable::index::{UniqueIndex, owner_ttl, time_to_live};
+use crate::request::Level;
+use crate::unstable::index::{IndexQuery, UniqueIndex, owner_ttl, time_to_live};
+use crate::unstable::transaction::steps::unexpected_answer;
 use crate::unstable::transaction::{Call, Host, Observed, Target, Verdict, Write};
-use crate::unstable::{Reason, Refusal};
+use crate::unstable::{Answer, Command, Reason, Refusal, Request};
 
 /// The number of other rows that are read at once. The reads end at the first duplicate, because each row can have the maximum size.
 const RIVALS_AT_ONCE: usize = 8;
@@ -28,6 +33,15 @@ struct OwnerChange<'a> {
     taker: Option<(usize, Option<Duration>)>,
     /// The rows that give up the value.
     releasers: Vec<Row>,
+}
+
+/// A unique value that a target takes.
+#[derive(Clone, Copy)]
+struct Taken<'a> {
+    index: &'a UniqueIndex,
+    /// The positions of the value's owner row and of the target.
+    owner_at: usize,
+    taker: usize,
 }
 
 /// The changes of a transaction, by owner row.
@@ -58,6 +72,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
         else {
             return Ok(());
         };
+        self.check_json(writes)?;
         let (changes, mut failed) = self.owner_changes(values, writes);
         if changes.len() > OWNER_CHANGES_MAX {
             let message = format!(
@@ -70,29 +85,29 @@ impl<'a, H: Host> Coordinator<'a, H> {
         let first_owner = self.targets.len();
         self.add_targets(changes.keys().cloned(), values).await?;
         writes.resize(self.targets.len(), None);
-        // Each taker, and the row that the owner row names instead.
-        let mut rivals = Vec::new();
+        let (mut rivals, mut searches) = (Vec::new(), Vec::new());
         for (at, change) in (first_owner..).zip(changes.values()) {
             let owner = values[at].value.clone().and_then(Row::from_bytes);
             writes[at] = self.owner_write(change, owner.as_ref(), &values[at]);
-            if let (Some((taker, _)), Some(owner)) = (change.taker, owner)
-                && owner != *self.row(taker)
-            {
-                rivals.push((at, change.index, taker, owner));
-            }
+            let Some((taker, _)) = change.taker else {
+                continue;
+            };
+            let (index, owner_at) = (change.index, at);
+            let taken = Taken {
+                index,
+                owner_at,
+                taker,
+            };
+            rivals.extend(owner.map(|it| (taken, it)));
+            searches.extend(self.search_for(taken, values, writes).map(|it| (taken, it)));
         }
-        for some in rivals.chunks(RIVALS_AT_ONCE) {
-            let rows: BTreeSet<Row> = some.iter().map(|it| it.3.clone()).collect();
-            self.add_targets(rows.into_iter(), values).await?;
-            for (owner, index, taker, rival) in some {
-                let value = self.value_after(rival, values, writes);
-                if index.owner_of(rival, value).as_ref() == Some(self.row(*owner)) {
-                    failed.insert(*taker, index);
-                }
-            }
-            if !failed.is_empty() {
+        loop {
+            self.check_rivals(rivals, values, writes, &mut failed)
+                .await?;
+            if searches.is_empty() || !failed.is_empty() {
                 break;
             }
+            rivals = self.search_rivals(&mut searches).await?;
         }
         writes.resize(self.targets.len(), None);
         if let Some(index) = failed.values().next() {
@@ -101,6 +116,100 @@ impl<'a, H: Host> Coordinator<'a, H> {
             evaluation.verdict = Verdict::Fail(failed.collect());
         }
         Ok(())
+    }
+
+    /// Rejects a value that an index cannot parse, if that index requires JSON.
+    fn check_json(&self, writes: &[Option<Write>]) -> Result<(), Refusal> {
+        let strict = self.call.unique.iter().filter(|it| it.requires_json);
+        for (unique, (at, write)) in strict.flat_map(|it| repeat(it).zip(writes.iter().enumerate()))
+        {
+            let (row, value) = (
+                self.row(at),
+                write.as_ref().and_then(|it| it.value.as_ref()),
+            );
+            if unique.covers(row) && value.is_some_and(|it| unique.index.is_invalid_json(row, it)) {
+                let value = match self.call.targets.len() {
+                    1 => "the value".to_owned(),
+                    _ => format!("the value of items[{at}]"),
+                };
+                let message = format!(
+                    "{value} is not valid JSON, which the unique index `{}` requires, so nothing was written; JSON has no NaN or \
+                     Infinity, must be UTF-8, and can be nested {JSON_DEPTH_MAX} levels deep",
+                    unique.name
+                );
+                return Err(Refusal::not_applied(Reason::Invalid, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads rows that may have a taken value, and adds a taker to `failed` if such a row keeps the value.
+    async fn check_rivals(
+        &mut self,
+        mut rivals: Vec<(Taken<'a>, Row)>,
+        values: &mut Vec<Observed>,
+        writes: &[Option<Write>],
+        failed: &mut BTreeMap<usize, &'a UniqueIndex>,
+    ) -> Result<(), Refusal> {
+        rivals.retain(|(taken, row)| row != self.row(taken.taker));
+        for some in rivals.chunks(RIVALS_AT_ONCE) {
+            let rows: BTreeSet<Row> = some.iter().map(|it| it.1.clone()).collect();
+            self.add_targets(rows.into_iter(), values).await?;
+            for (taken, rival) in some {
+                let owner = taken
+                    .index
+                    .owner_of(rival, self.value_after(rival, values, writes));
+                if owner.as_ref() == Some(self.row(taken.owner_at)) {
+                    failed.insert(taken.taker, taken.index);
+                }
+            }
+            if !failed.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A query for the rows that have a value without owning it. It is needed only if the index has duplicates, and the value is new for its
+    /// taker. A row cannot gain the value after the query, because that would change the owner row.
+    fn search_for(
+        &self,
+        taken: Taken<'_>,
+        values: &[Observed],
+        writes: &[Option<Write>],
+    ) -> Option<IndexQuery> {
+        let (index, row) = (taken.index, self.row(taken.taker));
+        if !index.has_duplicates || self.steps.broken(Mutant::DuplicateValueReleased) {
+            return None;
+        }
+        let value = writes.get(taken.taker)?.as_ref()?.value.as_ref()?;
+        let old = index.owner_of(row, values[taken.taker].value.as_ref());
+        let is_new = old.as_ref() != Some(self.row(taken.owner_at));
+        index.first_with_value_of(row, value).filter(|_| is_new)
+    }
+
+    /// Reads the next row of each query, and keeps the queries that have further pages.
+    async fn search_rivals(
+        &mut self,
+        searches: &mut Vec<(Taken<'a>, IndexQuery)>,
+    ) -> Result<Vec<(Taken<'a>, Row)>, Refusal> {
+        let request = |(_, query): &(Taken<'_>, IndexQuery)| {
+            let command = Command::QueryIndex(Box::new(query.clone()));
+            Request::new(command, Level::Strong, self.call.deadline)
+        };
+        let requests = searches.iter().map(request).collect();
+        let (results, mut rivals) = (self.steps.send(requests).await, Vec::new());
+        for ((taken, mut query), result) in std::mem::take(searches).into_iter().zip(results) {
+            let Answer::IndexPage(page) = result?.answer else {
+                return Err(unexpected_answer());
+            };
+            rivals.extend(page.rows.into_iter().map(|it| (taken, it.row.row)));
+            if let Some(next) = page.next {
+                query.selection.range = query.selection.range.remainder(query.order, next);
+                searches.push((taken, query));
+            }
+        }
+        Ok(rivals)
     }
 
     /// Returns the changes, and the targets that take the same value as an earlier target.

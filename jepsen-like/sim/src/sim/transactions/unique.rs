@@ -135,6 +135,8 @@ impl Unique {
             salt: (number.into(), settings.rows),
             shards,
             default_ttl: None,
+            requires_json: false,
+            has_duplicates: false,
         };
         let row =
             |number| Row::new(KEYSPACE, shards, format!("u{number}").as_bytes(), b"", None).ok();

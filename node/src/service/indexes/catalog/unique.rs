@@ -86,6 +86,8 @@ impl Definition {
             salt: unique.salt,
             shards: policy.shards,
             default_ttl: policy.ttl,
+            requires_json: false,
+            has_duplicates: false,
         }))
     }
 
