@@ -291,12 +291,13 @@ impl StrongValue {
         Outcome::Done { etag, total: 0 }
     }
 
-    /// Records the request ID that follows the attempt's ID, which makes the attempt's prepare too old to be applied.
+    /// Records the request ID that follows the attempt's ID, which makes the attempt's prepare too old to be applied. A prepare that is already
+    /// recorded is not applied again either. It keeps its outcome, from which a retry gets its etag.
     fn fence(&mut self, attempt: TransactionId, place: Place) {
         let mut id = attempt.request();
         id.seq = id.seq.saturating_add(1);
         match self.dedup.get(id.session).cloned() {
-            Some(known) if known.id.seq >= id.seq => {
+            Some(known) if known.id.seq >= attempt.seq => {
                 // The watermark must cover the attempt when this entry is evicted.
                 (id.seq, id.issued) = (known.id.seq, id.issued.max(known.id.issued));
                 self.dedup.insert(Remembered { id, ..known });
