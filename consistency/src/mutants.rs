@@ -1102,6 +1102,8 @@ rules! {
     DuplicateValueReleased: Simulator, Script("a_duplicated_value_stays_taken");
     /// A prepare with a time to live is applied so late that its row outlives its owner row.
     LatePrepareOutlivesOwner: Script("a_late_prepare_does_not_outlive_its_owner_row");
+    /// The retry of a committed transaction returns the current etag of a row, although another write has replaced its value.
+    LaterEtagReplayed: Script("a_retry_gets_the_etag_of_its_own_write");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

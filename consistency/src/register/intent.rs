@@ -79,6 +79,26 @@ pub struct Prepare {
     pub write: Option<Option<Bytes>>,
 }
 
+/// No row has this etag.
+const NO_ETAG: &[u8] = &[0];
+
+impl Prepare {
+    /// A prepare that cannot add an intent. With the request ID of an earlier prepare, it gets the recorded outcome of that prepare.
+    pub(crate) fn recall(owner: Owner, priority: Priority) -> Prepare {
+        Prepare {
+            owner,
+            priority,
+            expect: Some(Bytes::from_static(NO_ETAG)),
+            write: None,
+        }
+    }
+
+    /// Whether the prepare only requests the outcome of an earlier prepare.
+    pub fn is_recall(&self) -> bool {
+        self.expect.as_deref() == Some(NO_ETAG)
+    }
+}
+
 /// A strong operation of a transaction on one row. Every step except a prepare can safely be repeated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IntentStep {

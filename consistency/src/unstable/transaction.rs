@@ -28,6 +28,7 @@
 //! | `coordinator.rs` | The loop of a call, and step 2 |
 //! | `coordinator/validation.rs` | Step 1, and transactions without writes |
 //! | `coordinator/uniqueness.rs` | The further rows that unique indexes add to a transaction |
+//! | `coordinator/etags.rs` | The etags in the reply to a retry |
 //! | `coordinator/errors.rs` | The errors of a call |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `contention.rs` | Waiting for rows that other requests use |
@@ -142,6 +143,8 @@ pub struct Call {
     pub digest: u64,
     /// Whether an earlier call may have had the same request ID.
     pub may_be_retry: bool,
+    /// Whether the reply must have etags also if it is replayed. The call then fails if it cannot reach the rows.
+    pub needs_etags: bool,
     /// The time by which the call must end, on the replica's monotonic clock.
     pub deadline: Duration,
     /// The node's kept claims, if the client will probably run the transaction again after a failed condition.
@@ -167,6 +170,7 @@ impl Call {
             request_id: None,
             digest: 0,
             may_be_retry: false,
+            needs_etags: false,
             deadline,
             kept_claims: None,
             cleanup_time: Duration::ZERO,
@@ -258,6 +262,18 @@ pub struct Committed {
     pub read: Vec<Observed>,
     /// For each target, its new version.
     pub written: Vec<Option<Written>>,
+    /// For each target, the etag that the earlier call wrote. It has entries only if the call [needs them](Call::needs_etags).
+    replayed_etags: Vec<Bytes>,
+}
+
+impl Committed {
+    /// The etag that the transaction gave the target at this position. It is empty if the target was not written, or if the etag is no
+    /// longer known.
+    pub fn etag(&self, at: usize) -> Bytes {
+        let written = self.written.get(at).and_then(Option::as_ref);
+        let etag = written.map(|it| &it.etag).or(self.replayed_etags.get(at));
+        etag.cloned().unwrap_or_default()
+    }
 }
 
 /// The error of a call.
@@ -276,7 +292,7 @@ pub struct FailedItem {
     pub index: usize,
     /// The reason from the verdict, [`Reason::NotUnique`] or [`Reason::Contended`].
     pub reason: Reason,
-    /// The row, if the verdict of this call failed it.
+    /// The row, if the verdict of this call failed it, or if its condition failed and the call needs etags.
     pub current: Option<Observed>,
 }
 

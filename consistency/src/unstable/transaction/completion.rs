@@ -107,7 +107,7 @@ impl<H: Host> Steps<'_, H> {
         // Publish even after a decision, because the coordinator's entries may have been lost with its disk.
         if commit && !self.broken(Mutant::RecoveryDoesNotPublish) {
             let etags: Vec<_> = found.iter().map(IntentAnswer::etag).collect();
-            self.publish(attempt.id, &rows, &etags).await?;
+            self.recovered = self.publish(attempt.id, &rows, &etags).await?;
         }
         let whole = Abandoned {
             rows,

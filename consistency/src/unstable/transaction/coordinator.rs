@@ -1,6 +1,7 @@
 //! The coordinator of one call: reads and evaluates the transaction, and tries to commit it until the deadline.
 
 mod errors;
+mod etags;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod uniqueness;
@@ -99,9 +100,16 @@ pub async fn transact(
         },
     };
     let result = match coordinator.run(ids, evaluator).await {
-        Ok(outcome) => coordinator.reply(outcome),
+        Ok(outcome) => {
+            let result = coordinator.reply(outcome);
+            coordinator.add_etags(result).await
+        }
         Err(refusal) => Err(coordinator.failure(refusal)),
     };
+    if call.needs_etags && matches!(&result, Err(it) if it.refusal.applied == Applied::Maybe) {
+        // A later attempt from the same source would replace the outcome that the retry looks up.
+        *ids = AttemptIds::default();
+    }
     Ended {
         result,
         attempts: coordinator.attempts,
@@ -538,6 +546,7 @@ impl<H: Host> Coordinator<'_, H> {
                     replayed,
                     read: values,
                     written,
+                    replayed_etags: Vec::new(),
                 });
             }
         };

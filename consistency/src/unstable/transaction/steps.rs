@@ -30,6 +30,8 @@ pub(super) struct Steps<'a, H> {
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
     /// would wait for.
     pub(super) summary: Reply,
+    /// For each row of the attempt that a recovery has published last, the answer to that step.
+    pub(super) recovered: Vec<IntentAnswer>,
 }
 
 impl<'a, H: Host> Steps<'a, H> {
@@ -44,6 +46,7 @@ impl<'a, H: Host> Steps<'a, H> {
             window: usize::MAX,
             round_time: Duration::ZERO,
             summary,
+            recovered: Vec::new(),
         }
     }
 
@@ -95,9 +98,9 @@ impl<'a, H: Host> Steps<'a, H> {
         id: TransactionId,
         rows: &[Row],
         etags: &[Bytes],
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<IntentAnswer>, Refusal> {
         let step = |at: usize| IntentStep::Publish(id, etags.get(at).cloned().unwrap_or_default());
-        self.each_with(rows, step).await.map(drop)
+        self.each_with(rows, step).await
     }
 
     async fn each_with(

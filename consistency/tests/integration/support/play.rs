@@ -34,6 +34,7 @@
 //!      &LABEL                              does not wait; the outcome is printed when it arrives
 //! save NODE KEY                            saves the row like a backup, which survives `cluster`; sets: KEY ELEMENT
 //! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
+//! compare_etags NAME NAME                  prints `same` or `different`, or `empty` if the second etag is empty
 //! merge_token SESSION OTHER                merges the token of OTHER into that of SESSION
 //! tick TIME                                advances time
 //! cut A>B, cut A-B                         silently drops messages, in one direction or both
@@ -227,6 +228,14 @@ impl Play {
                 steps::run(&mut self.cluster, self.size, &words)
             }
             "save" => self.save(&words),
+            "compare_etags" => {
+                let result = match &self.etags[words.at(2)] {
+                    etag if etag.is_empty() => "empty",
+                    etag if *etag == self.etags[words.at(1)] => "same",
+                    _ => "different",
+                };
+                vec![result.to_owned()]
+            }
             "merge_token" => {
                 let other = self.sessions[words.at(2)].clone();
                 let session = self.sessions.get_mut(words.at(1)).expect("a session");
@@ -463,6 +472,7 @@ impl Play {
             context: options.context.clone(),
             request_id: options.request_id,
             may_be_retry: options.retry_of.is_some(),
+            needs_etags: words.named("etag").is_some(),
             record_ttl: words
                 .named("record_ttl")
                 .map_or(usual.record_ttl, words::duration),
@@ -634,7 +644,9 @@ impl Play {
             session.advance(context);
         }
         if let Some(name) = &open.etag {
-            self.etags.insert(name.clone(), etag);
+            let of_items = self.cluster.processes.etags.get(&id);
+            let first = of_items.and_then(|it| it.first().cloned());
+            self.etags.insert(name.clone(), first.unwrap_or(etag));
         }
         let details = self
             .cluster

@@ -172,12 +172,7 @@ impl Cluster {
             Next::Reply(result, ids) => {
                 processes.ids.insert(node, ids);
                 let etags = match &*result {
-                    Ok(it) => it
-                        .written
-                        .iter()
-                        .flatten()
-                        .map(|it| it.etag.clone())
-                        .collect(),
+                    Ok(it) => (0..running.items.len()).map(|at| it.etag(at)).collect(),
                     Err(it) => it
                         .items
                         .iter()

@@ -4,6 +4,7 @@
 //! NODE transact : PART : PART ...      runs a transaction; the parts with the same KEY form one item
 //!      get KEY, put KEY VALUE, delete KEY, add KEY N, if KEY absent|found|value:V|etag:NAME|at_least:N
 //!      register KEY                    like `get`, but the rows that are only read become the owners of their unique values
+//!      etag=NAME                       makes the call need etags, and saves that of the first item
 //!      record_ttl=TIME                 the record's time to live; also: session, id, retry, within, ttl and &LABEL
 //! stall STEP NODE KEY                  holds back the steps of that node's coordinators and recoveries, until the node crashes
 //!                                      STEP is get, validate, claim, prepare, publish, inspect, decide, finish or withdraw

@@ -121,7 +121,7 @@ impl<H: Host> Coordinator<'_, H> {
     }
 }
 
-fn observed(reply: Reply) -> Result<Observed, Refusal> {
+pub(super) fn observed(reply: Reply) -> Result<Observed, Refusal> {
     let Answer::Read {
         found,
         etag,
