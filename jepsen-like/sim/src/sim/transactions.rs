@@ -6,7 +6,7 @@
 //!
 //! | Invariant | Statement | File |
 //! | --- | --- | --- |
-//! | T1 | A write is logged, merged or shown only after all prepares of its attempt were chosen, and with only one version. | `ledger.rs` |
+//! | T1 | A write is logged, merged or shown only after all prepares of its attempt were chosen, and with only one version. A reply has no other etag. | `ledger.rs`, `replies.rs` |
 //! | T2 | A fully prepared attempt commits and publishes all of its writes. The final values include all commits. | `ledger.rs`, `end.rs` |
 //! | T3 | A request commits at most once. It commits if it is acknowledged, and does not commit if its error says so. | `ledger.rs`, `end.rs` |
 //! | T4 | The writer's session sees its writes in every region. | `replies.rs` |

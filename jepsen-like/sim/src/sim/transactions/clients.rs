@@ -202,6 +202,7 @@ impl Transactions {
                 (call.request_id, call.may_be_retry) = (Some(request.id), is_retry);
                 // A node computes the digest from the items, so it is equal in all calls of a request.
                 call.digest = number as u64 + 1;
+                call.needs_etags = number.is_multiple_of(2);
                 if let (Some(unique), Some(action)) = (&self.unique, request.operation.action) {
                     call.unique = unique.indexes_of(action).to_vec();
                     call.registers_owners = matches!(action, Action::Register(_));

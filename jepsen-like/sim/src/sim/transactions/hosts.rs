@@ -194,7 +194,9 @@ impl Transactions {
         let mut is_recovered = None;
         for request in requests {
             match (role, &request.command) {
-                (Role::Coordinator(call), Command::Intent(row, IntentStep::Prepare(prepare))) => {
+                (Role::Coordinator(call), Command::Intent(row, IntentStep::Prepare(prepare)))
+                    if !prepare.is_recall() =>
+                {
                     world
                         .invariants
                         .transactions

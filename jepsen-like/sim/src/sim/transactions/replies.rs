@@ -237,13 +237,19 @@ impl Transactions {
             .invariants
             .transactions
             .acknowledged(number, committed.id);
-        for (item, version) in request.operation.items.iter().zip(&committed.written) {
-            let etag = version
-                .as_ref()
-                .map(|it| it.etag.clone())
-                .unwrap_or_default();
-            if !etag.is_empty() && !written.contains(&(item.row.clone(), etag)) {
-                self.violations.push(format!("T1: the reply to request {number} has a version that was not published: {version:?}"));
+        for (at, item) in request.operation.items.iter().enumerate() {
+            let etag = committed.etag(at);
+            if etag.is_empty() {
+                continue;
+            }
+            if committed.replayed {
+                self.counts.add(Count::ReplayedEtag);
+            }
+            if !written.contains(&(item.row.clone(), etag.clone())) {
+                self.violations.push(format!(
+                    "T1: the reply to request {number} has version {etag:x} of {:?}, which the request did not write",
+                    item.row
+                ));
             }
         }
         for (row, etag) in &written {

@@ -27,6 +27,7 @@ pub enum Count {
     Rejected,
     Unknown,
     Replayed,
+    ReplayedEtag,
     RecoveryCommitted,
     RecoveryAborted,
     SessionRead,
@@ -40,7 +41,7 @@ pub enum Count {
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
-const EVENTS: [(Count, &str, u64); 15] = [
+const EVENTS: [(Count, &str, u64); 16] = [
     (Count::Run, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Committed, "commits under faults", 100),
@@ -50,6 +51,7 @@ const EVENTS: [(Count, &str, u64); 15] = [
     (Count::Rejected, "other errors", 0),
     (Count::Unknown, "unknown outcomes", 0),
     (Count::Replayed, "replayed replies", 5),
+    (Count::ReplayedEtag, "replayed etags", 1),
     (Count::RecoveryCommitted, "recoveries that committed", 10),
     (Count::RecoveryAborted, "recoveries that aborted", 10),
     (Count::SessionRead, "session reads", 100),
@@ -59,7 +61,7 @@ const EVENTS: [(Count, &str, u64); 15] = [
 ];
 
 /// The same for runs with unique indexes.
-const UNIQUE_EVENTS: [(Count, &str, u64); 12] = [
+const UNIQUE_EVENTS: [(Count, &str, u64); 13] = [
     (Count::UniqueRun, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Committed, "commits under faults", 100),
@@ -69,6 +71,7 @@ const UNIQUE_EVENTS: [(Count, &str, u64); 12] = [
     (Count::Rejected, "other errors", 0),
     (Count::Unknown, "unknown outcomes", 0),
     (Count::Replayed, "replayed replies", 0),
+    (Count::ReplayedEtag, "replayed etags", 0),
     (Count::RecoveryCommitted, "recoveries that committed", 5),
     (Count::RecoveryAborted, "recoveries that aborted", 5),
     (Count::OwnerChecked, "checked owner rows", 50),
