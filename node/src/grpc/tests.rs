@@ -18,6 +18,7 @@ mod regional;
 mod traces;
 mod transactions;
 mod unique;
+mod unique_retries;
 mod wishes;
 
 use std::net::SocketAddr;

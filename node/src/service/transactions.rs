@@ -135,7 +135,10 @@ impl Edge {
             drop(latched);
             let (is_measured, replied) = (result.is_ok() && ended.attempts > 0, Instant::now());
             // An error means that the client has stopped waiting.
-            let _ = reply_to.send(result);
+            if reply_to.send(result).is_err() && call.needs_etags {
+                // A later attempt from the same source would replace the outcome that the client's retry looks up.
+                ids = AttemptIds::default();
+            }
             if let Err(refusal) = ended.cleanup.run(&host).await {
                 tracing::debug!(
                     reason = refusal.reason.name(),

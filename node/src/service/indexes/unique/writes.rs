@@ -2,7 +2,6 @@
 
 use std::slice::from_ref;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hansa_consistency::register::Expect;
 use hansa_consistency::unstable::index::UniqueIndex;
@@ -67,19 +66,15 @@ impl Edge {
             context: request.context,
             request_id: request.request_id,
             may_be_retry: request.retry_of.is_some(),
+            needs_etags: true,
             ..Call::new(vec![item.target()], request.deadline)
         };
         let edge = self.shared()?;
         let committed = edge.run_transaction_for(Some(write), call, bytes, move |values| {
             Ok(evaluate(from_ref(&item), values))
         });
-        let mut committed = committed.await.map_err(without_items)?;
-        // The record of a transaction has no etags, so a retry of an applied write gets none.
-        let etag = committed
-            .written
-            .pop()
-            .flatten()
-            .map_or(Bytes::new(), |it| it.etag);
+        let committed = committed.await.map_err(without_items)?;
+        let etag = committed.etag(0);
         Ok(Reply {
             answer: Answer::Written { etag, total: 0 },
             ..committed.reply
