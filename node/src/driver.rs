@@ -268,6 +268,7 @@ fn start_with(parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Result<
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
     *crate::lock::lock(&progress.time) = parts.replica.time_status();
+    *crate::lock::lock(&progress.indexes) = parts.replica.index_progress();
     let shared = PipelineShared {
         node: parts.config.node,
         store: Arc::clone(&parts.store),

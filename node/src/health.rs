@@ -401,6 +401,7 @@ false => format!("{node} cannot reach a majority of regions"),
     let failures = reply.hub_failures.iter();
     let critical = lost.chain(failures.map(|it| (Severity::Critical, it.clone())));
     wrong.extend_from_slice(&reply.hub_warnings);
+    wrong.extend_from_slice(&reply.index_warnings);
     critical.chain(wrong.into_iter().map(warning)).collect()
 }
 

@@ -97,7 +97,7 @@ impl Edge {
     }
 
     /// The shards of a keyspace that this node holds.
-    fn held_shards(&self, keyspace: KeyspaceId) -> impl Iterator<Item = ShardId> + '_ {
+    pub(super) fn held_shards(&self, keyspace: KeyspaceId) -> impl Iterator<Item = ShardId> + '_ {
         let names = self.names();
         let topology = names.topology();
         let shards = topology
@@ -163,6 +163,7 @@ impl Edge {
             },
             lost_keyspaces: self.lost_keyspaces(),
             stuck_keyspaces: self.stuck_keyspaces(),
+            index_warnings: self.index_warnings(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
             damage: self.damage(&status),

@@ -358,6 +358,10 @@ impl Edge {
         self.check_force_removal(names, &next.given_up)?;
         self.reject_move_of_lost_keyspace(names, &next.names)?;
         self.check_unique_keyspaces(&next.names)?;
+        // A rollback only returns shards to their previous nodes.
+        if !request.back {
+            self.check_index_placement(names, &next.names)?;
+        }
         Ok(next)
     }
 

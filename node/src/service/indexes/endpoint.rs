@@ -83,6 +83,32 @@ impl LocalNode {
         .boxed()
     }
 
+    /// Adds `order_unencrypted` to the existing indexes that need it. Each selector is a keyspace and a prefix of index names.
+    pub fn accept_unencrypted_indexes<'a>(
+        &'a self,
+        selectors: &'a [(String, String)],
+        time: Duration,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        async move {
+            let names = self.0.names();
+            let is_selected = |it: &Definition| {
+                selectors.iter().any(|(keyspace, prefix)| {
+                    it.name.starts_with(prefix) && names.keyspace_name(it.keyspace()) == keyspace
+                })
+            };
+            let applied = self.0.applied_catalog();
+            let is_needed = |it: &Definition| it.lacks_unencrypted_consent() && is_selected(it);
+            if !applied.catalog.definitions().any(is_needed) {
+                return Ok(());
+            }
+            let edit = |catalog: &mut Catalog| Ok(catalog.add_consent(is_selected));
+            within(Instant::now() + time, self.0.change_catalog(edit))
+                .await
+                .map(drop)
+        }
+        .boxed()
+    }
+
     /// Whether an index is complete on every node that responds.
     pub fn is_index_ready(
         &self,

@@ -1,4 +1,4 @@
-//! The reports that nodes exchange about their access rules, audit logs, configuration versions and lost keyspaces.
+//! The reports that nodes exchange about their access rules, audit logs, configuration versions, stores and lost keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,6 +7,7 @@ use hansa_consistency::key::NodeId;
 use hansa_proto::v1::PeerKnown;
 
 use crate::service::Edge;
+use crate::store::Engine;
 
 /// The number of hexadecimal digits in a SHA-256 hash.
 const HASH_DIGITS: usize = 64;
@@ -66,6 +67,8 @@ impl Edge {
             audit_line: head.n,
             audit_hash: head.hash,
             configuration_version: self.names().version(),
+            encrypts: self.security.safeguards.keys.is_some(),
+            uses_sled: self.security.safeguards.engine == Engine::Sled,
         }
     }
 }

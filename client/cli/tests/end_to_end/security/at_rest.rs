@@ -104,6 +104,49 @@ fn a_store_is_encrypted_rotated_and_decrypted_while_it_serves() {
 }
 
 #[test]
+fn an_encrypting_node_builds_a_readable_index_only_with_consent() {
+    let mut bank = Bank::planned("bank", "off");
+    let topology = bank.read("topology.toml");
+    let with_notes = |regions: &str| {
+        let notes =
+            format!(r#"{{ name = "notes", type = "register", shards = 2, regions = {regions} }},"#);
+        let last = r#"{ name = "audiences", type = "set", shards = 2 },"#;
+        topology.replace(last, &format!("{last}\n{notes}"))
+    };
+    bank.write("topology.toml", &with_notes(r#"["us"]"#));
+    bank.start_all();
+    // Only `de` and `fr` encrypt. They store `letters`, but not `notes`.
+    bank.until("index create notes old --order /a:string @de", 0, "");
+    let (code, said) = bank.run("index create letters any --order /a:string @us");
+    assert!(code != 0 && said.contains("--order-unencrypted"), "{said}");
+    bank.write("wider.toml", &with_notes(r#"["us", "de"]"#));
+    let (code, said) = bank.run("topology plan wider.toml @us");
+    assert!(code != 0 && said.contains("move to node `de`"), "{said}");
+
+    // `us` misses a creation, and returns with encryption.
+    bank.ok(r#"kv put notes first {"a":"x"} --level strong @us"#);
+    bank.until("index query notes old --level strong @us", 0, "first");
+    bank.stop(US);
+    let create = "index create notes new --order /b:string @de";
+    bank.until(create, 0, "");
+    let settings = bank.read("us.toml");
+    bank.write("us.toml", &format!("{settings}keys = \"file:us.key\""));
+    bank.start(US);
+    bank.until("index list notes @de", 0, "us: NEEDS_ORDER_UNENCRYPTED");
+    bank.until("check", 1, "us does not build the index `new`");
+    bank.until("check", 1, "us stores the index `old`");
+    let put = format!(r#"kv put notes ada {{"a":"x","b":"{CANARY}"}} --level strong @us"#);
+    bank.until(&put, 0, "");
+    bank.until("index query notes old @us", 0, "ada");
+    bank.stop(US);
+    assert!(!contents(&bank.path("us")).contains(CANARY));
+
+    bank.until(&format!("{create} --order-unencrypted"), 0, "");
+    bank.start(US);
+    bank.until("index query notes new @us", 0, "ada");
+}
+
+#[test]
 fn an_encrypted_backup_has_no_plaintext_and_is_restored_with_its_key() {
     let (bank, new) = (Bank::plain("old"), Bank::plain("new"));
     bank.ok(&format!(
