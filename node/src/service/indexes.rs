@@ -15,17 +15,20 @@
 //! 5. `indexes/unique.rs`: unique indexes.
 //! 6. `indexes/outdated.rs`: nodes whose catalog may be outdated.
 //! 7. `indexes/endpoint.rs`: the indexes of DynamoDB tables.
+//! 8. `indexes/stores.rs` and `indexes/withheld.rs`: nodes whose store does not suit an index.
 
 mod catalog;
 mod endpoint;
 mod outdated;
 mod progress;
+mod stores;
 mod unique;
 mod verify;
+mod withheld;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,11 +45,11 @@ use self::catalog::{Definition, check_name, with_parts};
 use self::unique::{AppliedUnique, Generation, UniqueState};
 pub(super) use self::unique::{RunningWrite, UniqueRoute, checked_row};
 use self::verify::Cursors;
+use self::withheld::WithheldState;
 use super::Edge;
 use super::topology::undecided;
 use crate::access::Principal;
 use crate::failure::Failure;
-use crate::store::Engine;
 use crate::wire;
 
 /// The part of an [`Edge`] that knows the indexes.
@@ -57,8 +60,7 @@ pub(super) struct IndexState {
     is_distrusted: AtomicBool,
     cursors: Cursors,
     unique: UniqueState,
-    /// Set after the warning about unencrypted `order` fields.
-    has_warned: OnceLock<()>,
+    withheld: WithheldState,
 }
 
 /// The catalog that is in effect on this node.
@@ -100,19 +102,9 @@ impl Edge {
                 return tracing::error!(message, "keeping the previous indexes");
             }
         };
-        let is_exposed = |it: &Definition| it.lacks_unencrypted_consent();
-        if self.safeguards().keys.is_some() && applied.catalog.definitions().any(is_exposed) {
-            self.indexes.has_warned.get_or_init(|| {
-                tracing::warn!(
-                    "this node encrypts its store, but an index stores `order` fields or hashes of unique values unencrypted; if \
-                     they are confidential, find the index with `hansa index list` and drop it"
-                );
-            });
-        }
-        let indexes = applied.indexes.values().flat_map(BTreeMap::values);
         self.driver.set_indexes(IndexList {
             version: configuration.version,
-            indexes: indexes.map(|it| Index::clone(it)).collect(),
+            indexes: self.indexes_to_build(&applied),
             // The thread's generator is cryptographically secure.
             secret: rand::random(),
         });
@@ -210,7 +202,7 @@ impl Edge {
         }
     }
 
-    /// Returns whether the index is new, or its check for duplicates has started again.
+    /// Returns whether the index is new, has gained `order_unencrypted`, or its check for duplicates has started again.
     async fn create_index(
         self: &Arc<Edge>,
         principal: &Principal,
@@ -234,7 +226,8 @@ impl Edge {
                 is_new = true;
                 return Ok(true);
             }
-            Ok(!is_new && catalog.repeat_failed_check(&definition, &mut round))
+            let has_consented = catalog.add_consent_of(&definition);
+            Ok((!is_new && catalog.repeat_failed_check(&definition, &mut round)) || has_consented)
         };
         let created = within(deadline, self.change_catalog(add));
         let about = request.name.clone();
@@ -284,23 +277,6 @@ impl Edge {
             "keyspace `{keyspace}` is a part of `{parent}` and inherits its indexes; create or drop the index in `{parent}`"
         );
         Err(Failure::invalid("keyspace", message))
-    }
-
-    /// Checks a new index against the settings of this node's store, which the other nodes are assumed to share.
-    fn check_store_suits(&self, definition: &Definition) -> Result<(), Failure> {
-        let safeguards = self.safeguards();
-        if safeguards.keys.is_some() && definition.lacks_unencrypted_consent() {
-            let message = "this cluster uses encryption at rest, but an index stores its `order` fields unencrypted, and a unique index \
-                           stores hashes against which a guessed value can be tested; set `order_unencrypted` to accept that, or use an \
-                           index that has only `match` fields and is not unique";
-            return Err(Failure::invalid("create.order_unencrypted", message));
-        }
-        if safeguards.engine == Engine::Sled && !definition.suits_sled() {
-            let message = "the entries of this index could be too long for the storage engine sled; use at most three `order` \
-                           fields that are not numbers, and a `map_field` of at most 512 bytes";
-            return Err(Failure::invalid("create.order", message));
-        }
-        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@
 //! The configuration has no field for them, so they share the JSON object of the default levels, under the key `indexes`. That key is
 //! absent until the first index is created, which requires stored format 4.
 
+mod consent;
 mod unique;
 
 use std::collections::BTreeMap;

@@ -59,6 +59,9 @@ fn node_state(
                 state.shards += known.map_or(*shards, |it| it.shards);
                 state.complete_shards += known.map_or(0, |it| it.complete_shards);
                 state.backfilled_rows += known.map_or(0, |it| it.backfilled_rows);
+                if let Some(known) = known.filter(|it| !it.withheld.is_empty()) {
+                    state.error.clone_from(&known.withheld);
+                }
             }
         }
     }
@@ -80,7 +83,7 @@ pub(super) fn unconfirmed(
 impl Edge {
     /// This node's progress in each index that is not dropped.
     pub(in crate::service) fn index_progress(&self) -> Vec<v1::IndexProgress> {
-        let all = self.driver.index_progress().into_iter();
+        let all = self.local_progress().into_iter();
         all.filter(|it| !it.is_dropped)
             .map(|it| v1::IndexProgress {
                 keyspace: it.id.keyspace.0.into(),
@@ -90,6 +93,7 @@ impl Edge {
                 backfilled_rows: it.backfilled_rows,
                 enforced: self.is_enforced(it.id),
                 checked_rows: self.checked_rows(it.id),
+                withheld: self.withheld_error(it.id).to_owned(),
             })
             .collect()
     }
@@ -97,7 +101,7 @@ impl Edge {
     /// Updates the metrics of the backfills.
     pub(in crate::service) fn export_index_progress(&self) {
         let (names, applied) = (self.names(), self.applied_catalog());
-        let all = self.driver.index_progress().into_iter();
+        let all = self.local_progress().into_iter();
         let progress: BTreeMap<_, _> = all.map(|it| (it.id, it)).collect();
         let indexes = applied.indexes.values().flatten();
         self.metrics.indexes.set(indexes.filter_map(|(name, it)| {
@@ -139,7 +143,12 @@ impl Edge {
                     node_state(&names, *node, held, definition.number, progress.get(node))
                 };
                 let nodes: Vec<v1::IndexNode> = holders.iter().map(state).collect();
-                let answered = || nodes.iter().filter(|it| it.error.is_empty());
+                // A node that withholds the index has an error, but reports its shards.
+                let answered = || {
+                    nodes
+                        .iter()
+                        .filter(|it| it.error.is_empty() || it.shards > 0)
+                };
                 let checking = definition.is_checking();
                 let duplicates = definition.unique.and_then(|it| it.duplicates).unwrap_or(0);
                 let key = (parent.0.into(), definition.number);

@@ -103,8 +103,8 @@ pub(crate) struct NewIndex {
     /// Reject a write if another row has the same match fields; implies --wait
     #[arg(long, requires = "matched")]
     pub(super) unique: bool,
-    /// Allow order fields from values, and hashes of unique values, to be stored unencrypted; required for them if the cluster
-    /// encrypts data at rest
+    /// Allow order fields from values, and hashes of unique values, to be stored unencrypted; required for them if a node that
+    /// stores the keyspace encrypts data at rest. To allow this for an existing index, repeat its command with this flag
     #[arg(long)]
     order_unencrypted: bool,
     /// Wait until the existing rows are indexed, and show the progress

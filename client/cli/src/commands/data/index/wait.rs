@@ -32,6 +32,14 @@ pub(super) async fn until_settled(
             Ok(Some(info)) if info.ready || info.duplicates > 0 => return Ok(info),
             Ok(Some(info)) => {
                 seen_at = Instant::now();
+                // Do not fail at once, because the node may not know yet that this command has added --order-unencrypted.
+                let mut nodes = info.nodes.iter().filter(|_| waited >= WARN_AFTER);
+                if let Some(it) = nodes.find(|it| !it.error.is_empty() && it.shards > 0) {
+                    return Err(Failure::Afterwards(format!(
+                        "the index exists, but node {} does not build it ({}); `hansa check` shows the fix",
+                        it.node, it.error
+                    )));
+                }
                 if !has_warned && !info.waiting_for.is_empty() && waited >= WARN_AFTER {
                     // Dropping the old bar erases it.
                     (bar, has_warned) = (ProgressBar::new(), true);
