@@ -189,6 +189,16 @@ impl Error {
     }
 }
 
+/// Converts an error from the creation of a native index.
+pub(crate) fn index_error(failure: Failure) -> Error {
+    match failure.field {
+        "create.order_unencrypted" => invalid(
+            "A node that stores this table uses encryption at rest, but an index stores its sort key unencrypted; to accept that, run `hansa dynamodb init --plain-index-keys`",
+        ),
+        _ => failure.into(),
+    }
+}
+
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
         let (kind, consequence) = match failure.reason {

@@ -120,7 +120,7 @@ impl Maintenance {
                 self.start(job, Arc::clone(self).purge(deleted).boxed());
             }
         }
-        Ok(())
+        self.catalog.accept_plain_index_keys().await
     }
 
     /// `work` returns the pause before the job's next run.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::Catalog;
-use super::rows::{self, Kind, REGIONAL_KEYSPACE};
-use crate::error::{Error, Result};
+use super::rows::{self, Kind, REGIONAL_KEYSPACE, Settings};
+use crate::error::{Error, Result, index_error};
 use crate::limits::REQUEST_WITHIN;
 use crate::native::{Native, PAGE_ROWS_MAX, at};
 use crate::table::{Index, Status, Table};
@@ -197,12 +197,34 @@ impl Catalog {
         Ok(())
     }
 
+    async fn allows_plain_index_keys(&self, level: Level) -> Result<bool> {
+        let native = Native::new(&self.node);
+        let settings = rows::read::<Settings>(&native, Kind::Settings, "", level).await?;
+        Ok(settings.is_some_and(|it| it.plain_index_keys))
+    }
+
+    /// Extends `hansa dynamodb init --plain-index-keys` to the indexes that were created before that command.
+    pub(crate) async fn accept_plain_index_keys(&self) -> Result<()> {
+        let mut selectors = Vec::new();
+        for table in self.known_tables() {
+            if !table.indexes.is_empty() {
+                selectors.push((table.keyspace.clone(), table.index_prefix()));
+            }
+        }
+        if !selectors.is_empty() && self.allows_plain_index_keys(Level::Eventual).await? {
+            self.node
+                .accept_unencrypted_indexes(&selectors, REQUEST_WITHIN)
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn advance_indexes(&self, table: &mut Table) -> Result<()> {
-        // The operator's consent to unencrypted sort keys was checked when the index was defined.
-        let created: Vec<_> = self
-            .missing_indexes(table)
+        let missing = self.missing_indexes(table);
+        let is_plain = !missing.is_empty() && self.allows_plain_index_keys(Level::Strong).await?;
+        let created: Vec<_> = missing
             .into_iter()
-            .map(|it| table.native_index(it, true))
+            .map(|it| table.native_index(it, is_plain))
             .collect();
         let dropped: Vec<_> = table
             .indexes
@@ -212,7 +234,8 @@ impl Catalog {
         if !created.is_empty() || !dropped.is_empty() {
             self.node
                 .change_indexes(&table.keyspace, &created, &dropped, REQUEST_WITHIN)
-                .await?;
+                .await
+                .map_err(index_error)?;
         }
         for index in table
             .indexes

@@ -7,7 +7,7 @@ use super::request::{
 };
 use crate::call::Call;
 use crate::catalog::rows::Settings;
-use crate::error::{Result, ensure, invalid, invalid_parameter};
+use crate::error::{Result, ensure, index_error, invalid, invalid_parameter};
 use crate::future_times::is_future;
 use crate::limits::{PROJECTED_ATTRIBUTES_MAX, STREAM_RETENTION};
 use crate::table::{Capacity, Index, KeyAttribute, KeySchema, Status, Stream, Table};
@@ -351,10 +351,6 @@ pub(super) fn check_native_indexes(
     let specs: Vec<_> = new
         .map(|it| table.native_index(it, settings.plain_index_keys))
         .collect();
-    call.service.node.check_indexes(&table.keyspace, &specs).map_err(|failure| match failure.field {
-        "create.order_unencrypted" => invalid(
-            "This cluster uses encryption at rest, but an index stores its sort key unencrypted; to accept that, run `hansa dynamodb init --plain-index-keys`",
-        ),
-        _ => failure.into(),
-    })
+    let checked = call.service.node.check_indexes(&table.keyspace, &specs);
+    checked.map_err(index_error)
 }
