@@ -11,6 +11,7 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::Row;
 use crate::limits::transactions::LOCK_BACKOFF_MS_MAX;
 use crate::record::transaction::{TransactionId, TransactionTag};
+use crate::register::operation::NO_ETAG;
 use crate::session::Context;
 use crate::value::State;
 
@@ -79,23 +80,20 @@ pub struct Prepare {
     pub write: Option<Option<Bytes>>,
 }
 
-/// No row has this etag.
-const NO_ETAG: &[u8] = &[0];
-
 impl Prepare {
     /// A prepare that cannot add an intent. With the request ID of an earlier prepare, it gets the recorded outcome of that prepare.
     pub(crate) fn recall(owner: Owner, priority: Priority) -> Prepare {
         Prepare {
             owner,
             priority,
-            expect: Some(Bytes::from_static(NO_ETAG)),
+            expect: Some(NO_ETAG),
             write: None,
         }
     }
 
     /// Whether the prepare only requests the outcome of an earlier prepare.
     pub fn is_recall(&self) -> bool {
-        self.expect.as_deref() == Some(NO_ETAG)
+        self.write.is_none() && self.expect == Some(NO_ETAG)
     }
 }
 
