@@ -25,7 +25,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hansa_client::admin::StatusReply;
-use hansa_client::{Admin, Error, ErrorKind};
+use hansa_client::{Admin, Error, ErrorKind, ServerTime};
 use hansa_node::access::Token;
 use hansa_node::audit::timestamp;
 use hansa_node::unstable::{AccessKey, Rules, User};
@@ -107,8 +107,10 @@ fn failed(error: Error) -> Failure {
 /// The time by which nodes check tokens and keys, in seconds since 1970: the earlier of cluster time and calendar time. Lifetimes count from
 /// the same time, so that a jump of the clocks does not extend them.
 fn credential_time(status: &StatusReply) -> u64 {
-    let lead_ms = status.time_lead_ms.unwrap_or(0).max(0).unsigned_abs();
-    (status.server_hlc >> 16).saturating_sub(lead_ms) / 1000
+    let date = ServerTime::new(status.server_hlc, status.time_lead_ms.unwrap_or(0)).date();
+    date.duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
 }
 
 /// Returns the newest rules and the node that supplied them. That node has just read the rules from a majority of regions, so the
