@@ -290,12 +290,11 @@ impl Replica {
         let clocks = moving::established(&topology, configuration.as_ref());
         let first_number = first_number(opened.start);
         let stored_time = time::StoredTime {
-            reserved: stored.clock,
             agreed: stored.agreed,
             wall_lead_ms: stored.wall_lead_ms,
         };
         let replica = Replica {
-            time: time::Time::new(me.node, clocks, rules, stored_time, now),
+            time: time::Time::new(me.node, clocks, rules, stored_time, stored.clock, now),
             stored_time,
             clock: stored.resumed_clock(rules),
             strong: strong::StrongState::open(stored.resumed_clock(rules).last(), stored.sequence),

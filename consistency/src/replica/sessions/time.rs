@@ -51,11 +51,9 @@ const CONTACT_INTERVAL: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
 /// the time back and forth does not advance it.
 const ROUNDED: Offset = 2;
 
-/// The times that a node stores.
+/// The times that a node stores, besides the upper bound of its hybrid clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StoredTime {
-    /// The upper bound of the hybrid clock.
-    pub(crate) reserved: Hlc,
     /// The last established time.
     pub(crate) agreed: Hlc,
     /// How far the wall clock had jumped ahead of cluster time, in milliseconds, or 0.
@@ -122,12 +120,13 @@ pub(crate) struct Time {
 }
 
 impl Time {
-    /// Creates the state at startup.
+    /// Creates the state at startup. `reserved` is the stored upper bound of the hybrid clock.
     pub(crate) fn new(
         me: NodeId,
         topology: &Topology,
         rules: Rules,
         stored: StoredTime,
+        reserved: Hlc,
         now: Now,
     ) -> Time {
         let (wall, now) = (offset(now.wall_ms, now.monotonic), now.monotonic);
@@ -152,7 +151,7 @@ impl Time {
             agreed,
             agreed_at: now,
         };
-        time.raise_floor(stored.reserved, now);
+        time.raise_floor(reserved, now);
         time.update(now);
         time
     }

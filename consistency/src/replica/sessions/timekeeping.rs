@@ -132,7 +132,6 @@ impl Replica {
             turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
         }
         if let Some((bound, urgent)) = reserved {
-            self.stored_time.reserved = bound;
             turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
             if urgent {
                 turn.make_replies_wait();

@@ -17,6 +17,8 @@ pub(super) struct Machine {
     /// `None` while the node is down.
     time: Option<Time>,
     stored: StoredTime,
+    /// The stored upper bound of the hybrid clock.
+    reserved: Hlc,
     /// The error of the wall clock, in milliseconds.
     pub(super) wall_off: i64,
     /// The error of the monotonic clock, in milliseconds.
@@ -50,6 +52,7 @@ impl Model {
         let machine = |_| Machine {
             time: None,
             stored: StoredTime::default(),
+            reserved: Hlc::ZERO,
             wall_off,
             monotonic_off: 0,
             is_cut_off: false,
@@ -77,8 +80,9 @@ impl Model {
     }
 
     pub(super) fn start(&mut self, node: usize) {
-        let (id, stored) = (NodeId(node as u16), self.machines[node].stored);
-        let time = Time::new(id, &self.topology, Rules::default(), stored, self.now(node));
+        let (id, rules, now) = (NodeId(node as u16), Rules::default(), self.now(node));
+        let (stored, reserved) = (self.machines[node].stored, self.machines[node].reserved);
+        let time = Time::new(id, &self.topology, rules, stored, reserved, now);
         self.machines[node].time = Some(time);
     }
 
@@ -150,11 +154,12 @@ impl Model {
     /// Takes a step that issues a timestamp and stores the times. Returns the node's heartbeat.
     fn step(&mut self, node: usize) -> Option<HeartbeatTime> {
         let now = self.now(node);
-        let Machine { time, stored, .. } = &mut self.machines[node];
-        let time = time.as_mut()?;
+        let machine = &mut self.machines[node];
+        let time = machine.time.as_mut()?;
         let now = time.step(now).monotonic;
-        *stored = StoredTime {
-            reserved: (stored.reserved).max(time.certain(now).plus_ms(CLOCK_RESERVE_MS)),
+        let issued = time.certain(now);
+        machine.reserved = machine.reserved.max(issued.plus_ms(CLOCK_RESERVE_MS));
+        machine.stored = StoredTime {
             agreed: time.last_established(now),
             wall_lead_ms: time.wall_lead_ms(),
         };
@@ -188,7 +193,7 @@ impl Model {
 
     /// The newest timestamp that a node has issued.
     fn issued(&self, node: usize) -> i64 {
-        let reserved = self.machines[node].stored.reserved.ms();
+        let reserved = self.machines[node].reserved.ms();
         reserved as i64 - CLOCK_RESERVE_MS as i64 - WALL_MS - self.elapsed_ms
     }
 
@@ -213,6 +218,7 @@ impl Model {
             5 => self.start(node),
             6 => {
                 self.machines[node].stored = StoredTime::default();
+                self.machines[node].reserved = Hlc::ZERO;
                 self.start(node);
             }
             _ => self.machines[node].is_cut_off ^= true,
