@@ -386,7 +386,6 @@ impl Replica {
 
     fn envelope(&mut self, turn: &Turn<'_>, message: Message) -> Envelope {
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
-        let sent = is_heartbeat.then(|| self.time.heartbeat_time(turn.now.monotonic));
         Envelope {
             cluster: self.topology.cluster,
             from: self.me.node,
@@ -395,7 +394,7 @@ impl Replica {
             store_sequence: self.reported_sequence(turn),
             configuration: self.version(),
             hlc: self.clock.read(turn.now),
-            clocks: sent.and_then(|it| it.report),
+            clocks: is_heartbeat.then(|| self.time.clock_report(turn.now.monotonic)),
             also: Vec::new(),
             message,
         }

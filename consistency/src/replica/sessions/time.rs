@@ -484,20 +484,25 @@ impl Time {
         u64::try_from(self.wall - self.time).unwrap_or(0)
     }
 
-    /// The times that this node puts in a heartbeat.
-    pub(crate) fn heartbeat_time(&self, now: Duration) -> HeartbeatTime {
+    /// The value for [`HeartbeatTime::clock_ms`].
+    pub(crate) fn cluster_ms(&self, now: Duration) -> u64 {
+        at(now, self.time).wall_ms
+    }
+
+    /// The value for [`HeartbeatTime::agreed_ms`].
+    pub(crate) fn agreed_ms(&self, now: Duration) -> u64 {
+        at(now, self.agreed(now)).wall_ms
+    }
+
+    /// The value for [`HeartbeatTime::report`].
+    pub(crate) fn clock_report(&self, now: Duration) -> ClockReport {
         let wall = match self.rules.broken(Mutant::TakenOverTold) {
             true => self.time,
             false => self.wall,
         };
-        HeartbeatTime {
-            clock_ms: at(now, self.time).wall_ms,
-            agreed_ms: at(now, self.agreed(now)).wall_ms,
-            hlc_ms: self.certain(now).ms(),
-            report: Some(ClockReport {
-                wall_ms: at(now, wall).wall_ms,
-                is_established: self.is_established(),
-            }),
+        ClockReport {
+            wall_ms: at(now, wall).wall_ms,
+            is_established: self.is_established(),
         }
     }
 

@@ -163,7 +163,12 @@ impl Model {
             agreed: time.last_established(now),
             wall_lead_ms: time.wall_lead_ms(),
         };
-        Some(time.heartbeat_time(now))
+        Some(HeartbeatTime {
+            clock_ms: time.cluster_ms(now),
+            agreed_ms: time.agreed_ms(now),
+            hlc_ms: issued.ms(),
+            report: Some(time.clock_report(now)),
+        })
     }
 
     pub(super) fn node(&self, node: usize) -> &Time {

@@ -13,7 +13,7 @@ use crate::quorum::majority;
 use crate::topology::Topology;
 use crate::unstable::ClockReport;
 
-/// The times in a heartbeat, in milliseconds since the Unix epoch.
+/// The times in a received heartbeat, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HeartbeatTime {
     /// The sender's cluster time. Versions before 0.4.0 send their wall clock, unless it was set back.
