@@ -15,7 +15,7 @@ use super::args::RestoreArgs;
 use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
 use super::indexes::RestoredIndexes;
 use super::shards::{Progress, each, merge};
-use super::shift::{self, Shifts};
+use super::shift::{self, NewestWrite, Shifts};
 use super::subjects::copy_keys;
 use super::{indexes, size, verify};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
@@ -55,7 +55,8 @@ pub(super) async fn run(
     }
     indexes::check_keyspaces(&plan, &cluster)?;
     let shards = plan.shards();
-    check_files(&directory, &manifest, &shards)?;
+    let mut newest = NewestWrite::if_needed(&directory, &plan, &key, &cluster);
+    check_files(&directory, &manifest, &shards, newest.as_mut())?;
     let keys: BTreeSet<&str> = plan
         .keyspaces
         .iter()
@@ -65,7 +66,7 @@ pub(super) async fn run(
     if !keys.is_empty() && plan.cluster_id != cluster.id {
         copy_keys(reach, args, &plan, &keys, &nodes, &cluster).await?;
     }
-    let shifts = shift::decide(&directory, &plan, &key, &nodes, &cluster).await?;
+    let shifts = shift::decide(newest, &plan, &nodes, &cluster).await?;
     let work = Arc::new(RestoreJob {
         nodes,
         directory,
@@ -167,13 +168,22 @@ fn check_protection(
 }
 
 /// Rejects a damaged backup, because a partial restore would look like a complete one.
-fn check_files(directory: &Path, manifest: &Manifest, shards: &[Shard]) -> Result<(), Failure> {
+fn check_files(
+    directory: &Path,
+    manifest: &Manifest,
+    shards: &[Shard],
+    mut newest: Option<&mut NewestWrite<'_>>,
+) -> Result<(), Failure> {
     let names: BTreeSet<String> = shards.iter().map(Shard::file).collect();
     let wanted = manifest
         .files
         .iter()
         .filter(|note| names.contains(&note.file));
-    let damages = verify::damages(directory, manifest.plan.id, wanted);
+    let damages = verify::damages(directory, manifest.plan.id, wanted, |file, page| {
+        if let Some(newest) = &mut newest {
+            newest.add(file, page);
+        }
+    });
     if damages.is_empty() {
         return Ok(());
     }

@@ -15,7 +15,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use tokio::time::sleep;
 
-use super::files::{Plan, Reader};
+use super::files::{Plan, StoredPage};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::terminal::exit::{Failure, RESTORE};
 
@@ -27,20 +27,57 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// The shift in milliseconds of each keyspace that has one.
 pub(super) type Shifts = BTreeMap<String, u64>;
 
+/// Finds the latest write in a backup, in the pages that the restore reads to verify the files.
+pub(super) struct NewestWrite<'a> {
+    directory: &'a Path,
+    key: &'a Key,
+    /// The time of the write, or the error of the first page that could not be decrypted or decoded.
+    time_ms: Result<u64, String>,
+}
+
+impl<'a> NewestWrite<'a> {
+    /// Returns `None` if the backup cannot be ahead of the cluster.
+    pub(super) fn if_needed(
+        directory: &'a Path,
+        plan: &Plan,
+        key: &'a Key,
+        cluster: &ClusterInfo,
+    ) -> Option<NewestWrite<'a>> {
+        // A cluster's time never goes back, unless the cluster has lost the store from which the backup was salvaged.
+        let may_be_ahead = plan.cluster_id != cluster.id || !plan.incarnations.is_empty();
+        may_be_ahead.then_some(NewestWrite {
+            directory,
+            key,
+            time_ms: Ok(0),
+        })
+    }
+
+    pub(super) fn add(&mut self, file: &str, page: StoredPage) {
+        let Ok(newest_ms) = self.time_ms else {
+            return;
+        };
+        let page = self.key.decrypt(file, page);
+        let written_ms =
+            page.and_then(|it| newest_write_ms(&it.page.into()).map_err(|error| error.to_string()));
+        self.time_ms = written_ms.map(|it| it.max(newest_ms)).map_err(|what| {
+            let path = self.directory.join(file);
+            format!("{}: {what}; nothing was restored", path.display())
+        });
+    }
+}
+
 /// Returns the shifts of an earlier restore of this backup, and stores new shifts if the backup is ahead.
 pub(super) async fn decide(
-    directory: &Path,
+    newest: Option<NewestWrite<'_>>,
     plan: &Plan,
-    key: &Key,
     nodes: &ReachableNodes,
     cluster: &ClusterInfo,
 ) -> Result<Shifts, Failure> {
     let mut shifts = Shifts::new();
-    // A cluster's time never goes back, unless the cluster has lost the store from which the backup was salvaged.
-    if plan.cluster_id == cluster.id && plan.incarnations.is_empty() {
+    let Some(newest) = newest else {
         return Ok(shifts);
-    }
-    let newest_ms = newest_ms(directory, plan, key)?;
+    };
+    let newest_ms = newest.time_ms.map_err(Failure::local)?;
     let ahead_ms = ahead_ms(newest_ms, plan, nodes).await?;
     // Nodes that do not report a lead cannot store a shift.
     if cluster.statuses.iter().any(|it| it.time_lead_ms.is_none()) {
@@ -66,25 +103,6 @@ pub(super) async fn decide(
         }
     }
     Ok(shifts)
-}
-
-/// The time of the latest write in the backup.
-fn newest_ms(directory: &Path, plan: &Plan, key: &Key) -> Result<u64, Failure> {
-    let mut newest_ms = 0;
-    for shard in plan.shards() {
-        let file = shard.file();
-        let damaged = |what: String| {
-            let path = directory.join(&file);
-            Failure::local(format!("{}: {what}; nothing was restored", path.display()))
-        };
-        let mut pages = Reader::open(directory, &file, plan.id).map_err(damaged)?;
-        while let Some(page) = pages.next().map_err(damaged)? {
-            let page = key.decrypt(&file, page).map_err(damaged)?;
-            let written_ms = newest_write_ms(&page.page.into());
-            newest_ms = newest_ms.max(written_ms.map_err(|it| damaged(it.to_string()))?);
-        }
-    }
-    Ok(newest_ms)
 }
 
 /// How far this time is ahead of the cluster's time, or `None` if the cluster accepts it.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value as Json, json};
 
-use super::files::{self, MANIFEST, Manifest, Note, PLAN, Plan, Reader};
+use super::files::{self, MANIFEST, Manifest, Note, PLAN, Plan, Reader, StoredPage};
 use super::size;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
@@ -44,15 +44,22 @@ pub(super) fn manifest(directory: &Path) -> Result<Manifest, Failure> {
     ))
 }
 
-/// Reads the given files, and returns those that are damaged or missing.
+/// Reads the given files, and returns those that are damaged or missing. Passes each page to `inspect`, with the name of its file.
 pub(super) fn damages<'a>(
     directory: &Path,
     backup: u64,
     files: impl IntoIterator<Item = &'a Note>,
+    mut inspect: impl FnMut(&str, StoredPage),
 ) -> Vec<Damage> {
+    let mut read = |file: &str| -> Result<Note, String> {
+        let mut pages = Reader::open(directory, file, backup)?;
+        while let Some(page) = pages.next()? {
+            inspect(file, page);
+        }
+        pages.note()
+    };
     let damage = |note: &Note| {
-        let found = Reader::open(directory, &note.file, backup).and_then(Reader::note);
-        let what = match found {
+        let what = match read(&note.file) {
             Ok(found) if found == *note => return None,
             Ok(_) => "the file does not match its entry in the manifest".to_owned(),
             Err(what) => what,
@@ -64,7 +71,7 @@ pub(super) fn damages<'a>(
 
 pub(super) fn run(output: Output, directory: &Path) -> Result<Code, Failure> {
     let manifest = manifest(directory)?;
-    let damages = damages(directory, manifest.plan.id, &manifest.files);
+    let damages = damages(directory, manifest.plan.id, &manifest.files, |_, _| {});
     let code = match damages.is_empty() {
         true => Code::Ok,
         false => Code::Usage,
