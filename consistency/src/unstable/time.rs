@@ -28,4 +28,6 @@ pub struct TimeStatus {
     pub converges_in: Duration,
     /// Whether the node has learned cluster time from its peers since startup. Until then, its time is a guess.
     pub is_established: bool,
+    /// Whether the node has recent readings of the wall clocks of a majority of regions. Without them, it cannot adopt a jump.
+    pub hears_majority: bool,
 }

@@ -533,8 +533,8 @@ impl Time {
     }
 
     pub(crate) fn status(&self) -> TimeStatus {
-        let shown = self.survey.and_then(|it| it.wall_clocks);
-        let shown = shown.map_or(self.wall, |it| it.least);
+        let wall_clocks = self.survey.and_then(|it| it.wall_clocks);
+        let shown = wall_clocks.map_or(self.wall, |it| it.least);
         let passed = self.floor().min(self.calendar).min(shown);
         let lead_ms = self.present_ms() - self.calendar;
         let slewed_ms = lead_ms.saturating_mul(CLOCK_SLEW).unsigned_abs();
@@ -545,6 +545,7 @@ impl Time {
                 .map(|it| it.adopted_at.saturating_sub(self.read_at)),
             converges_in: Duration::from_millis(slewed_ms),
             is_established: self.is_established(),
+            hears_majority: wall_clocks.is_some(),
         }
     }
 }

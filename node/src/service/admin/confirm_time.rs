@@ -2,13 +2,10 @@
 //!
 //! The core ignores a confirmation that it cannot apply. This file finds the reason first, and then waits for the result.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS};
-use hansa_consistency::quorum::majority;
-use hansa_consistency::replica::Status;
 use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 
@@ -39,9 +36,8 @@ impl Edge {
     /// Returns when this node uses the confirmed time.
     async fn confirm_time(&self, confirmed_ms: u64) -> Result<v1::ConfirmTimeReply, Failure> {
         let driver = &self.driver;
-        let (lead_ms, calendar_ms) = (driver.time_status().lead_ms, driver.calendar_ms());
-        let hears_majority = hears_majority(&driver.status());
-        check_confirmation(hears_majority, lead_ms, calendar_ms, confirmed_ms)?;
+        let (time, calendar_ms) = (driver.time_status(), driver.calendar_ms());
+        check_confirmation(time.hears_majority, time.lead_ms, calendar_ms, confirmed_ms)?;
         driver.confirm_time(confirmed_ms);
         // The difference also disappears if the clocks are set back, so check that cluster time has moved.
         let is_adopted = || {
@@ -60,20 +56,9 @@ impl Edge {
             return Err(Failure::from_refusal(self.names().cluster(), refusal));
         }
         Ok(v1::ConfirmTimeReply {
-            advanced_ms: lead_ms.unsigned_abs(),
+            advanced_ms: time.lead_ms.unsigned_abs(),
         })
     }
-}
-
-/// Whether the node reaches some node in a majority of the regions. Without that, it cannot know calendar time.
-fn hears_majority(status: &Status) -> bool {
-    let regions = |only_reachable: bool| {
-        let peers = status.peers.iter();
-        let peers = peers.filter(|it| it.reachable || !only_reachable);
-        let regions: BTreeSet<_> = peers.map(|it| it.region).chain([status.region]).collect();
-        regions.len()
-    };
-    status.strong_available || regions(true) >= majority(regions(false))
 }
 
 /// Rejects a confirmation that cannot take effect.
