@@ -488,8 +488,8 @@ async fn wall_clocks_jump_and_are_corrected_while_the_node_runs() {
     until("the jump is noticed", async || is_off(&target, 0).await).await;
     target.heal().await.unwrap();
     target.settle(SETTLED).await.unwrap();
-    let mended = async || !is_off(&target, 0).await;
-    until("the clock is right again", mended).await;
+    let is_right = async || !is_off(&target, 0).await;
+    until("the clock is right again", is_right).await;
     assert_eq!(target.stop().await, Vec::<String>::new());
 }
 
