@@ -64,6 +64,7 @@ const REGISTERS: &str = "registers";
 const LEDGER: &str = "ledger";
 const PLANS: &str = "plans";
 const NAMES: &str = "names";
+const STOCK: &str = "stock";
 const LOCKS: &str = "locks";
 
 /// The keyspaces whose writes are recorded, with their types and further settings.
@@ -85,12 +86,13 @@ const RECORDED: [(&str, &str, &str); 12] = [
 /// The index of [`REGISTERS`], and the unique index of [`NAMES`].
 const INDEX: &str = "by-key";
 
-/// Returns the keyspaces as topology file text.
+/// Returns the keyspaces as topology file text. A keyspace's position determines which nodes hold its shards.
 pub(super) fn keyspaces() -> String {
     let others = [
-        (LOCKS, "register", STRONG_ONLY),
+        (STOCK, "register", STRONG_ONLY),
         (site::DOWNLOADS, "register", ""),
         (Stage::NEIGHBOR_KEYSPACE, "register", STRONG_ONLY),
+        (LOCKS, "register", STRONG_ONLY),
     ];
     let section = |(name, kind, more)| keyspace_text(name, kind, SHARDS, more);
     RECORDED.into_iter().chain(others).map(section).collect()
@@ -100,7 +102,7 @@ pub(super) fn keyspaces() -> String {
 async fn check_placement(stage: &Stage) -> Result<()> {
     for node in 0..stage.layout().nodes() {
         let admin = stage.admin(node).await?;
-        for keyspace in [REGISTERS, LEDGER, PLANS] {
+        for keyspace in [REGISTERS, LEDGER, PLANS, LOCKS] {
             let reply = retry(async || Ok(admin.digest(keyspace, true).await?)).await?;
             ensure!(
                 reply.keyspaces.iter().any(|it| !it.shards.is_empty()),

@@ -9,7 +9,8 @@ use hansa_consistency::unstable::availability::Feature;
 use serde_json::{Value, json};
 
 use super::{
-    INDEX, LEDGER, LOCKS, NAMES, PLANS, Place, Probes, REGISTERS, SHARDS, Task, key_in_shard, value,
+    INDEX, LEDGER, LOCKS, NAMES, PLANS, Place, Probes, REGISTERS, SHARDS, STOCK, Task,
+    key_in_shard, value,
 };
 use crate::dynamodb::{Connection, Failure};
 use crate::features::checks::Outcome;
@@ -134,7 +135,7 @@ impl Probes {
                 (Transaction, "transactions on shared rows", 1),
                 sell_shared_stock
             ),
-            self.probe(control, place, (Lock, "locks", 1), take_lock),
+            self.probe(control, place, (Lock, "locks", SHARDS), take_lock),
             self.probe(
                 control,
                 place,
@@ -270,12 +271,12 @@ async fn query_index(task: Task<'_>) -> Result<()> {
 
 /// All regions use the same rows, so a failed region can leave them locked.
 async fn sell_shared_stock(task: Task<'_>) -> Result<()> {
-    let transaction = task.client.transact().add(LOCKS, "stock", -1);
-    Ok(transaction.add(LOCKS, "sold", 1).await.map(drop)?)
+    let transaction = task.client.transact().add(STOCK, "stock", -1);
+    Ok(transaction.add(STOCK, "sold", 1).await.map(drop)?)
 }
 
 async fn take_lock(task: Task<'_>) -> Result<()> {
-    let key = key_in_shard(task.place.region.to_string(), task.rotating_shard);
+    let key = key_in_shard(task.place.region.to_string(), task.slot);
     let lock = task
         .client
         .lock(LOCKS, key)
