@@ -352,6 +352,7 @@ impl Operator<'_> {
                 .add(workload.name(), held.map(|()| String::new()));
         }
         self.stage.heal(&step.ops).await?;
+        let healed_at = Instant::now();
         control.set_situation(self.stage.situation(&[]));
         let moved = async {
             match step.ops.iter().any(Op::moves_shards) {
@@ -361,7 +362,15 @@ impl Operator<'_> {
         };
         let (moved, stalls) = control.await_progress(Duration::ZERO, limit, moved).await;
         self.add_stalls(stalls, "after the fault", false);
-        moved
+        moved?;
+        let remaining = step.aftermath.saturating_sub(healed_at.elapsed());
+        if !remaining.is_zero() && self.report.has_recovered() {
+            let ((), stalls) = control
+                .await_progress(remaining, self.plan.stall_max, async {})
+                .await;
+            self.add_stalls(stalls, "after the recovery", false);
+        }
+        Ok(())
     }
 
     async fn begin(&mut self, op: &Op) -> Result<()> {

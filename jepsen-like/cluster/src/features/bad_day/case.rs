@@ -208,7 +208,7 @@ impl Case {
             .collect()
     }
 
-    /// Rebalancing has a second step, which adds the removed nodes again. Wrong clocks of a majority have a second step without a fault.
+    /// Rebalancing has a second step, which adds the removed nodes again.
     pub(super) fn steps(&self) -> Vec<Step> {
         let mut steps = vec![Step::of(self.ops()).lasting(HOLD)];
         if self.has(Condition::Rebalancing) {
@@ -216,8 +216,10 @@ impl Case {
             second.ops[0] = Op::ScaleOut;
             steps.push(second);
         }
-        if self.has(Condition::MajorityClocks) {
-            steps.push(Step::of([]).lasting(CLOCK_AFTERMATH));
+        if self.has(Condition::MajorityClocks)
+            && let Some(last) = steps.last_mut()
+        {
+            last.aftermath = CLOCK_AFTERMATH;
         }
         steps
     }

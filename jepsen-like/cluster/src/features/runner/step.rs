@@ -65,6 +65,8 @@ pub(in crate::features) struct Step {
     pub(in crate::features) ops: Vec<Op>,
     /// The operations last for this time, and then until the workloads have made progress.
     pub(in crate::features) hold: Duration,
+    /// The load continues for at least this time after the operations have ended.
+    pub(in crate::features) aftermath: Duration,
 }
 
 impl Step {
@@ -72,6 +74,7 @@ impl Step {
         Step {
             ops: ops.into(),
             hold: FAULT_TIME,
+            aftermath: Duration::ZERO,
         }
     }
 
