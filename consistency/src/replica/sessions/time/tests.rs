@@ -263,3 +263,17 @@ fn one_older_node_with_timestamps_far_ahead_is_not_followed() {
     model.receive_from_0_3(1, 0, 0, DAY);
     assert_times(&model, 0, 0);
 }
+
+#[test]
+fn status_reports_whether_the_clocks_of_a_majority_are_known() {
+    let hears_majority = |model: &Model, node| model.node(node).status().hears_majority;
+    assert!(hears_majority(&Model::new(&[1], 0), 0));
+    let mut model = Model::new(&[1, 3, 3], 0);
+    (1..5).for_each(|node| model.stop(node));
+    model.run(4);
+    assert!(hears_majority(&model, 0));
+    // A region counts only with a majority of its nodes.
+    model.stop(5);
+    model.run(4);
+    assert!(!hears_majority(&model, 0));
+}
