@@ -35,11 +35,14 @@ const RESERVATION_LASTS: Duration = Duration::from_secs(6);
 /// The rows that a job reads at once, which also limits its concurrent deletes.
 const PAGE_ROWS: u32 = 128;
 
-/// The pause after a sweep is this many times as long as its reads took, within these limits. A table without a time to live is swept
-/// only to count its items, with the longest pause.
-const PAUSE_FACTOR: u32 = 50;
-const PAUSE_MIN: Duration = Duration::from_secs(3);
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The interval between sweeps is this many times as long as a sweep's reads took, within these limits. A table without a time to live
+/// is swept only to count its items, at the longest interval.
+const INTERVAL_FACTOR: u32 = 50;
+const INTERVAL_MIN: Duration = Duration::from_secs(3);
+const INTERVAL_MAX: Duration = Duration::from_secs(3600);
+
+/// The shortest pause between two runs of a job, which is the shortest time to live of its row.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// The longest rest between two pages.
 const REST_MAX: Duration = Duration::from_secs(1);
@@ -123,7 +126,7 @@ impl Maintenance {
         self.catalog.accept_plain_index_keys().await
     }
 
-    /// `work` returns the pause before the job's next run.
+    /// `work` returns the time from the start of this run to the next run.
     fn start(self: &Arc<Self>, job: String, work: BoxFuture<'static, Result<Duration>>) {
         if !lock(&self.started).insert(job.clone()) {
             return;
@@ -150,6 +153,7 @@ impl Maintenance {
 
     async fn run_reserved(&self, job: &str, work: BoxFuture<'_, Result<Duration>>) -> Result<()> {
         let (row, value) = (address(Kind::Job, job), Some(rows::encode(&job)?));
+        let began = Instant::now();
         if let Swap::Stale(_) = Native::new(&self.node)
             .swap(&row, &Version::default(), value.clone(), RESERVATION_LASTS)
             .await?
@@ -164,10 +168,12 @@ impl Maintenance {
                 let _ = native.set(&row, value.clone(), RESERVATION_LASTS).await;
             }
         };
-        let pause = tokio::select! {
-            pause = work => pause?,
+        let interval = tokio::select! {
+            interval = work => interval?,
             () = renew => unreachable!("the renewals never end"),
         };
+        // The waits for other regions cause no load, so they count toward the interval.
+        let pause = interval.saturating_sub(began.elapsed()).max(PAUSE_MIN);
         native.set(&row, value, pause).await.map(drop)
     }
 
@@ -229,11 +235,11 @@ impl Maintenance {
         // A new table is counted more often, so that its description does not show zero items for an hour.
         let age = Duration::from_millis(self.node.now_ms().saturating_sub(table.created_ms));
         let least = if table.ttl_attribute.is_some() {
-            PAUSE_MIN
+            INTERVAL_MIN
         } else {
-            age + PAUSE_MIN
+            age + INTERVAL_MIN
         };
-        Ok((reading * PAUSE_FACTOR).max(least).min(PAUSE_MAX))
+        Ok((reading * INTERVAL_FACTOR).max(least).min(INTERVAL_MAX))
     }
 
     fn expiry_condition(&self, table: &Table) -> Option<Condition> {

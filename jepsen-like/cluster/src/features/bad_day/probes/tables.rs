@@ -136,7 +136,7 @@ impl Tables {
     async fn await_expiry(&self, task: Task<'_>, written_in_round: &Cell<u64>) -> Result<()> {
         let round = round_ms(task);
         let living = json!({"S": format!("living-{}", task.place.region)});
-        let expired = json!({"S": format!("expired-{round}")});
+        let expired = json!({"S": format!("expired-{}-{round}", task.place.region)});
         if written_in_round.get() != round {
             for (key, expires) in [
                 (&living, round / 1000 + LIFETIME_S),
