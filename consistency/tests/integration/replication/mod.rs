@@ -263,6 +263,7 @@ impl Fixture {
             ttl: None,
             max_staleness: None,
             ack_regions,
+            catalog: 0,
             deadline: self.now.monotonic + Duration::from_secs(5),
         };
         self.feed(Event::Request { id, request });

@@ -33,6 +33,7 @@ use hansa_consistency::unstable::{
 };
 use hansa_consistency::value::State;
 
+use super::barriers::read_catalog;
 use super::disk::Disk;
 use super::indexes::Definitions;
 use super::post::{Mail, Post};
@@ -308,7 +309,9 @@ impl Cluster {
             retention: self.retention,
         };
         let replica = Replica::open(config, opened, seed, now, &machine.disk);
-        machine.replica = Some(replica.expect("the disk is whole"));
+        let mut replica = replica.expect("the disk is whole");
+        replica.read_catalogs_with(read_catalog);
+        machine.replica = Some(replica);
         if let Some(sizes) = machine.sizes {
             self.resize(node, sizes);
         }
@@ -324,6 +327,13 @@ impl Cluster {
             self.feed(peer, Event::LinkUp(node));
             self.feed(node, Event::LinkUp(peer));
         }
+    }
+
+    /// The configuration version that a node knows. It is 0 before the first version, and while the node is down.
+    pub(super) fn version_at(&self, node: NodeId) -> u64 {
+        let replica = self.machines[&node].replica.as_ref();
+        let known = replica.and_then(Replica::configuration);
+        known.map_or(0, |it| it.version)
     }
 
     /// The newest format that all nodes read.

@@ -9,6 +9,7 @@
 //! propose NODE WORD keyspaces=N            proposes a version with the description WORD and N keyspaces (default: unchanged)
 //! propose .. keyspaces=N homes=N           places the new keyspaces in the first regions only
 //! propose NODE WORD purge=N                purges the keyspace with that number
+//! propose NODE WORD strong_only=KEYSPACE   makes that keyspace reject weak writes
 //! levels NODE                              proposes other default levels; if this is the first version, the topology files still apply
 //! configurations                           prints the version and description that each node knows
 //! found NODE,NODE.. shards=N               after `cluster nodes=N`: starts a new cluster of these nodes, with one replica per region
@@ -34,7 +35,7 @@ use hansa_consistency::configuration::{
     Absences, Change, Configuration, FORMAT_CONFIGURED, Proposal,
 };
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
-use hansa_consistency::topology::Topology;
+use hansa_consistency::topology::{Mixing, Topology};
 use hansa_consistency::unstable::Event;
 
 use super::cluster::{Cluster, topology};
@@ -55,6 +56,7 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
         "incarnation",
         "replicas",
         "shards",
+        "strong_only",
         "zones",
     ]);
     let node = || words::node(words.at(1), size.per_region);
@@ -244,6 +246,9 @@ fn other_topology(cluster: &Cluster, size: ClusterSize, words: &Words<'_>) -> Ch
             .regions
             .clear();
     }
+    if let Some(name) = words.named("strong_only") {
+        next.keyspaces[usize::from(words::keyspace(name).0)].mixing = Mixing::StrongOnly;
+    }
     Change::Topology {
         topology: Arc::new(next),
         description: words::bytes(words.at(2)),
@@ -256,7 +261,7 @@ fn other_topology(cluster: &Cluster, size: ClusterSize, words: &Words<'_>) -> Ch
     }
 }
 
-fn propose(cluster: &mut Cluster, node: NodeId, change: Change) {
+pub(super) fn propose(cluster: &mut Cluster, node: NodeId, change: Change) {
     let proposal = Proposal {
         after: known(cluster, node).map_or(0, |it| it.version),
         change,
@@ -267,7 +272,7 @@ fn propose(cluster: &mut Cluster, node: NodeId, change: Change) {
     cluster.run_until(cluster.now);
 }
 
-fn known(cluster: &Cluster, node: NodeId) -> Option<Arc<Configuration>> {
+pub(super) fn known(cluster: &Cluster, node: NodeId) -> Option<Arc<Configuration>> {
     cluster.machines[&node]
         .replica
         .as_ref()?

@@ -8,8 +8,12 @@
 //!      key_prefix=P map_field=NAME     the covered partition keys; the indexed register of a map
 //!      on=NODES                        sends the list only to these nodes
 //!      unique                          all later transactions check the index; a plain write is not checked, like a restore
+//!      unique requires_json            the same, and those transactions reject values that are not valid JSON
+//!      via=NODE                        NODE proposes a catalog with the unique index, which raises a barrier (`barriers.rs`);
+//!                                      only the transactions that are planned under that version or a later one check the index
+//! duplicates NAME yes|no               sets whether later transactions assume that the unique index has duplicates
 //! NODE register_first NAME KEY VALUE   creates the owner row, as if the check of a unique index had scanned this value
-//! drop_index NAME                      drops an index; also: on
+//! drop_index NAME                      drops an index; also: on, via
 //! announce NODES                       sends the newest list; with version=N, the list after the Nth definition or drop
 //! progress NODE                        prints the state of each index on the node
 //! entries NODE NAME                    prints the row of each stored entry, and the numbers of missing and stale entries
@@ -34,8 +38,8 @@ use hansa_consistency::unstable::{Event, Request};
 
 use super::cluster::Cluster;
 use super::disk::Disk;
-use super::render;
 use super::words::{self, ClusterSize, Words};
+use super::{barriers, render};
 
 /// The indexes that a script has defined.
 #[derive(Default)]
@@ -45,7 +49,9 @@ pub(super) struct Definitions {
     /// The indexes after each definition or drop.
     lists: Vec<Vec<Index>>,
     /// The unique indexes that are not dropped.
-    pub(super) unique: Vec<UniqueIndex>,
+    unique: Vec<UniqueIndex>,
+    /// For each index in the catalog, the configuration version that was proposed for it.
+    listed_since: BTreeMap<IndexId, u64>,
 }
 
 impl Definitions {
@@ -64,6 +70,21 @@ impl Definitions {
         })))
     }
 
+    /// The unique indexes that a transaction checks if it is planned under this configuration version.
+    pub(super) fn unique_in(&self, version: u64) -> Vec<UniqueIndex> {
+        let is_known = |it: &&UniqueIndex| {
+            let since = self.listed_since.get(&it.index.id);
+            since.is_none_or(|it| *it <= version)
+        };
+        self.unique.iter().filter(is_known).cloned().collect()
+    }
+
+    /// The unique indexes that belong in the catalog.
+    pub(super) fn listed_unique(&self) -> impl Iterator<Item = IndexId> {
+        let ids = self.unique.iter().map(|it| it.index.id);
+        ids.filter(|it| self.listed_since.contains_key(it))
+    }
+
     fn define(&mut self, words: &Words<'_>, topology: &Topology) {
         let fields = |role| words.list(role).map(field).collect();
         let index = Index {
@@ -77,7 +98,7 @@ impl Definitions {
             ordered: fields("order"),
         };
         index.validate().expect("a valid definition");
-        if words.from(3) == ["unique"] {
+        if matches!(words.from(3), ["unique"] | ["unique", "requires_json"]) {
             let keyspace = topology.keyspace(index.id.keyspace).expect("a keyspace");
             self.unique.push(UniqueIndex {
                 name: words.at(1).to_owned(),
@@ -85,7 +106,7 @@ impl Definitions {
                 salt: (1, 2),
                 shards: keyspace.shards,
                 default_ttl: keyspace.ttl,
-                requires_json: false,
+                requires_json: words.from(4) == ["requires_json"],
                 has_duplicates: false,
             });
         }
@@ -139,17 +160,31 @@ fn field(word: &str) -> IndexField {
     }
 }
 
-/// Runs `index`, `drop_index` or `announce`.
+/// Runs `index`, `drop_index`, `duplicates` or `announce`.
 pub(super) fn change(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -> Vec<String> {
     let mut nodes = words.named("on").unwrap_or("*");
+    let proposer = words.named("via");
+    let proposer = proposer.map(|it| words::node(it, size.per_region));
     match words.at(0) {
         "index" => {
-            words.allow(&["match", "order", "key_prefix", "map_field", "on"]);
+            words.allow(&["match", "order", "key_prefix", "map_field", "on", "via"]);
             cluster.indexes.define(words, &cluster.topology);
+            if let Some(node) = proposer {
+                let id = cluster.indexes.get(words.at(1)).id;
+                let version = cluster.version_at(node) + 1;
+                cluster.indexes.listed_since.insert(id, version);
+            }
         }
         "drop_index" => {
-            words.allow(&["on"]);
+            words.allow(&["on", "via"]);
             cluster.indexes.remove(words.at(1));
+        }
+        "duplicates" => {
+            words.allow(&[]);
+            let mut all = cluster.indexes.unique.iter_mut();
+            let index = all.find(|it| it.name == words.at(1));
+            index.expect("a unique index").has_duplicates = words.at(2) == "yes";
+            return Vec::new();
         }
         _ => {
             words.allow(&["version"]);
@@ -159,6 +194,9 @@ pub(super) fn change(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>
     for node in cluster.joined_nodes(nodes, size) {
         let event = cluster.indexes.event(node, words.number("version"));
         cluster.feed(node, event.expect("a list of indexes"));
+    }
+    if let Some(node) = proposer {
+        barriers::propose_catalog(cluster, node);
     }
     cluster.run_until(cluster.now);
     Vec::new()

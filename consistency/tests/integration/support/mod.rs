@@ -9,6 +9,7 @@
 //! | `play.rs` | The list of commands, and their implementation |
 //! | `configure.rs` | Commands that change the configuration |
 //! | `indexes.rs` | Commands that define and inspect indexes |
+//! | `barriers.rs` | The catalog of unique indexes, and commands for barriers and unchecked rows |
 //! | `ranges.rs` | Scans, index queries and clears |
 //! | `steps.rs` | Commands for batch sizes and background tasks |
 //! | `readers.rs` | The `changes` command |
@@ -21,6 +22,7 @@
 //! | `words.rs` | Parsing of commands |
 //! | `render.rs` | Formatting of replies and rows |
 
+mod barriers;
 mod clocks;
 pub(crate) mod cluster;
 mod configure;

@@ -1,6 +1,6 @@
 //! The text commands with which scripts and tests control the test cluster. The commands that change the cluster's configuration are in
-//! `configure.rs`, those for transactions in `transactions.rs`, those for indexes in `indexes.rs`, and those for batch sizes and background
-//! tasks in `steps.rs`.
+//! `configure.rs`, those for transactions in `transactions.rs`, those for indexes in `indexes.rs` and `barriers.rs`, and those for batch
+//! sizes and background tasks in `steps.rs`.
 //!
 //! ```text
 //! cluster nodes=3                          starts a new cluster with three nodes per region (a1 .. c3); the default is one
@@ -31,6 +31,7 @@
 //!      etag=NAME                           saves the reply's etag, for `cas KEY etag:NAME VALUE`
 //!      field=TYPE:NAME                     the field of a map; a flag has `on KEY` and `off KEY`
 //!      seen=NAME                           put and delete replace the siblings returned by the read with that etag
+//!      catalog=N                           the configuration version under which the write was planned, by default the node's
 //!      &LABEL                              does not wait; the outcome is printed when it arrives
 //! save NODE KEY                            saves the row like a backup, which survives `cluster`; sets: KEY ELEMENT
 //! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
@@ -96,7 +97,7 @@ use hansa_consistency::version::{Origin, ShardEpoch};
 use super::cluster::{Cluster, Outcome};
 use super::readers::{self, Readers};
 use super::words::{self, ClusterSize, Words};
-use super::{clocks, indexes, ranges, render, steps, transactions};
+use super::{barriers, clocks, indexes, ranges, render, steps, transactions};
 
 /// The timeout of a request without the option `within`.
 const DEFAULT_WITHIN: Duration = Duration::from_secs(5);
@@ -217,7 +218,10 @@ impl Play {
             "stalled" | "intents" | "slots" | "published" => {
                 transactions::list(&self.cluster, self.size, &words)
             }
-            "index" | "drop_index" | "announce" => {
+            "barrier" | "unchecked" | "checked" => {
+                barriers::run(&mut self.cluster, self.size, &words)
+            }
+            "index" | "drop_index" | "duplicates" | "announce" => {
                 indexes::change(&mut self.cluster, self.size, &words)
             }
             "progress" | "entries" | "damage_index" | "lose_index" | "scrub" => {
@@ -369,6 +373,7 @@ impl Play {
             "ttl",
             "stale",
             "record_ttl",
+            "catalog",
         ];
         let node = self.node(words.at(0));
         let mut plain = words.from(1).to_vec();
@@ -467,7 +472,8 @@ impl Play {
             region: topology
                 .region_of(node)
                 .filter(|_| topology.is_regional(items[0].row.shard().keyspace)),
-            unique: self.cluster.indexes.unique.clone(),
+            unique: self.cluster.indexes.unique_in(options.catalog),
+            catalog: options.catalog,
             registers_owners: plain.windows(2).any(|it| it == [":", "register"]),
             context: options.context.clone(),
             request_id: options.request_id,
@@ -582,6 +588,7 @@ impl Play {
             let (node, named) = first.split_once(':').unwrap_or((first, level.name()));
             (self.node(node), words::level(named))
         });
+        let known = self.cluster.version_at(self.node(words.at(0)));
         Request {
             command,
             level,
@@ -595,6 +602,7 @@ impl Play {
                 .map_or(0, |k| k.parse().expect("a number of regions")),
             ttl: words.named("ttl").map(words::duration),
             max_staleness: words.named("stale").map(words::duration),
+            catalog: words.number("catalog").map_or(known, |it| it as u64),
             deadline: self.cluster.now + within,
         }
     }

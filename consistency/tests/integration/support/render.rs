@@ -36,8 +36,12 @@ pub(crate) fn outcome(
                 Applied::Maybe => "maybe",
             };
             let reason = refusal.reason.name();
+            let plan = match refusal.is_outdated_plan() {
+                true => " outdated_plan",
+                false => "",
+            };
             format!(
-                "refused {reason} applied={applied}{details} | took={}",
+                "refused {reason} applied={applied}{plan}{details} | took={}",
                 time(took)
             )
         }
