@@ -335,8 +335,9 @@ impl Replica {
         self.select_clocks();
         self.repeat_startup_checks(turn);
         self.advance_recovery(turn);
-        self.recover_due_rows(turn);
+        // Recovery can make the list of unsettled rows incomplete again, so the barrier must read that list first.
         self.settle_rows(turn);
+        self.recover_due_rows(turn);
         self.spread_shares(turn);
         if !self.time.is_guess() {
             self.shorten_conflict_log(turn);

@@ -26,7 +26,7 @@ use bytes::Bytes;
 
 use self::removals::Removals;
 use self::unchecked::UncheckedRows;
-pub(crate) use self::unchecked::is_unchecked;
+pub(crate) use self::unchecked::{has_unchecked_value, is_unchecked};
 use super::step::Turn;
 use super::stored::read_meta;
 use super::summaries::SummaryAudit;

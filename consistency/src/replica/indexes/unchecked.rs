@@ -13,7 +13,7 @@ use crate::limits::SCAN_ROWS_MAX;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::transaction::TransactionNumber;
-use crate::record::{Change, Entry};
+use crate::record::{Change, Entry, Record};
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::version::Ballot;
@@ -43,6 +43,12 @@ pub(crate) fn is_unchecked(entry: &Entry, change: &Change) -> bool {
     let is_checked = stamp.is_some_and(|it| TransactionNumber::of_stamp(it).is_some())
         && (change.chosen > Ballot::ZERO || entry.transaction().is_some());
     !is_checked && !change.row.is_internal()
+}
+
+/// Whether a copied row has a value that no transaction has written.
+pub(crate) fn has_unchecked_value(record: &Record) -> bool {
+    let stamp = record.state.stamp();
+    record.state.bytes().is_some() && stamp.and_then(TransactionNumber::of_stamp).is_none()
 }
 
 impl Replica {

@@ -5,7 +5,7 @@
 //! | Place | Rule |
 //! | --- | --- |
 //! | In a batch of this node | The write is *voided*: it gets a condition that never holds. Its batch keeps its number, so an earlier attempt that was applied still returns its outcome. |
-//! | In a message, or in a forwarded batch | The receiver rejects it. Its coordinator learns of the barrier from the rejection. |
+//! | In a message, or in a forwarded batch | The receiver rejects it. Its coordinator voids it once it learns the configuration. |
 //! | In this acceptor's slot | The acceptor *settles* the row: it waits for a ballot to be chosen that is not below the accepted one, and proposes the row if none is. |
 //!
 //! By the first two rules, an unchecked write is first accepted by an acceptor whose barrier has not risen. Every value above a chosen ballot
@@ -26,6 +26,7 @@ use crate::version::Ballot;
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
+use crate::replica::strong::recovery::only_reads;
 
 /// The rows that this acceptor must settle in each keyspace whose check is running.
 #[derive(Debug, Default)]
@@ -55,6 +56,8 @@ fn void(operation: &mut Operation) {
     match &mut operation.action {
         Action::Put(_) | Action::Delete | Action::CompareAndSet(..) => {
             operation.action = Action::CompareAndSet(Expect::never(), None);
+            // The caller may send the write again with the same ID, and must not get this failure then.
+            operation.request = None;
         }
         Action::Intent(IntentStep::Prepare(it)) if it.write.is_some() => it.expect = Some(NO_ETAG),
         _ => {}
@@ -119,6 +122,10 @@ impl Replica {
         let (to, vote, ballot) = match &envelope.message {
             Message::Accept { vote, ballot, .. } => (envelope.from, vote, *ballot),
             Message::Delegate(it) => (it.ballot.origin.node, &it.vote, it.ballot),
+            // The acceptors that have sent this value may have replaced it since, and would not settle it.
+            Message::Delegated(it) if !it.back.is_empty() => {
+                (it.ballot.origin.node, &it.vote, it.ballot)
+            }
             Message::Combine { vote, errand } => {
                 let origin = errand.proposer;
                 (envelope.from, vote, Ballot { n: 0, origin })
@@ -161,6 +168,7 @@ impl Replica {
                 continue;
             }
             let held = self.shards.range(ShardId::all_of(keyspace));
+            let held = held.filter(|it| !only_reads(it.1, self.me.node));
             let shards: Vec<ShardId> = held.map(|it| *it.0).collect();
             let strong = &mut self.strong;
             if !shards.iter().all(|it| strong.unsettled.is_complete(*it)) {

@@ -37,9 +37,10 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::unstable::Message;
-use crate::version::{Origin, Seq};
+use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;
+use crate::replica::indexes::has_unchecked_value;
 use crate::replica::listing::decode_row;
 use crate::replica::peer::PullPurpose;
 use crate::replica::shard::{LogState, RowCopy, Shard};
@@ -280,11 +281,21 @@ impl Replica {
             if self.may_be_forgotten(row, &record, page.retired) {
                 continue;
             }
-            if is_new {
-                self.join_to(turn, row, None, record, page.retired);
-            } else if let Err(damage) = self.join_row(turn, row, record, page.retired) {
+            // The sender may have got the value before it knew a unique index. The check of an index makes all earlier rows chosen, so a
+            // new replica queues few rows.
+            let is_unchecked =
+                has_unchecked_value(&record) && (!is_new || record.chosen == Ballot::ZERO);
+            let changed = match is_new {
+                true => Ok(self.join_to(turn, row, None, record, page.retired)),
+                false => self.join_row(turn, row, record, page.retired),
+            };
+            match changed {
+                Ok(true) if is_unchecked => self.queue_unchecked_row(turn, row),
+                Ok(_) => {}
                 // The local row is damaged. `maintenance/repair` restores it.
-                self.handle_damage(turn, damage);
+                Err(damage) => {
+                    self.handle_damage(turn, damage);
+                }
             }
         }
         true
