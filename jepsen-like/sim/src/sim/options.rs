@@ -153,6 +153,7 @@ pub(super) fn decorate(request: Request, chances: Chances, sdk: &mut Sdk, at_us:
         ack_regions,
         ttl,
         max_staleness,
+        catalog,
         deadline,
     } = request;
     let form = Form::of(&command);
@@ -182,6 +183,7 @@ pub(super) fn decorate(request: Request, chances: Chances, sdk: &mut Sdk, at_us:
         ack_regions: regions.map_or(ack_regions, |it| it as u8),
         ttl: ttl_ms.map(Duration::from_millis).or(ttl),
         max_staleness: staleness_ms.map(Duration::from_millis).or(max_staleness),
+        catalog,
         deadline: deadline_bits.map_or(deadline, |it| Duration::from_millis(1 << it)),
     }
 }

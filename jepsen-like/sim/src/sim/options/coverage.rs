@@ -30,6 +30,7 @@ impl Coverage {
             ack_regions,
             ttl,
             max_staleness,
+            catalog: _,
             deadline,
         } = request;
         let Some(form) = Form::of(command) else {
