@@ -174,7 +174,7 @@ pub(in crate::sim) fn setup_unique(profile: Profile, random: &mut Random) -> Set
     let mut setup = setup(profile, random);
     if let Some(settings) = &mut setup.transactions {
         (settings.is_bank, settings.clients) = (false, settings.clients + 1);
-        settings.unique = Some(unique::Settings::draw(&setup.profile, random));
+        settings.unique = Some(unique::Settings::draw(random));
     }
     setup
 }

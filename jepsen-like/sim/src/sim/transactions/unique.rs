@@ -28,7 +28,6 @@ use super::clients::Method;
 use super::report::Count;
 use super::setup::collects_early;
 use super::workload::{Operation, Workload, read};
-use crate::sim::profile::Profile;
 use crate::sim::world::World;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
@@ -50,9 +49,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn draw(profile: &Profile, random: &mut Random) -> Settings {
-        // A step of cluster time between two prepares can exceed the margin of an owner row.
-        let expires = profile.faults.astray == 0 && random.chance(600);
+    pub(super) fn draw(random: &mut Random) -> Settings {
+        let expires = random.chance(600);
         Settings {
             rows: random.between(3, 5),
             indexes: random.between(1, 2) as usize,
