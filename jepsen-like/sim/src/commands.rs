@@ -65,6 +65,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Transactions), 2),
     (None, Some(Focus::Indexes), 12),
     (None, Some(Focus::Unique), 12),
+    (None, Some(Focus::UniqueCreation), 20),
     (None, Some(Focus::Regional), 7),
     (None, Some(Focus::Mixed), 10),
 ];
@@ -194,6 +195,9 @@ pub(crate) fn sim_with_exports(
                 (Some(counts), _) => totals.indexes.merge(counts),
                 (None, Some(report)) if report.counts.has_unique_indexes() => {
                     totals.unique.merge(&report.counts)
+                }
+                (None, Some(report)) if report.counts.creates_indexes() => {
+                    totals.unique_creation.merge(&report.counts)
                 }
                 (None, Some(report)) => totals.transactions.merge(&report.counts),
                 (None, None) => {}
@@ -326,6 +330,7 @@ struct Totals {
     transactions: transactions::Counts,
     indexes: indexes::Counts,
     unique: transactions::Counts,
+    unique_creation: transactions::Counts,
     coverage: sim::options::Coverage,
 }
 
@@ -368,6 +373,7 @@ impl Totals {
             self.transactions.shortfalls(),
             self.indexes.shortfalls(),
             self.unique.shortfalls(),
+            self.unique_creation.shortfalls(),
         ];
         named.chain(shortfalls.concat()).collect()
     }
@@ -391,6 +397,9 @@ impl Totals {
         }
         if !self.unique.is_empty() {
             println!("unique: {}", self.unique);
+        }
+        if !self.unique_creation.is_empty() {
+            println!("unique-creation: {}", self.unique_creation);
         }
         let count = |note: &Note| self.notes.get(note).copied().unwrap_or(0);
         if self.runs >= PROBES_JUDGED_FROM {

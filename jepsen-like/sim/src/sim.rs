@@ -354,8 +354,9 @@ fn simulate_with_report(
     // The repair test damages rows at any node, but after rebalancing not every node holds them. It also removes rows without
     // their index entries, so runs with indexes have their own damage.
     let replicas = usize::from(world.profile.regions) * usize::from(world.profile.replicas);
-    let is_uniform =
-        world.profile.move_us == 0 && setup.indexes.is_none() && world.nodes.len() == replicas;
+    let has_indexes =
+        setup.indexes.is_some() || setup.transactions.is_some_and(|it| it.creates_index());
+    let is_uniform = world.profile.move_us == 0 && !has_indexes && world.nodes.len() == replicas;
     let unrepaired = match converged && is_uniform && !setup.differs {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),

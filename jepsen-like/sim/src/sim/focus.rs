@@ -55,6 +55,8 @@ pub enum Focus {
     Regional,
     /// Each session uses every value type, conditional writes and atomic writes.
     Mixed,
+    /// An operator creates a unique index while eventual writes and strong writes are in flight, with the faults of `transactions`.
+    UniqueCreation,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -175,7 +177,11 @@ impl Focus {
 
     /// Whether the checks of change streams know the writes of the runs' clients.
     pub(crate) fn suits_readers(self) -> bool {
-        !self.uses_reference_model() && !matches!(self, Focus::Indexes | Focus::Regional)
+        !self.uses_reference_model()
+            && !matches!(
+                self,
+                Focus::Indexes | Focus::Regional | Focus::UniqueCreation
+            )
     }
 
     /// Sets up the run of a seed.
@@ -202,6 +208,9 @@ impl Focus {
             Focus::Outages => return outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
             Focus::Unique => transactions::setup_unique(profile(&transactions::SHAPES), random),
+            Focus::UniqueCreation => {
+                transactions::setup_creation(profile(&transactions::SHAPES), random)
+            }
             Focus::Regional => {
                 transactions::setup_regional(profile(&transactions::REGIONAL_SHAPES), random)
             }

@@ -175,6 +175,19 @@ impl Invariants {
         })
     }
 
+    /// The etags of a row's chosen values.
+    pub(super) fn chosen_versions(&self, row: &Row) -> Option<&BTreeSet<Bytes>> {
+        self.chosen.get(row)
+    }
+
+    /// Whether a quorum has accepted this ballot of a row, or a higher ballot.
+    pub(super) fn has_chosen_from(&self, topology: &Topology, row: &Row, ballot: Ballot) -> bool {
+        let later = self.proposals.range((row.clone(), ballot)..);
+        later
+            .take_while(|((other, _), _)| other == row)
+            .any(|(_, it)| self.is_quorum(topology, row.shard(), &it.votes))
+    }
+
     /// Checks that the replicas in a strong operation's receipt form a quorum.
     pub fn decided(&mut self, topology: &Topology, row: &Row, by: &[NodeId]) {
         if !self.is_quorum(topology, row.shard(), &by.iter().copied().collect()) {

@@ -258,6 +258,10 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         Mutant::CollectedRowKeepsEntry | Mutant::ForgottenRowKeepsEntry => |profile| {
             profile.retention.deleted = Duration::from_millis(1);
         },
+        // The focus aims its own faults at the barrier. Random faults would only postpone the check until the load has ended.
+        _ if focus_for(mutant) == Some(Focus::UniqueCreation) => {
+            |profile| profile.fault_every_us = 4 * profile.load_us
+        }
         _ => setting_for_streams(mutant),
     }
 }
@@ -381,6 +385,11 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::KeptValueNotChecked
         | Mutant::ForeignOwnerReleased
         | Mutant::OwnerNotRenewed => Some(Focus::Unique),
+        Mutant::OutdatedPlanAdmitted
+        | Mutant::BarrierIgnoresAcceptedWrites
+        | Mutant::BarrierIgnoresWeakWrites
+        | Mutant::UncheckedRowNotQueued
+        | Mutant::DuplicateValueReleased => Some(Focus::UniqueCreation),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
         Mutant::ShortPageEndsScan | Mutant::AtomicIgnoresTtl => Some(Focus::Reference),
         Mutant::ErrorDropsToken => Some(Focus::Caps),
@@ -478,7 +487,11 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::FormerOwnerNotChecked => Some(Shape::Lossy),
         // The focus restores an old disk only in runs without rebalancing.
         Mutant::ForgottenRowKeepsEntry => Some(Shape::Busy),
-        _ if matches!(focus_for(mutant), Some(Focus::Transactions | Focus::Unique)) => {
+        _ if matches!(
+            focus_for(mutant),
+            Some(Focus::Transactions | Focus::Unique | Focus::UniqueCreation)
+        ) =>
+        {
             Some(Shape::Busy)
         }
         _ => None,

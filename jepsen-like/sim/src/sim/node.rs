@@ -28,6 +28,7 @@ use super::disk::{self, Disk, LostEntry};
 use super::early_messages::EarlyMessages;
 use super::predictions::Predictions;
 use super::replies::StepOutput;
+use super::transactions::listed_indexes;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a released path")]
@@ -296,6 +297,7 @@ impl Node {
         let opened = self.opened(lost || self.rebuilt || self.renewed);
         let replica = Replica::open(config, opened, seed, self.now(now_us), &self.disk);
         let mut replica = replica.map_err(|error| error.to_string())?;
+        replica.read_catalogs_with(listed_indexes);
         let resize = Event::Resize(Box::new(self.batches));
         replica.handle(self.now(now_us), resize, &self.disk, &mut Vec::new());
         self.greeted = replica.status(self.now(now_us)).hlc;

@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Cuts a node's region off from all other regions.
-    fn isolation(&self, id: NodeId) -> Fault {
+    pub(super) fn isolation(&self, id: NodeId) -> Fault {
         let region = self.nodes.get(&id).map(|it| it.region);
         let (inside, outside): (Vec<_>, Vec<_>) = self
             .nodes

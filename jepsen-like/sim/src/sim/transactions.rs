@@ -1,4 +1,4 @@
-//! Runs with transactions across keys (`--focus transactions` and `--focus unique`).
+//! Runs with transactions across keys (the focuses `transactions`, `unique`, `unique-creation` and `regional`).
 //!
 //! The nodes run the core's coordinator and recovery. The run has all faults and checks of its shape, and the history of its transactions
 //! goes to the checkers in [`hansa_jepsen_check::transactions`]. A *request* is one transaction of a client, with one request ID. The client
@@ -22,9 +22,11 @@
 //! 4. `hosts.rs`: the coordinators and recoveries on the nodes, and their faults.
 //! 5. The files in the table, and `report.rs`, which counts the events that the runs must reach.
 //! 6. `unique.rs`: the workload and the further invariants of unique indexes.
-//! 7. `regional.rs`: the clients and the invariants of a regional keyspace.
+//! 7. `creation.rs`: the creation of a unique index, with its own clients and invariants.
+//! 8. `regional.rs`: the clients and the invariants of a regional keyspace.
 
 mod clients;
+mod creation;
 mod end;
 mod hosts;
 mod ledger;
@@ -44,6 +46,8 @@ use hansa_consistency::unstable::{Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
 
 use self::clients::{Client, ClientRequest};
+use self::creation::Creation;
+pub(super) use self::creation::{BarrierMonitor, listed_indexes};
 pub(super) use self::end::{finish, report};
 use self::hosts::Hosts;
 pub(super) use self::ledger::Ledger;
@@ -52,7 +56,7 @@ use self::replies::SessionRead;
 pub use self::report::{Count, Counts, Report};
 pub(super) use self::restores::check_restores;
 pub(super) use self::setup::{
-    REGIONAL_SHAPES, SHAPES, Settings, setup, setup_regional, setup_unique,
+    REGIONAL_SHAPES, SHAPES, Settings, setup, setup_creation, setup_regional, setup_unique,
 };
 use self::unique::Unique;
 use self::workload::Workload;
@@ -68,6 +72,8 @@ pub(super) struct Transactions {
     unique: Option<Unique>,
     /// Present if the clients of a regional keyspace replace all other clients.
     regional: Option<Regional>,
+    /// Present if the run creates a unique index. It then has no other clients.
+    creation: Option<Creation>,
     clients: Vec<Client>,
     /// All requests so far. A request's position is its number.
     requests: Vec<ClientRequest>,
@@ -95,6 +101,8 @@ pub(crate) enum ClientEvent {
     Reply(CallId, Box<Result<Committed, Failed>>),
     /// The client stops waiting for a call.
     Timeout(CallId),
+    /// The actors of the creation of a unique index take their turns.
+    Tick,
 }
 
 /// A scheduled event at a node. It waits while the node is paused.
@@ -128,7 +136,9 @@ impl World {
             let start_us = random.between(300_000, 900_000);
             self.schedule(start_us, Scheduled::Client(ClientEvent::Act(client)));
         }
+        let creation = settings.creation.map(|it| Creation::begin(self, seed, it));
         self.transactions = Some(Box::new(Transactions {
+            creation,
             workload: Workload::new(seed, &settings, self.shards()),
             unique: settings.unique.map(|it| Unique::new(it, self.shards())),
             regional: settings
@@ -166,7 +176,15 @@ impl World {
                 it.regional_failed(world, call, None)
             }
             ClientEvent::Act(client) => it.act(world, client),
-            ClientEvent::Reply(call, result) => it.transact_answered(world, call, *result),
+            ClientEvent::Reply(call, result) => match &mut it.creation {
+                Some(creation) => creation.transacted(world, call, &result),
+                None => it.transact_answered(world, call, *result),
+            },
+            ClientEvent::Tick => {
+                if let Some(creation) = &mut it.creation {
+                    creation.tick(world);
+                }
+            }
             ClientEvent::Timeout(call) => it.retry(world, call, "no reply"),
         });
     }
@@ -203,7 +221,11 @@ impl World {
             }
             Some(Receiver::Plain(call)) => it.plain_answered(world, call, result),
             Some(Receiver::Session(read)) => it.check_session_read(world, &read, result),
-            None => {}
+            None => {
+                if let Some(creation) = &mut it.creation {
+                    creation.answered(world, number, result);
+                }
+            }
         });
     }
 }

@@ -56,7 +56,7 @@ use super::rejections::Rejections;
 use super::replies::Replies;
 use super::sizes::Sizes;
 use super::summaries::Summaries;
-use super::transactions::{self, Transactions};
+use super::transactions::{self, BarrierMonitor, Transactions};
 use super::wire::Observer;
 
 #[doc(hidden)]
@@ -142,6 +142,7 @@ pub struct World {
     pub(super) replies: Replies,
     pub(super) progress: Monitor,
     pub(super) rejections: Rejections,
+    pub(super) barriers: BarrierMonitor,
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<Box<Transactions>>,
@@ -288,6 +289,7 @@ impl World {
             coverage: Coverage::default(),
             progress: Monitor::default(),
             rejections: Rejections::default(),
+            barriers: BarrierMonitor::default(),
             readers: None,
             transactions: None,
             regional_entries: Vec::new(),

@@ -15,7 +15,7 @@ use super::report::Count;
 use super::setup::collects_early;
 use super::unique::Unique;
 use super::workload::Operation;
-use super::{Ledger, Report, Transactions};
+use super::{Ledger, Report, Transactions, creation};
 use crate::sim::stores::{await_cleanup, find_record};
 use crate::sim::world::World;
 
@@ -31,21 +31,16 @@ const EXPIRED_US: u64 = 3_000_000;
 /// Completes the transactions of a healed cluster, and reads the final values.
 pub(in crate::sim) fn finish(world: &mut World) {
     // If too many nodes have lost data, there may be no quorum. The liveness check reports any other node that does not vote.
-    if world
-        .statuses()
-        .iter()
-        .any(|it| it.standing != Standing::Voting)
-        || !await_quiet(world)
-    {
+    let statuses = world.statuses();
+    let all_vote = statuses.iter().all(|it| it.standing == Standing::Voting);
+    creation::finish(world, all_vote);
+    if !all_vote || !await_quiet(world) {
         return;
     }
-    match world
-        .transactions
-        .as_ref()
-        .is_some_and(|it| it.settings.is_regional)
-    {
-        true => finish_regional(world),
-        false => finish_global(world),
+    match world.transactions.as_ref().map(|it| it.settings) {
+        Some(settings) if settings.is_regional => finish_regional(world),
+        Some(settings) if settings.creates_index() => check_attempts(world),
+        _ => finish_global(world),
     }
     // The repair test erases rows, and needs an idle cluster. If a row is erased while it is being collected, its slot stays, and the other
     // replicas keep its tombstone. The last check of the run reports a clean-up that does not end.
@@ -121,6 +116,11 @@ fn finish_global(world: &mut World) {
             });
         }
     }
+    check_attempts(world);
+}
+
+/// Checks T2 once all attempts have ended.
+fn check_attempts(world: &mut World) {
     if await_quiet(world) {
         world.with_transactions(|it, world| {
             it.counts.add(Count::Finished);
@@ -237,6 +237,12 @@ pub(in crate::sim) fn report(
                 .map(|it| ("unique".to_owned(), it)),
         );
         transactions.counts.add(Count::UniqueRun);
+    }
+    if transactions.creation.is_some() {
+        let found = world.barriers.all_violations().into_iter().take(3);
+        violations.extend(found.map(|it| ("unique_creation".to_owned(), it)));
+        transactions.counts.merge(&world.barriers.counts);
+        transactions.counts.add(Count::CreationRun);
     }
     let mut history = History::default();
     for (number, request) in transactions.requests.into_iter().enumerate() {

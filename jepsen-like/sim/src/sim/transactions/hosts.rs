@@ -26,14 +26,14 @@ pub(super) struct Hosts {
 
 /// A node between one startup and the next crash. The clock distinguishes it from a later node with the same number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Host {
-    node: NodeId,
+pub(super) struct Host {
+    pub(super) node: NodeId,
     life: u64,
     greeted: Hlc,
 }
 
 impl Host {
-    fn of(world: &World, node: NodeId) -> Option<Host> {
+    pub(super) fn of(world: &World, node: NodeId) -> Option<Host> {
         let running = world.nodes.get(&node).filter(|it| it.replica.is_some())?;
         Some(Host {
             node,
@@ -42,7 +42,7 @@ impl Host {
         })
     }
 
-    fn is_running(self, world: &World) -> bool {
+    pub(super) fn is_running(self, world: &World) -> bool {
         Host::of(world, self.node) == Some(self)
     }
 }
@@ -116,7 +116,10 @@ impl Transactions {
                         world.rules(),
                     ),
                     None => {
-                        let operation = self.requests[id.request].operation.clone();
+                        let operation = match &self.creation {
+                            Some(creation) => creation.transaction(id.request),
+                            None => self.requests[id.request].operation.clone(),
+                        };
                         let evaluator = move |values: &[Observed]| operation.evaluate(values);
                         Process::transact(call, ids, evaluator, seed, world.rules())
                     }

@@ -15,7 +15,7 @@ pub struct Report {
     pub counts: Counts,
 }
 
-/// An event that is counted. [`EVENTS`] and [`UNIQUE_EVENTS`] describe them.
+/// An event that is counted. [`EVENTS`], [`UNIQUE_EVENTS`] and [`CREATION_EVENTS`] describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Count {
     Run,
@@ -38,6 +38,18 @@ pub enum Count {
     NotUnique,
     Registered,
     OwnerChecked,
+    CreationRun,
+    Ready,
+    ReadySnapshot,
+    OutdatedPlan,
+    AwaitedWeakWrites,
+    AwaitedSettling,
+    OpenVote,
+    CheckFoundDuplicates,
+    DuplicateRemoved,
+    BypassingWrite,
+    QueuedRow,
+    DuplicateNoticed,
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
@@ -77,7 +89,28 @@ const UNIQUE_EVENTS: [(Count, &str, u64); 13] = [
     (Count::OwnerChecked, "checked owner rows", 50),
 ];
 
-/// The events of one or more runs. Either all of the runs have unique indexes, or none has.
+/// The same for runs that create a unique index.
+const CREATION_EVENTS: [(Count, &str, u64); 17] = [
+    (Count::CreationRun, "runs", 0),
+    (Count::Finished, "runs with final reads", 50),
+    (Count::Ready, "ready indexes", 40),
+    (Count::ReadySnapshot, "snapshots of a ready index", 5),
+    (Count::Committed, "commits", 100),
+    (Count::Unknown, "unknown outcomes", 10),
+    (Count::NotUnique, "rejected duplicates", 10),
+    (Count::OutdatedPlan, "outdated plans", 10),
+    (Count::AwaitedWeakWrites, "waits for weak writes", 10),
+    (Count::AwaitedSettling, "waits for settling", 0),
+    (Count::OpenVote, "barriers that met an unchosen write", 0),
+    (Count::Registered, "registrations", 50),
+    (Count::CheckFoundDuplicates, "checks with duplicates", 0),
+    (Count::DuplicateRemoved, "removed duplicates", 0),
+    (Count::BypassingWrite, "writes that bypassed the index", 0),
+    (Count::QueuedRow, "queued rows", 5),
+    (Count::DuplicateNoticed, "duplicates in queues", 0),
+];
+
+/// The events of one or more runs with the same focus.
 #[derive(Debug, Default)]
 pub struct Counts(BTreeMap<Count, u64>);
 
@@ -104,10 +137,15 @@ impl Counts {
         self.get(Count::UniqueRun) > 0
     }
 
+    pub(crate) fn creates_indexes(&self) -> bool {
+        self.get(Count::CreationRun) > 0
+    }
+
     /// The subject of the runs, and their events.
     fn events(&self) -> (&'static str, &'static [(Count, &'static str, u64)]) {
         match self.has_unique_indexes() {
             true => ("unique indexes", &UNIQUE_EVENTS),
+            false if self.creates_indexes() => ("a new unique index", &CREATION_EVENTS),
             false => ("transactions", &EVENTS),
         }
     }

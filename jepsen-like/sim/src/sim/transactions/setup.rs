@@ -8,7 +8,7 @@ use hansa_consistency::unstable::transaction::RECORD_TTL_MS;
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::Workload;
 
-use super::unique;
+use super::{creation, unique};
 use crate::sim::focus::Setup;
 use crate::sim::profile::{Profile, Shape};
 use crate::sim::sizes::Sizes;
@@ -71,6 +71,8 @@ pub(in crate::sim) struct Settings {
     pub(super) is_bank: bool,
     /// Present if the workload of unique indexes replaces both.
     pub(super) unique: Option<unique::Settings>,
+    /// Present if the run creates a unique index, instead of having any workload.
+    pub(super) creation: Option<creation::Settings>,
     /// Whether the workload of a regional keyspace replaces all others.
     pub(super) is_regional: bool,
     /// The number of accounts, or of lists that are in use at a time.
@@ -145,6 +147,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         think_us: profile.load_us / pick(&[15, 40, 100]),
         is_bank,
         unique: None,
+        creation: None,
         is_regional: false,
         keys: pick(if is_bank { &[3, 8, 12] } else { &[4, 12, 24] }),
         keyspaces: if is_bank { pick(&[1, 2, 2]) } else { 2 },
@@ -175,6 +178,27 @@ pub(in crate::sim) fn setup_unique(profile: Profile, random: &mut Random) -> Set
     if let Some(settings) = &mut setup.transactions {
         (settings.is_bank, settings.clients) = (false, settings.clients + 1);
         settings.unique = Some(unique::Settings::draw(random));
+    }
+    setup
+}
+
+/// Like [`setup`], with the creation of a unique index.
+pub(in crate::sim) fn setup_creation(profile: Profile, random: &mut Random) -> Setup {
+    let mut setup = setup(profile, random);
+    let profile = &mut setup.profile;
+    // Competing configurations would replace the catalog.
+    (profile.configure_us, profile.adds_keyspaces) = (0, false);
+    profile.readers = false;
+    // The load must outlast a partition, the barrier and the check.
+    profile.load_us = profile.load_us.max(13_000_000);
+    // With four regions, two can accept a write without choosing it. Wrong clocks need a majority, so those runs keep an odd number.
+    let is_fixed = profile.move_us == 0 && profile.faults.astray == 0;
+    if is_fixed && (profile.regions, profile.replicas) == (3, 1) && random.chance(300) {
+        profile.regions = 4;
+    }
+    if let Some(settings) = &mut setup.transactions {
+        (settings.is_bank, settings.clients) = (false, 0);
+        settings.creation = Some(creation::Settings::draw(profile, random));
     }
     setup
 }
@@ -212,6 +236,11 @@ impl Settings {
         }
     }
 
+    /// Whether the replicas maintain the entries of an index.
+    pub(in crate::sim) fn creates_index(&self) -> bool {
+        self.creation.is_some()
+    }
+
     /// Whether a transaction must write the first rows before the workload starts.
     pub(super) fn has_opening(&self) -> bool {
         self.is_bank || self.unique.is_some_and(|it| it.has_old_rows)
@@ -223,7 +252,9 @@ impl Settings {
         let second = &mut topology.keyspaces[1];
         (second.value_type, second.mixing) = match self.unique {
             Some(_) => (ValueType::Register, Mixing::StrongOnly),
-            None if self.is_regional => (ValueType::Register, Mixing::StrongWins),
+            None if self.is_regional || self.creates_index() => {
+                (ValueType::Register, Mixing::StrongWins)
+            }
             None => (ValueType::Map, Mixing::StrongWins),
         };
         if self.forwards {

@@ -30,7 +30,7 @@ use super::setup::collects_early;
 use super::workload::{Operation, Workload, read};
 use crate::sim::world::World;
 
-const KEYSPACE: KeyspaceId = KeyspaceId(1);
+pub(super) const KEYSPACE: KeyspaceId = KeyspaceId(1);
 /// The JSON field of each index.
 const FIELDS: [&str; 2] = ["a", "b"];
 /// The number of different values of a field.
@@ -97,6 +97,32 @@ fn field_of(value: &Bytes, index: usize) -> Option<u64> {
     serde_json::from_slice::<serde_json::Value>(value).ok()?[FIELDS[index]].as_u64()
 }
 
+/// The index with this number. The first index has number 1.
+pub(super) fn definition(number: u32, salt: u64, shards: u16) -> UniqueIndex {
+    let field = FIELDS[number as usize - 1];
+    UniqueIndex {
+        name: format!("by-{field}"),
+        index: Index {
+            id: IndexId {
+                keyspace: KEYSPACE,
+                number,
+            },
+            key_prefix: Bytes::new(),
+            map_field: None,
+            matched: vec![IndexField {
+                source: Source::Json(format!("/{field}")),
+                kind: FieldKind::Number,
+            }],
+            ordered: Vec::new(),
+        },
+        salt: (number.into(), salt),
+        shards,
+        default_ttl: None,
+        requires_json: false,
+        has_duplicates: false,
+    }
+}
+
 fn operation(action: Action, items: impl IntoIterator<Item = Item>) -> Operation {
     Operation {
         body: None,
@@ -115,35 +141,12 @@ fn delete(row: &Row) -> Item {
 
 impl Unique {
     pub(super) fn new(settings: Settings, shards: u16) -> Unique {
-        let index = |(field, number): (&&str, u32)| UniqueIndex {
-            name: format!("by-{field}"),
-            index: Index {
-                id: IndexId {
-                    keyspace: KEYSPACE,
-                    number,
-                },
-                key_prefix: Bytes::new(),
-                map_field: None,
-                matched: vec![IndexField {
-                    source: Source::Json(format!("/{field}")),
-                    kind: FieldKind::Number,
-                }],
-                ordered: Vec::new(),
-            },
-            salt: (number.into(), settings.rows),
-            shards,
-            default_ttl: None,
-            requires_json: false,
-            has_duplicates: false,
-        };
         let row =
             |number| Row::new(KEYSPACE, shards, format!("u{number}").as_bytes(), b"", None).ok();
         Unique {
             settings,
-            indexes: FIELDS[..settings.indexes]
-                .iter()
-                .zip(1..)
-                .map(index)
+            indexes: (1..=settings.indexes as u32)
+                .map(|it| definition(it, settings.rows, shards))
                 .collect(),
             rows: (0..settings.rows).filter_map(row).collect(),
             latest: BTreeMap::new(),

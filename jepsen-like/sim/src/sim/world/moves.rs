@@ -96,6 +96,10 @@ impl World {
             Some(it) if self.random.chance(80 / rarely) => Topology::clone(&it.from),
             Some(_) => Topology::clone(&before),
         };
+        // A keyspace that has become `strong_only` during a move stays so after a rollback.
+        for (keyspace, current) in next.keyspaces.iter_mut().zip(&before.keyspaces) {
+            keyspace.mixing = current.mixing;
+        }
         if let Some(keyspace) = self.files.keyspaces.get(next.keyspaces.len())
             && (is_over || self.random.chance(200))
         {

@@ -25,6 +25,7 @@ impl World {
         self.note_request(id, &event);
         self.monitor_event(id, &event);
         self.rejections.before_step(&event);
+        self.barriers.before_step(&event);
         let now = self.now_us;
         let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
             return;
@@ -66,6 +67,8 @@ impl World {
         self.retired.note(now * 1000, retired_by(&node.written));
         self.invariants.transactions.logged(&node.logged);
         let logged = std::mem::take(&mut node.logged);
+        self.barriers
+            .after_step(node, &logged, &self.invariants, &self.topology, now);
         self.late.logged(now * 1000, &logged);
         self.replies.after_step(&self.nodes, id, &logged, now);
         self.note_regional_entries(logged);

@@ -52,6 +52,17 @@ fn unique_indexes_reject_duplicates_and_register_old_rows() {
 }
 
 #[test]
+fn unique_creation_waits_for_the_barrier_and_makes_the_index_ready() {
+    let needed = [
+        Count::OutdatedPlan,
+        Count::AwaitedWeakWrites,
+        Count::Registered,
+        Count::Ready,
+    ];
+    assert_reaches(Focus::UniqueCreation, &needed);
+}
+
+#[test]
 fn transactions_have_the_same_history_for_the_same_seed() {
     let (first, second) = (run(1, Focus::Transactions), run(1, Focus::Transactions));
     assert_eq!(first.0.trace, second.0.trace);
