@@ -24,6 +24,7 @@ function definition(spec) {
   const fields = (role) => spec[role].map((it) => line(role, ...fieldName(it)));
   const limits = [
     spec.unique && line("unique"),
+    spec.require_json && line("requires JSON"),
     spec.key_prefix !== "" && line("key prefix", preview(spec.key_prefix)),
     spec.map_field !== undefined && line("map field", preview(spec.map_field)),
   ];
@@ -132,7 +133,7 @@ async function verify({ keyspace, name }) {
       token = next;
       if (!page) continue;
       const total = totals.get(page.node);
-      const counts = COUNTS.map((field) => [field, (total?.[field] ?? 0) + Number(page[field])]);
+      const counts = [...COUNTS, "duplicates", "invalid_json"].map((field) => [field, (total?.[field] ?? 0) + Number(page[field])]);
       totals.set(page.node, { ...page, ...Object.fromEntries(counts), error: page.error || (total?.error ?? "") });
       fill("verified", [...totals.values()].map(line), "");
     } while (token !== "");
@@ -145,9 +146,11 @@ async function verify({ keyspace, name }) {
   const nodes = [...totals.values()];
   if (sum(nodes, "missing")) say("verification-note", "Some rows lack their entry. Queries on those nodes omit them.", "bad");
   else if (!index) say("verification-note", "The index no longer exists.", "bad");
+  else if (sum(nodes, "duplicates")) say("verification-note", `The rows have ${count(sum(nodes, "duplicates"), "duplicate")}, so this unique index is not ready.`, "bad");
   else if (hasDuplicates(index)) say("verification-note", `The last check of this unique index found ${count(index.duplicates, "duplicate")}.`, "bad");
   else if (index.checking) say("verification-note", "The verification is incomplete, because the index is still checking its rows for duplicates.", "warn");
   else if (nodes.some((it) => it.error)) say("verification-note", "The verification is incomplete, because some nodes were not checked.", "warn");
+  else if (sum(nodes, "invalid_json")) say("verification-note", `The index omits ${count(sum(nodes, "invalid_json"), "row")} with invalid JSON. The command hansa index verify shows keys.`, index.spec.require_json ? "bad" : "warn");
   else if (sum(nodes, "stale")) say("verification-note", "Every row has its entry. Some entries belong to no row, and queries skip them.", "warn");
   else say("verification-note", "The entries match the rows on every node.", "good");
 }
@@ -171,6 +174,7 @@ async function create() {
     key_prefix: byId("index-key-prefix").value,
     map_field: byId("map-field").disabled ? undefined : byId("map-field").value,
     unique: byId("index-unique").checked,
+    require_json: byId("require-json").checked,
     order_unencrypted: byId("order-unencrypted").checked,
   };
   byId("create-index").disabled = true;

@@ -4,6 +4,7 @@
 //! absent until the first index is created, which requires stored format 4.
 
 mod consent;
+mod json;
 mod unique;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,8 @@ pub(super) struct Definition {
     order_unencrypted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unique: Option<Uniqueness>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    require_json: bool,
 }
 
 /// The source and the type of a field, as in the API.
@@ -117,9 +120,11 @@ impl Definition {
             map_field: spec.map_field.clone(),
             order_unencrypted: spec.order_unencrypted,
             unique: spec.unique.then(Uniqueness::new),
+            require_json: spec.require_json,
         };
         let validated = definition.index(id)?.validate();
         validated.map_err(|why| Failure::invalid("create", why))?;
+        definition.check_json_requirement()?;
         definition.check_keyspace(names)?;
         definition.check_unique(names)?;
         Ok(definition)
@@ -197,6 +202,7 @@ impl Definition {
             map_field: self.map_field.clone(),
             order_unencrypted: self.order_unencrypted,
             unique: self.unique.is_some(),
+            require_json: self.require_json,
         }
     }
 

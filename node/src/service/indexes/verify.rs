@@ -1,11 +1,14 @@
-//! Compares the entries of an index with the rows. Each call checks one page on one node, and the page token leads through all nodes and
-//! parts.
+//! Verifies an index. Each call checks one page on one node, and the page token leads through all steps:
 //!
-//! The position within a node contains a row's key, which the caller may not be allowed to read, or which must stay in its region. The
-//! node therefore keeps each position in memory, and gives out only a random *handle* for it.
+//! 1. Every node compares its entries with its rows.
+//! 2. If the index is unique or has JSON fields, one node scans the values of the keyspace, and of each part (`verify/values.rs`).
+//!
+//! `verify/cursors.rs` keeps the position within a step.
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
+mod cursors;
+mod values;
+
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use hansa_consistency::key::{KeyspaceId, NodeId};
@@ -15,9 +18,13 @@ use hansa_proto::v1;
 use hansa_proto::v1::peer_client::PeerClient;
 use tokio::time::{Instant, timeout_at};
 
-use super::progress::holders;
+use self::cursors::Positions;
+use self::values::{ScanPosition, retain_samples};
+use super::catalog::with_parts;
+use super::progress::{Holders, holders};
+use crate::access::Principal;
+use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
-use crate::lock::lock;
 use crate::service::Edge;
 use crate::service::admin::UNREACHABLE;
 use crate::wire;
@@ -25,74 +32,58 @@ use crate::wire;
 /// The rows or entries in one page. Each can cost a read from the disk, and a page must end well within the default deadline.
 const PAGE_RECORDS: usize = 1000;
 
-/// The most positions that a node keeps. A verification in progress uses two of them.
-const CURSORS_MAX: usize = 256;
-
-/// The positions of the verifications on this node, oldest first.
+/// The positions of the verifications on this node.
 #[derive(Default)]
-pub(super) struct Cursors(Mutex<VecDeque<Cursor>>);
-
-struct Cursor {
-    handle: Bytes,
-    /// The handle of the previous page. It stays valid until this one is used, so that a caller can repeat a page.
-    previous: Bytes,
-    index: IndexId,
-    position: Bytes,
+pub(super) struct Cursors {
+    entries: Positions<Bytes>,
+    values: Positions<ScanPosition>,
 }
 
-impl Cursors {
-    /// The position of a handle. An empty handle stands for the first page.
-    fn resume(&self, index: IndexId, handle: &Bytes) -> Option<Bytes> {
-        if handle.is_empty() {
-            return Some(Bytes::new());
+/// The work of one node in one keyspace or part. Steps run in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Step {
+    Entries(NodeId, KeyspaceId),
+    Values(KeyspaceId, NodeId),
+}
+
+impl Step {
+    fn place(self) -> (NodeId, KeyspaceId) {
+        match self {
+            Step::Entries(node, keyspace) | Step::Values(keyspace, node) => (node, keyspace),
         }
-        let mut all = lock(&self.0);
-        let is_wanted = |it: &&Cursor| it.handle == handle && it.index == index;
-        let cursor = all.iter().find(is_wanted)?;
-        let (previous, position) = (cursor.previous.clone(), cursor.position.clone());
-        all.retain(|it| it.handle != previous);
-        Some(position)
     }
 
-    /// Stores the position that follows the page `previous`, and returns its handle.
-    fn save(&self, index: IndexId, previous: Bytes, position: Bytes) -> Bytes {
-        let handle = Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
-        let mut all = lock(&self.0);
-        if all.len() == CURSORS_MAX {
-            all.pop_front();
-        }
-        all.push_back(Cursor {
-            handle: handle.clone(),
-            previous,
-            index,
-            position,
-        });
-        handle
+    fn scans_values(self) -> bool {
+        matches!(self, Step::Values(..))
     }
 }
 
-/// The node and the keyspace or part that a page checks.
-type Place = (NodeId, KeyspaceId);
-
-/// Encodes a page token: the index number, the place and the handle.
-fn encode_token(number: u32, (node, keyspace): Place, handle: &[u8]) -> Bytes {
+/// Encodes a page token: the index number, the step's place, one more byte if the step scans values, and the handle.
+fn encode_token(number: u32, step: Step, handle: &[u8]) -> Bytes {
+    let (node, keyspace) = step.place();
     let mut token = Vec::new();
     token.put_u32(number);
     token.put_u16(node.0);
     token.put_u16(keyspace.0);
+    if step.scans_values() {
+        token.put_u8(0);
+    }
     token.put_slice(handle);
     token.into()
 }
 
-fn decode_token(number: u32, mut token: Bytes) -> Option<(Place, Bytes)> {
+fn decode_token(number: u32, mut token: Bytes) -> Option<(Step, Bytes)> {
     if token.is_empty() {
-        return Some(((NodeId(0), KeyspaceId(0)), token));
+        return Some((Step::Entries(NodeId(0), KeyspaceId(0)), token));
     }
-    if ![8, 16].contains(&token.len()) || token.get_u32() != number {
+    if ![8, 9, 16, 17].contains(&token.len()) || token.get_u32() != number {
         return None;
     }
-    let place = (NodeId(token.get_u16()), KeyspaceId(token.get_u16()));
-    Some((place, token))
+    let (node, keyspace) = (NodeId(token.get_u16()), KeyspaceId(token.get_u16()));
+    Some(match token.len() {
+        0 | 8 => (Step::Entries(node, keyspace), token),
+        _ => (Step::Values(keyspace, node), token.slice(1..)),
+    })
 }
 
 /// The reply of a node that cannot continue.
@@ -110,6 +101,7 @@ impl Edge {
     /// Checks the page that the request's token selects.
     pub(super) async fn verify_index(
         &self,
+        principal: &Principal,
         request: &v1::IndexesRequest,
         deadline: Instant,
     ) -> Result<v1::IndexesReply, Failure> {
@@ -121,21 +113,30 @@ impl Edge {
         };
         let (start, handle) =
             decode_token(number, request.page_token.clone()).ok_or_else(Failure::page_token)?;
-        let places: Vec<Place> = holders(&names, id)
-            .into_iter()
-            .flat_map(|(node, held)| held.into_keys().map(move |it| (node, it)))
-            .filter(|it| *it >= start)
-            .collect();
-        // The token's node may have left since the previous page.
-        let Some(&place) = places.first() else {
-            return Err(Failure::page_token());
+        let mut steps = self.verification_steps(id, number, request.json_only, start);
+        steps.retain(|it| *it >= start);
+        let step = match steps.first() {
+            None if request.page_token.is_empty() => return Ok(v1::IndexesReply::default()),
+            Some(&step) if step == start || !start.scans_values() => step,
+            // The token's node may have left since the previous page.
+            _ => return Err(Failure::page_token()),
         };
-        let (node, keyspace) = place;
+        let (node, keyspace) = step.place();
+        let left = deadline.saturating_duration_since(Instant::now());
+        let page = v1::PeerVerifyIndexRequest {
+            cluster_id: names.cluster_id().to_owned(),
+            node: names.node_name(self.node).to_owned(),
+            keyspace: keyspace.0.into(),
+            index: number,
+            from: if step == start { handle } else { Bytes::new() },
+            values: step.scans_values(),
+            json_only: request.json_only,
+            deadline_ms: left.as_millis() as u32,
+        };
         let index = IndexId { keyspace, number };
-        let handle = if place == start { handle } else { Bytes::new() };
-        let page = timeout_at(deadline, self.verify_index_on(node, index, handle)).await;
+        let page = timeout_at(deadline, self.verify_index_on(node, index, page)).await;
         let page = page.unwrap_or_else(|_| unchecked(Reason::DeadlineExceeded.name()));
-        let verification = v1::IndexVerification {
+        let mut verification = v1::IndexVerification {
             node: names.node_name(node).to_owned(),
             region: names.region_name(names.region_of(node)).to_owned(),
             ..page.verification.unwrap_or_default()
@@ -143,9 +144,12 @@ impl Edge {
         if verification.error == Failure::page_token().reason {
             return Err(Failure::page_token());
         }
+        retain_samples(&mut verification, |key| {
+            self.shows(principal, names.keyspace_name(keyspace), key)
+        });
         let next = match page.next.is_empty() {
-            true => places.get(1),
-            false => Some(&place),
+            true => steps.get(1),
+            false => Some(&step),
         };
         Ok(v1::IndexesReply {
             verification: Some(verification),
@@ -154,42 +158,90 @@ impl Edge {
         })
     }
 
+    /// All steps of a verification, in their order. A scan stays on the node that the step `current` names.
+    fn verification_steps(
+        &self,
+        id: KeyspaceId,
+        number: u32,
+        json_only: bool,
+        current: Step,
+    ) -> Vec<Step> {
+        let (names, applied) = (self.names(), self.applied_catalog());
+        let (all, mut steps) = (holders(&names, id), Vec::new());
+        if !json_only {
+            for (node, held) in &all {
+                steps.extend(held.keys().map(|it| Step::Entries(*node, *it)));
+            }
+        }
+        let definition = applied.catalog.definitions().find(|it| it.number == number);
+        if definition.is_some_and(|it| it.reads_json() || (it.unique.is_some() && !json_only)) {
+            for keyspace in with_parts(&names, id) {
+                let scanner = self.scanner(&all, keyspace, current);
+                steps.extend(scanner.map(|it| Step::Values(keyspace, it)));
+            }
+        }
+        steps.sort_unstable();
+        steps
+    }
+
+    /// Selects the node that scans the values. Only a node that holds the keyspace is certainly allowed to read it.
+    fn scanner(&self, all: &Holders, keyspace: KeyspaceId, current: Step) -> Option<NodeId> {
+        let holding = all.iter().filter(|it| it.1.contains_key(&keyspace));
+        holding.map(|it| *it.0).min_by_key(|&node| {
+            (
+                current != Step::Values(keyspace, node),
+                node != self.node,
+                !self.is_peer_reachable(node),
+                !self.can_peer_scan_values(node),
+            )
+        })
+    }
+
+    fn is_peer_reachable(&self, node: NodeId) -> bool {
+        let status = self.driver.status();
+        let mut peers = status.peers.iter();
+        peers.any(|it| it.node == node && it.reachable)
+    }
+
+    fn can_peer_scan_values(&self, node: NodeId) -> bool {
+        self.heard().of(node).is_some_and(|it| it.checks_values)
+    }
+
     async fn verify_index_on(
         &self,
         node: NodeId,
         index: IndexId,
-        handle: Bytes,
+        page: v1::PeerVerifyIndexRequest,
     ) -> v1::PeerVerifyIndexReply {
         if node == self.node {
-            return self.verify_index_page(index, handle).await;
+            return self.verify_index_page(index, page).await;
         }
-        let status = self.driver.status();
-        let is_reachable = status
-            .peers
-            .iter()
-            .any(|it| it.node == node && it.reachable);
+        let is_reachable = self.is_peer_reachable(node);
         let Some(channel) = self.neighbours().get(node).filter(|_| is_reachable) else {
             return unchecked(UNREACHABLE);
         };
-        let names = self.names();
-        let request = v1::PeerVerifyIndexRequest {
-            cluster_id: names.cluster_id().to_owned(),
-            node: names.node_name(self.node).to_owned(),
-            keyspace: index.keyspace.0.into(),
-            index: index.number,
-            from: handle,
-        };
-        let reply = PeerClient::new(channel).verify_index(request).await;
+        // An older version would compare its entries instead.
+        if page.values && !self.can_peer_scan_values(node) {
+            return unchecked("NOT_SERVED");
+        }
+        let reply = PeerClient::new(channel).verify_index(page).await;
         reply.map_or_else(|_| unchecked(UNREACHABLE), tonic::Response::into_inner)
     }
 
-    /// Checks one page in this node's store.
+    /// Checks one page on this node.
     pub(crate) async fn verify_index_page(
         &self,
         index: IndexId,
-        handle: Bytes,
+        page: v1::PeerVerifyIndexRequest,
     ) -> v1::PeerVerifyIndexReply {
-        let cursors = &self.indexes.cursors;
+        match page.values {
+            true => Box::pin(self.verify_values(index, page)).await,
+            false => self.verify_entries(index, page.from).await,
+        }
+    }
+
+    async fn verify_entries(&self, index: IndexId, handle: Bytes) -> v1::PeerVerifyIndexReply {
+        let cursors = &self.indexes.cursors.entries;
         let Some(from) = cursors.resume(index, &handle) else {
             return unchecked(Failure::page_token().reason);
         };
@@ -205,6 +257,51 @@ impl Edge {
                 next: (page.next).map_or(Bytes::new(), |it| cursors.save(index, handle, it)),
             },
             Err(refusal) => unchecked(refusal.reason.name()),
+        }
+    }
+
+    async fn verify_values(
+        &self,
+        index: IndexId,
+        page: v1::PeerVerifyIndexRequest,
+    ) -> v1::PeerVerifyIndexReply {
+        let cursors = &self.indexes.cursors.values;
+        let Some(position) = cursors.resume(index, &page.from) else {
+            return unchecked(Failure::page_token().reason);
+        };
+        let deadline = self.after(Duration::from_millis(page.deadline_ms.into()));
+        let scanned = self.scan_values(index, position, page.json_only, deadline);
+        let (mut verification, next) = match scanned.await {
+            Ok(scanned) => scanned,
+            Err(failure) => return unchecked(failure.reason),
+        };
+        // The keys of a restricted keyspace must not reach a node in another region.
+        let names = self.names();
+        let region = names.node(&page.node).map(|it| names.region_of(it));
+        retain_samples(&mut verification, |key| {
+            let need = Need::to(Verb::Get).of(index.keyspace, key);
+            region.is_some_and(|it| need.barred_by(&names, [it, it]).is_none())
+        });
+        v1::PeerVerifyIndexReply {
+            verification: Some(verification),
+            next: next.map_or(Bytes::new(), |it| cursors.save(index, page.from, it)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_token_keeps_its_step_and_handle_and_belongs_to_one_index() {
+        let (node, keyspace) = (NodeId(2), KeyspaceId(3));
+        for step in [Step::Entries(node, keyspace), Step::Values(keyspace, node)] {
+            for handle in [Bytes::new(), Bytes::from_static(b"12345678")] {
+                let token = encode_token(7, step, &handle);
+                assert_eq!(decode_token(8, token.clone()), None);
+                assert_eq!(decode_token(7, token), Some((step, handle)));
+            }
         }
     }
 }

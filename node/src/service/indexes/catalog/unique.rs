@@ -86,7 +86,7 @@ impl Definition {
             salt: unique.salt,
             shards: policy.shards,
             default_ttl: policy.ttl,
-            requires_json: false,
+            requires_json: self.require_json,
             has_duplicates: false,
         }))
     }
