@@ -28,6 +28,8 @@ pub struct SavedIndex {
     order_unencrypted: bool,
     #[serde(default)]
     unique: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    require_json: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -51,6 +53,7 @@ impl SavedIndex {
             map_field: spec.map_field,
             order_unencrypted: spec.order_unencrypted,
             unique: spec.unique,
+            require_json: spec.require_json,
         }
     }
 
@@ -64,6 +67,7 @@ impl SavedIndex {
             map_field: self.map_field.clone(),
             order_unencrypted: self.order_unencrypted,
             unique: self.unique,
+            require_json: self.require_json,
         }
     }
 
@@ -72,10 +76,12 @@ impl SavedIndex {
         self.unique
     }
 
-    /// Whether a listing has an index with this name. A unique index must also have the same definition.
+    /// Whether a listing has an index with this name. A unique index must also have the same definition, but may have gained
+    /// `require_json`.
     pub fn is_in(&self, listed: &[IndexInfo]) -> bool {
         listed.iter().map(SavedIndex::of).any(|mut other| {
             other.order_unencrypted = self.order_unencrypted;
+            other.require_json &= self.require_json;
             match self.unique {
                 true => other == *self,
                 false => other.keyspace == self.keyspace && other.name == self.name,
@@ -88,6 +94,15 @@ impl SavedIndex {
         let order_unencrypted = self.order_unencrypted || field == CONSENT_FIELD;
         SavedIndex {
             order_unencrypted,
+            ..self.clone()
+        }
+        .command()
+    }
+
+    /// Like [`SavedIndex::command`], but with the option that rejects values that are not JSON.
+    pub fn command_requiring_json(&self) -> String {
+        SavedIndex {
+            require_json: true,
             ..self.clone()
         }
         .command()
@@ -112,6 +127,9 @@ impl SavedIndex {
         }
         if self.unique {
             options += " --unique";
+        }
+        if self.require_json {
+            options += " --require-json";
         }
         self.command_with("create", &options)
     }
@@ -170,31 +188,56 @@ pub fn unconfirmed(mut listed: Vec<IndexInfo>, keyspaces: &[String]) -> Vec<Inde
     listed
 }
 
+/// The nodes for which the check of a unique index waits, each with its region and the reason. `None` if the check does not wait.
+pub fn awaited(info: &IndexInfo) -> Option<String> {
+    let describe = |name: &String| {
+        let Some(node) = info.nodes.iter().find(|it| it.node == *name) else {
+            return name.clone();
+        };
+        // A node that reports its shards together with an error does respond.
+        let reason = match node.error.is_empty() || node.shards > 0 {
+            true => "its earlier writes have not arrived everywhere".to_owned(),
+            false => format!("down or cut off: {}", node.error),
+        };
+        format!("{name} in region {} ({reason})", node.region)
+    };
+    let nodes: Vec<String> = info.waiting_for.iter().map(describe).collect();
+    (!nodes.is_empty()).then(|| nodes.join(", "))
+}
+
 /// The reason why a unique index does not guarantee uniqueness, with the next steps. `None` for any other index.
 pub fn uniqueness_problem(info: &IndexInfo) -> Option<String> {
-    let saved = SavedIndex::of(info);
-    let (keyspace, name) = (quoted(&info.keyspace), quoted(&info.name));
-    let index = format!("the unique index `{name}` of `{keyspace}`");
-    if info.checking {
-        let waiting = match info.waiting_for.as_slice() {
-            [] => String::new(),
-            nodes => format!(", and waits for {}", nodes.join(", ")),
-        };
-        return Some(format!(
-            "{index} is still checking its rows for duplicates{waiting}; `hansa index list {keyspace}` shows the result"
-        ));
+    if !info.checking {
+        return duplicates_problem(info, "its last check", info.duplicates);
     }
-    let duplicates = match info.duplicates {
+    let waiting = awaited(info).map_or_else(String::new, |it| format!(", and waits for {it}"));
+    Some(format!(
+        "{} is still checking its rows for duplicates{waiting}; `hansa index list {}` shows the result",
+        title(info),
+        quoted(&info.keyspace)
+    ))
+}
+
+/// Describes the duplicates that `finder` has found, with the next steps. `None` if their count is 0.
+pub fn duplicates_problem(info: &IndexInfo, finder: &str, count: u64) -> Option<String> {
+    let duplicates = match count {
         0 => return None,
         1 => "1 duplicate".to_owned(),
         count => format!("{count} duplicates"),
     };
+    let saved = SavedIndex::of(info);
     let list = saved.command_with("query", " --duplicates --level strong");
     Some(format!(
-        "{index} is not ready, because its last check found {duplicates}. List the duplicates with:\n  {list}\n\
+        "{} is not ready, because {finder} found {duplicates}. List the duplicates with:\n  {list}\n\
          Change or delete those rows, and repeat the check with:\n  {}",
+        title(info),
         saved.command()
     ))
+}
+
+fn title(info: &IndexInfo) -> String {
+    let (keyspace, name) = (quoted(&info.keyspace), quoted(&info.name));
+    format!("the unique index `{name}` of `{keyspace}`")
 }
 
 /// An option with its value, after a space.
@@ -214,6 +257,8 @@ fn quoted(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hansa_proto::v1::IndexNode;
+
     use super::*;
 
     #[test]
@@ -229,6 +274,7 @@ mod tests {
             map_field: Some(String::new()),
             order_unencrypted: true,
             unique: true,
+            require_json: true,
         };
         let saved = SavedIndex::of(&IndexInfo {
             keyspace: "orders".to_owned(),
@@ -245,7 +291,7 @@ mod tests {
         assert_eq!(plain.command_after_error_in(CONSENT_FIELD), saved.command());
         assert_eq!(
             saved.command(),
-            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique"
+            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique --require-json"
         );
     }
 
@@ -266,6 +312,44 @@ mod tests {
         assert!(saved.is_in(&listed));
         saved.unique = true;
         assert!(!saved.is_in(&listed));
+    }
+
+    #[test]
+    fn a_restore_adds_require_json_to_an_index_but_accepts_an_index_that_has_gained_it() {
+        let index = |require_json| IndexInfo {
+            spec: Some(IndexSpec {
+                unique: true,
+                require_json,
+                ..IndexSpec::default()
+            }),
+            ..IndexInfo::default()
+        };
+        let saved = |require_json| {
+            let json = serde_json::to_string(&SavedIndex::of(&index(require_json))).unwrap();
+            serde_json::from_str::<SavedIndex>(&json).unwrap()
+        };
+        assert!(saved(true).is_in(&[index(true)]) && saved(false).is_in(&[index(true)]));
+        assert!(!saved(true).is_in(&[index(false)]));
+    }
+
+    #[test]
+    fn a_wait_names_each_node_with_its_region_and_the_reason() {
+        let node = |node: &str, region: &str, error: &str| IndexNode {
+            node: node.to_owned(),
+            region: region.to_owned(),
+            error: error.to_owned(),
+            ..IndexNode::default()
+        };
+        let mut info = IndexInfo {
+            nodes: vec![node("n1", "eu", ""), node("n2", "us", "UNREACHABLE")],
+            ..IndexInfo::default()
+        };
+        assert_eq!(awaited(&info), None);
+        info.waiting_for = ["n1", "n2", "n3"].map(str::to_owned).to_vec();
+        assert_eq!(
+            awaited(&info).unwrap(),
+            "n1 in region eu (its earlier writes have not arrived everywhere), n2 in region us (down or cut off: UNREACHABLE), n3"
+        );
     }
 
     #[test]
