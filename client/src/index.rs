@@ -13,8 +13,11 @@ use crate::admin::{IndexInfo, IndexVerification};
 use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::consistency::Consistency;
-use crate::error::Error;
+use crate::error::{Applied, Error, ErrorKind};
 use crate::wire;
+
+/// The most keys of invalid rows in the result of one node.
+const SAMPLES_MAX: usize = 10;
 
 /// The type of an indexed field. A row whose field has another type is not indexed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +60,7 @@ impl IndexType {
     }
 }
 
-/// The definition of an index. It cannot be changed after the index is created.
+/// The definition of an index. Its fields cannot be changed after the index is created.
 ///
 /// An index needs at least one field. The *source* of a field is a JSON pointer into the value, such
 /// as `/status`, or one of the words `value`, `key` and `sort`. A row is indexed only if it has all
@@ -105,6 +108,16 @@ impl IndexSpec {
         self
     }
 
+    /// Makes a write fail with `INVALID` if its value is not valid JSON, for example because it
+    /// contains `NaN`. Otherwise such a row is not indexed, and so is not checked for uniqueness.
+    ///
+    /// The index must be [unique](IndexSpec::unique), and have a field with a JSON pointer. To add
+    /// this option to an existing index, create the index again.
+    pub fn require_json(mut self) -> IndexSpec {
+        self.0.require_json = true;
+        self
+    }
+
     /// Confirms that `order` fields from values, and hashes of unique values, may be stored
     /// unencrypted. A cluster with encryption at rest requires this for such an index.
     pub fn order_unencrypted(mut self) -> IndexSpec {
@@ -144,8 +157,11 @@ impl Client {
         spec: &IndexSpec,
     ) -> Result<bool, Error> {
         let action = Action::Create(spec.0.clone());
-        self.change_index("create_index", keyspace, name, action)
-            .await
+        let reply = self
+            .change_index("create_index", keyspace, name, action)
+            .await?;
+        check_json_required(&spec.0, &reply).map_err(|it| it.in_call("create_index", keyspace))?;
+        Ok(reply.changed)
     }
 
     /// Drops an index. Returns false if it does not exist. The rows are kept.
@@ -154,8 +170,8 @@ impl Client {
     ///
     /// Fails if no majority of the regions is reachable.
     pub async fn drop_index(&self, keyspace: &str, name: &str) -> Result<bool, Error> {
-        self.change_index("drop_index", keyspace, name, Action::Drop(true))
-            .await
+        let reply = self.change_index("drop_index", keyspace, name, Action::Drop(true));
+        Ok(reply.await?.changed)
     }
 
     /// Lists the indexes of a keyspace, with their progress on each node. An empty `keyspace`
@@ -165,7 +181,7 @@ impl Client {
     ///
     /// Fails like any other read.
     pub async fn list_indexes(&self, keyspace: &str) -> Result<Vec<IndexInfo>, Error> {
-        let body = request(keyspace, "", None);
+        let body = Body::Indexes(request(keyspace, "", None));
         let call = Call::new(
             self,
             "list_indexes",
@@ -178,8 +194,11 @@ impl Client {
 
     /// Compares the entries of an index with the rows on every node, and returns one result per node.
     ///
-    /// The index is correct if no result has `missing` entries or an `error`. The comparison reads
-    /// all indexed rows. It takes many requests, each with its own deadline.
+    /// The index is correct if no result has `missing` entries, `duplicates` or an `error`. One of
+    /// the nodes counts the `duplicates` and the rows with `invalid_json` for all nodes. If a ready
+    /// unique index has duplicates, its check starts again.
+    ///
+    /// The comparison reads all indexed rows. It takes many requests, each with its own deadline.
     ///
     /// # Errors
     ///
@@ -190,7 +209,29 @@ impl Client {
         keyspace: &str,
         name: &str,
     ) -> Result<Vec<IndexVerification>, Error> {
-        let body = request(keyspace, name, Some(Action::Verify(true)));
+        self.verify_pages(keyspace, name, false).await
+    }
+
+    /// Like [`verify_index`](Client::verify_index), but only counts the rows with `invalid_json`.
+    #[doc(hidden)]
+    pub async fn find_invalid_json(
+        &self,
+        keyspace: &str,
+        name: &str,
+    ) -> Result<Vec<IndexVerification>, Error> {
+        self.verify_pages(keyspace, name, true).await
+    }
+
+    async fn verify_pages(
+        &self,
+        keyspace: &str,
+        name: &str,
+        json_only: bool,
+    ) -> Result<Vec<IndexVerification>, Error> {
+        let body = Body::Indexes(v1::IndexesRequest {
+            json_only,
+            ..request(keyspace, name, Some(Action::Verify(true)))
+        });
         let mut call = Call::new(
             self,
             "verify_index",
@@ -217,22 +258,34 @@ impl Client {
         keyspace: &str,
         name: &str,
         action: Action,
-    ) -> Result<bool, Error> {
-        let body = request(keyspace, name, Some(action));
+    ) -> Result<v1::IndexesReply, Error> {
+        let body = Body::Indexes(request(keyspace, name, Some(action)));
         let call = Call::new(self, method, Effect::Write, body, wire::indexes::reply);
         let reply = call.level(Consistency::Strong).await;
         // The request ID is not sent, so the error must not offer it for a retry.
-        Ok(reply.map_err(|error| error.of_write(None))?.changed)
+        reply.map_err(|error| error.of_write(None))
     }
 }
 
-fn request(keyspace: &str, name: &str, action: Option<Action>) -> Body {
-    Body::Indexes(v1::IndexesRequest {
+fn request(keyspace: &str, name: &str, action: Option<Action>) -> v1::IndexesRequest {
+    v1::IndexesRequest {
         keyspace: keyspace.to_owned(),
         name: name.to_owned(),
         action,
         ..v1::IndexesRequest::default()
-    })
+    }
+}
+
+/// Rejects the reply of an older node, which creates the index without the option that it does not know.
+fn check_json_required(sent: &v1::IndexSpec, reply: &v1::IndexesReply) -> Result<(), Error> {
+    let mut created = reply.indexes.iter().filter_map(|it| it.spec.as_ref());
+    if !sent.require_json || created.all(|it| it.require_json) {
+        return Ok(());
+    }
+    let message = "the index exists, but this node does not support `require_json`; upgrade all \
+                   nodes, and create the index again";
+    let (kind, applied) = (ErrorKind::Invalid, Applied::Maybe);
+    Err(Error::new(kind, applied, "NOT_SERVED", message))
 }
 
 /// Adds one page of a verification to the result of its node.
@@ -245,6 +298,12 @@ fn add_page(nodes: &mut Vec<IndexVerification>, page: IndexVerification) {
     sum.missing += page.missing;
     sum.entries += page.entries;
     sum.stale += page.stale;
+    sum.duplicates += page.duplicates;
+    sum.invalid_json += page.invalid_json;
+    sum.invalid_json_keys.extend(page.invalid_json_keys);
+    sum.invalid_json_keys.truncate(SAMPLES_MAX);
+    sum.invalid_json_sorts.extend(page.invalid_json_sorts);
+    sum.invalid_json_sorts.truncate(SAMPLES_MAX);
     if sum.error.is_empty() {
         sum.error = page.error;
     }
@@ -255,13 +314,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_creation_fails_if_the_node_has_ignored_require_json() {
+        let (plain, strict) = (IndexSpec::new().0, IndexSpec::new().require_json().0);
+        let reply = |spec: &v1::IndexSpec| v1::IndexesReply {
+            indexes: vec![IndexInfo {
+                spec: Some(spec.clone()),
+                ..IndexInfo::default()
+            }],
+            ..v1::IndexesReply::default()
+        };
+        assert!(check_json_required(&plain, &reply(&plain)).is_ok());
+        assert!(check_json_required(&strict, &reply(&strict)).is_ok());
+        let error = check_json_required(&strict, &reply(&plain)).unwrap_err();
+        assert_eq!(error.reason(), "NOT_SERVED");
+    }
+
+    #[test]
     fn verification_adds_the_pages_of_each_node_and_keeps_a_late_error() {
-        let page = |node: &str, count, error: &str| IndexVerification {
+        let page = |node: &str, count: u64, error: &str| IndexVerification {
             node: node.to_owned(),
             rows: 4 * count,
             missing: 3 * count,
             entries: 2 * count,
             stale: count,
+            duplicates: 5 * count,
+            invalid_json: 6 * count,
+            invalid_json_keys: vec![Bytes::from_static(b"key"); count as usize],
+            invalid_json_sorts: vec![Bytes::new(); count as usize],
             error: error.to_owned(),
             ..IndexVerification::default()
         };

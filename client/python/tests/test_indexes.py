@@ -153,3 +153,22 @@ def test_verify_adds_up_the_pages_of_each_node(fakes, connect, background):
         request.reply(verification=page, next_page_token=next_token)
     totals = [(it.node, it.rows, it.missing, it.entries, it.stale, it.error) for it in call.result()]
     assert totals == [("eu-1", 3, 1, 3, 1, None), ("us-1", 0, 0, 0, 0, "UNREACHABLE")]
+
+
+def test_verify_adds_up_duplicates_and_invalid_json(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().verify_index, "k", "i")
+    for key, token in ((b"a", b"1"), (b"b", b"")):
+        page = {"duplicates": 1, "invalid_json": 2, "invalid_json_keys": [key], "invalid_json_sorts": [b"s"]}
+        fakes.next().reply(verification=page, next_page_token=token)
+    [node] = call.result()
+    assert (node.duplicates, node.invalid_json, node.invalid_json_rows) == (2, 4, ((b"a", b"s"), (b"b", b"s")))
+
+
+def test_create_fails_if_the_node_ignores_require_json(fakes, connect, background):
+    fakes.add("eu-1")
+    call = background(connect().create_index, "k", "i", match=[STATUS], unique=True, require_json=True)
+    request = fakes.next()
+    assert request.body.create.require_json
+    request.reply(changed=True, indexes=[{"spec": {"unique": True}}])
+    assert call.exception().reason == "NOT_SERVED"

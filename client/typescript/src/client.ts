@@ -255,7 +255,8 @@ export class Client extends Operations {
 
   /**
    * Compares an index's entries with the rows, and returns the result of each node. Every node reads all rows under the
-   * index's key prefix. The deadline applies to each request.
+   * index's key prefix. One node also searches for invalid JSON and duplicates. If a ready unique index has duplicates, its
+   * check starts again. The deadline applies to each request.
    */
   @asyncCall
   async verifyIndex(keyspace: string, name: string, options: CallOptions = {}): Promise<indexes.IndexVerification[]> {
@@ -284,7 +285,9 @@ export class Client extends Operations {
 
   async #changeIndex(keyspace: string, name: string, action: IndexAction, options: CallOptions): Promise<boolean> {
     const value = { keyspace, name: indexes.text(name, "name"), action };
-    return (await execute(this.#router, { case: "indexes", value }, changePlan(options))).reply.changed;
+    const { reply } = await execute(this.#router, { case: "indexes", value }, changePlan(options));
+    if (action?.case === "create" && action.value.requireJson) indexes.checkJsonRequired(reply);
+    return reply.changed;
   }
 }
 

@@ -2,12 +2,15 @@
 
 import { isUint8Array } from "node:util/types";
 
-import { invalid } from "./errors.js";
+import { HansaError, invalid } from "./errors.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";
 import { isBufferJson } from "./json.js";
 import { exactOptions } from "./options.js";
 import type { Bytes, IndexQueryOptions, IndexValue, IndexValues, RangeOptions, StartAfter } from "./types.js";
 import * as wire from "./wire.js";
+
+/** The most keys of invalid rows in the result of one node. */
+const SAMPLES_MAX = 10;
 
 /** One field of an index. A row is indexed only if it has all fields, with the right types. */
 export interface IndexField {
@@ -16,7 +19,7 @@ export interface IndexField {
   type: "string" | "bytes" | "base64" | "number";
 }
 
-/** The definition of an index, which needs at least one field. It cannot be changed after the index is created. */
+/** The definition of an index, which needs at least one field. Its fields cannot be changed after the index is created. */
 export interface IndexSpec {
   /** Up to 4 fields that a query compares for equality. */
   match?: readonly IndexField[];
@@ -31,6 +34,11 @@ export interface IndexSpec {
    * keyspace. Uniqueness is guaranteed once the index is ready.
    */
   unique?: boolean;
+  /**
+   * Makes a write fail with `INVALID` if its value is not valid JSON. Otherwise such a row is not checked for uniqueness. It
+   * needs `unique`. To add it to an existing index, create the index again.
+   */
+  requireJson?: boolean;
   /** With encryption at rest, confirms that `order` fields from values, and hashes of unique values, are stored unencrypted. */
   orderUnencrypted?: boolean;
 }
@@ -45,6 +53,7 @@ export interface IndexInfo {
     keyPrefix: Buffer;
     mapField: string | undefined;
     unique: boolean;
+    requireJson: boolean;
     orderUnencrypted: boolean;
   };
   /**
@@ -54,7 +63,7 @@ export interface IndexInfo {
   ready: boolean;
   /** Whether a unique index is still checking the existing rows for duplicates. */
   checking: boolean;
-  /** The nodes that must confirm the unique index before the check starts. */
+  /** The nodes for which the check waits, because they do not respond or their earlier writes have not arrived. */
   waitingFor: string[];
   /** The rows that the running check has passed. */
   checkedRows: number;
@@ -89,6 +98,12 @@ export interface IndexVerification {
   entries: number;
   /** The entries that belong to no row. Queries skip them. */
   stale: number;
+  /** The rows that have the unique value of another row. One node searches all rows, so add up the nodes. */
+  duplicates: number;
+  /** The rows that the index omits because they are not valid JSON. Add up the nodes. */
+  invalidJson: number;
+  /** Up to 10 of those rows that the user may read. */
+  invalidJsonRows: { key: Buffer; sort: Buffer }[];
   /** The reason why the node was not checked completely, such as `UNREACHABLE` or `INDEX_BUILDING`. */
   error: string | undefined;
 }
@@ -147,7 +162,7 @@ export function startAfter(given: StartAfter | null | undefined) {
 /** @internal */
 export function spec(given: IndexSpec) {
   const checked = exactOptions("the index's spec", [given]);
-  const { match = [], order = [], keyPrefix, mapField, unique, orderUnencrypted } = checked;
+  const { match = [], order = [], keyPrefix, mapField, unique, requireJson, orderUnencrypted } = checked;
   const fields = (list: readonly IndexField[], name: string) =>
     Array.from(wire.list(list, name), (it) => {
       const { source, type } = exactOptions("an index field", [it]);
@@ -159,8 +174,17 @@ export function spec(given: IndexSpec) {
     keyPrefix: wire.optionalBytes(keyPrefix, "keyPrefix"),
     mapField: mapField === undefined ? undefined : text(mapField, "mapField"),
     unique: wire.flag(unique, "unique"),
+    requireJson: wire.flag(requireJson, "requireJson"),
     orderUnencrypted: wire.flag(orderUnencrypted, "orderUnencrypted"),
   };
+}
+
+/** @internal Rejects the reply of an older node, which creates the index without the option that it does not know. */
+export function checkJsonRequired(reply: pb.IndexesReply): void {
+  if (reply.indexes.every((it) => it.spec?.requireJson)) return;
+  const description =
+    "the index exists, but this node does not support `requireJson`: upgrade all nodes, and create the index again";
+  throw new HansaError({ kind: "invalid", applied: "maybe", reason: "NOT_SERVED", description });
 }
 
 /** @internal */
@@ -177,6 +201,7 @@ export function info(index: pb.IndexInfo): IndexInfo {
       keyPrefix: wire.buffer(spec.keyPrefix),
       mapField: spec.mapField,
       unique: spec.unique,
+      requireJson: spec.requireJson,
       orderUnencrypted: spec.orderUnencrypted,
     },
     ready,
@@ -197,7 +222,12 @@ export function info(index: pb.IndexInfo): IndexInfo {
 
 /** @internal Adds one page of a node's verification to its earlier pages. */
 export function addPage(total: IndexVerification | undefined, page: pb.IndexVerification): IndexVerification {
-  const sum = (name: "rows" | "missing" | "entries" | "stale") => (total?.[name] ?? 0) + Number(page[name]);
+  const sum = (name: "rows" | "missing" | "entries" | "stale" | "duplicates" | "invalidJson") =>
+    (total?.[name] ?? 0) + Number(page[name]);
+  const samples = page.invalidJsonKeys.map((key, at) => ({
+    key: wire.buffer(key),
+    sort: wire.buffer(page.invalidJsonSorts[at] ?? wire.EMPTY),
+  }));
   return {
     node: page.node,
     region: page.region,
@@ -205,6 +235,9 @@ export function addPage(total: IndexVerification | undefined, page: pb.IndexVeri
     missing: sum("missing"),
     entries: sum("entries"),
     stale: sum("stale"),
+    duplicates: sum("duplicates"),
+    invalidJson: sum("invalidJson"),
+    invalidJsonRows: [...(total?.invalidJsonRows ?? []), ...samples].slice(0, SAMPLES_MAX),
     error: total?.error ?? (page.error || undefined),
   };
 }

@@ -418,7 +418,7 @@ const EXACT = {
   "a write in a transaction": [...ROW, "ttlMs"],
   "`commit`": [...CALL, "level", "repeat"],
   "`transaction`": [...CALL, "level"],
-  "the index's spec": ["match", "order", "keyPrefix", "mapField", "unique", "orderUnencrypted"],
+  "the index's spec": ["match", "order", "keyPrefix", "mapField", "unique", "requireJson", "orderUnencrypted"],
   "an index field": ["source", "type"],
   "`startAfter`": ["key", "sort", "order"],
 };

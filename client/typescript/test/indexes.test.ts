@@ -163,19 +163,31 @@ test("a creation is repeated elsewhere after a broken connection", TIMEOUT, asyn
   assert.ok(requests.every((it) => !it.requestId && !it.body.value.options?.level));
 });
 
+test("a creation fails if the node ignores requireJson", TIMEOUT, async (t) => {
+  const [client, node] = await oneNode(t);
+  const spec = { match: [STATUS], unique: true, requireJson: true };
+  node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true, requireJson: true } }] });
+  assert.equal(await client.createIndex("k", "i", spec), true);
+  node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true } }] });
+  await failure(client.createIndex("k", "i", spec), { reason: "NOT_SERVED" });
+});
+
 test("a verification adds up the pages of each node", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
+  const [key, sort] = [Buffer.from("ada"), Buffer.from("7")];
+  const found = { duplicates: 4, invalidJson: 2, invalidJsonRows: [{ key, sort }] };
+  const nothing = { duplicates: 0, invalidJson: 0, invalidJsonRows: [] };
   const page = (verification: object, token: string) => (it: Request) =>
     it.succeed({ verification, nextPageToken: Buffer.from(token) });
   const requests = script(
     [node],
-    page({ node: "east-1", rows: 2n, missing: 1n }, "1"),
-    page({ node: "east-1", rows: 1n, entries: 3n, stale: 1n }, "2"),
+    page({ node: "east-1", rows: 2n, missing: 1n, invalidJson: 2n, invalidJsonKeys: [key], invalidJsonSorts: [sort] }, "1"),
+    page({ node: "east-1", rows: 1n, entries: 3n, stale: 1n, duplicates: 4n }, "2"),
     page({ node: "west-1", error: "UNREACHABLE" }, ""),
   );
   assert.deepEqual(await client.verifyIndex("k", "i"), [
-    { node: "east-1", region: "", rows: 3, missing: 1, entries: 3, stale: 1, error: undefined },
-    { node: "west-1", region: "", rows: 0, missing: 0, entries: 0, stale: 0, error: "UNREACHABLE" },
+    { node: "east-1", region: "", rows: 3, missing: 1, entries: 3, stale: 1, ...found, error: undefined },
+    { node: "west-1", region: "", rows: 0, missing: 0, entries: 0, stale: 0, ...nothing, error: "UNREACHABLE" },
   ]);
   assert.deepEqual(
     requests.map(({ body }) => body.case === "indexes" && text(body.value.pageToken)),

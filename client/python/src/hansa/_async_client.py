@@ -342,6 +342,7 @@ class AsyncClient(AsyncOperations):
         key_prefix: Data = b"",
         map_field: str | None = None,
         unique: bool = False,
+        require_json: bool = False,
         order_unencrypted: bool = False,
         timeout: Duration | None = None,
     ) -> bool:
@@ -358,6 +359,9 @@ class AsyncClient(AsyncOperations):
             map_field: In a map keyspace, the name of the indexed register field.
             unique: Makes a write raise NotUniqueError if another row has the same `match` fields. It needs a
                 `strong_only` register keyspace. Uniqueness is guaranteed once the index is ready.
+            require_json: Makes a write raise InvalidError if its value is not valid JSON, such as the `NaN` that
+                `json.dumps` writes. Otherwise such a row is not checked for uniqueness. It needs `unique`. To add it
+                to an existing index, create the index again.
             order_unencrypted: With encryption at rest, confirms that `order` fields from values, and hashes of unique
                 values, are stored unencrypted.
         """
@@ -367,6 +371,7 @@ class AsyncClient(AsyncOperations):
             key_prefix=to_bytes(key_prefix),
             map_field=map_field,
             unique=unique,
+            require_json=require_json,
             order_unencrypted=order_unencrypted,
         )
         return await self._core.change_index(pb.IndexesRequest(keyspace=keyspace, name=name, create=spec), timeout)
@@ -384,7 +389,8 @@ class AsyncClient(AsyncOperations):
     ) -> list[IndexVerification]:
         """Compares an index's entries with the rows, and returns the result of each node.
 
-        Every node reads all rows under the index's key prefix. The timeout applies to each request.
+        Every node reads all rows under the index's key prefix. One node also searches for invalid JSON and duplicates.
+        If a ready unique index has duplicates, its check starts again. The timeout applies to each request.
         """
         body = pb.IndexesRequest(keyspace=keyspace, name=name, verify=True)
         nodes: dict[str, IndexVerification] = {}

@@ -169,7 +169,12 @@ class Core:
 
     async def change_index(self, request: pb.IndexesRequest, timeout: Duration | None) -> bool:
         """Returns whether the last attempt changed anything."""
-        return (await self._manage(pb.PipeRequest(indexes=request), timeout)).indexes.changed
+        reply = (await self._manage(pb.PipeRequest(indexes=request), timeout)).indexes
+        # An older node creates the index without the option that it does not know.
+        if request.create.require_json and not all(it.spec.require_json for it in reply.indexes):
+            problem = "the index exists, but this node does not support `require_json`"
+            raise InvalidError("NOT_SERVED", f"{problem}: upgrade all nodes, and create the index again", "maybe")
+        return reply.changed
 
     async def _manage(self, request: pb.PipeRequest, timeout: Duration | None) -> pb.PipeReply:
         """Such a request has no level and no request ID, and can be retried anywhere like a strong put."""

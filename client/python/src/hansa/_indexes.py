@@ -11,6 +11,8 @@ from ._errors import invalid
 from ._types import IndexField, IndexInfo, IndexNode, IndexValue, IndexVerification, StartAfter, to_bytes
 from .generated import kv_pb2 as pb
 
+_SAMPLES_MAX = 10
+
 
 def encode_value(value: object, name: str) -> bytes:
     """Encodes a number as decimal text. A float gets the digits that `json.dumps` writes."""
@@ -76,6 +78,7 @@ def info(message: pb.IndexInfo) -> IndexInfo:
         map_field=spec.map_field if spec.HasField("map_field") else None,
         order_unencrypted=spec.order_unencrypted,
         unique=spec.unique,
+        require_json=spec.require_json,
         ready=message.ready,
         checking=message.checking,
         waiting_for=tuple(message.waiting_for),
@@ -87,6 +90,9 @@ def info(message: pb.IndexInfo) -> IndexInfo:
 
 def add_page(total: IndexVerification | None, page: pb.IndexVerification) -> IndexVerification:
     """Adds one page of a node's verification to its earlier pages."""
-    counts = {it: getattr(page, it) + getattr(total, it, 0) for it in ("rows", "missing", "entries", "stale")}
+    names = ("rows", "missing", "entries", "stale", "duplicates", "invalid_json")
+    counts = {it: getattr(page, it) + getattr(total, it, 0) for it in names}
+    earlier = total.invalid_json_rows if total else ()
+    rows = (*earlier, *zip(page.invalid_json_keys, page.invalid_json_sorts, strict=False))[:_SAMPLES_MAX]
     error = (total.error if total else None) or page.error or None
-    return IndexVerification(node=page.node, region=page.region, error=error, **counts)
+    return IndexVerification(node=page.node, region=page.region, error=error, invalid_json_rows=rows, **counts)

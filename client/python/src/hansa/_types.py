@@ -463,6 +463,7 @@ class IndexInfo:
     map_field: str | None
     order_unencrypted: bool
     unique: bool
+    require_json: bool = False
     ready: bool
     """Whether the index is complete on every node that holds the keyspace and has answered.
 
@@ -471,7 +472,7 @@ class IndexInfo:
     checking: bool
     """Whether a unique index is still checking the existing rows for duplicates."""
     waiting_for: tuple[str, ...]
-    """The nodes that must confirm the unique index before the check starts."""
+    """The nodes for which the check waits, because they do not respond or their earlier writes have not arrived."""
     checked_rows: int
     """The rows that the running check has passed."""
     duplicates: int
@@ -495,6 +496,12 @@ class IndexVerification:
     """The entries that belong to no row. Queries skip them."""
     error: str | None
     """The reason why the node was not checked completely, such as `UNREACHABLE` or `INDEX_BUILDING`."""
+    duplicates: int = 0
+    """The rows that have the unique value of another row. One node searches all rows, so add up the nodes."""
+    invalid_json: int = 0
+    """The rows that the index omits because they are not valid JSON. Add up the nodes."""
+    invalid_json_rows: tuple[tuple[bytes, bytes], ...] = ()
+    """The partition key and the sort key of up to 10 of those rows that the user may read."""
 
 
 @dataclass(frozen=True, kw_only=True)
