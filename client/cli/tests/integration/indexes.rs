@@ -189,6 +189,19 @@ fn unique_index_reports_duplicates_rejects_writes_and_is_restored() {
     assert!(text_of(&home, create, 0).contains("and ready"));
     assert_eq!(json_of(&home, verify, 0)["verified"], true);
 
+    let lenient = "index create locks by-id --match /id:string --unique";
+    let nan = r#"kv put locks json/ida {"id":"a","x":NaN} --level strong"#;
+    home.ok(&words(nan));
+    let warned = text_of(&home, lenient, 0);
+    let strict = format!("{lenient} --require-json");
+    for part in ["1 row is not valid JSON", "json/ida", &strict] {
+        assert!(warned.contains(part), "{warned}");
+    }
+    assert!(text_of(&home, &strict, 0).contains("options updated"));
+    assert!(text_of(&home, nan, 3).contains("not valid JSON"));
+    let verified = json_of(&home, "index verify locks by-id", 1);
+    assert_eq!(verified["invalid_json_rows"][0]["key"], "json/ida");
+
     let rejected = text_of(&home, "kv put users cem a@x --level strong", 3);
     for part in ["NOT_UNIQUE", "`by-email`", "applied: no", "index query"] {
         assert!(rejected.contains(part), "{rejected}");

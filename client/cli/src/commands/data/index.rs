@@ -1,9 +1,10 @@
 //! `hansa index`: creates, lists, queries, verifies and drops secondary indexes. See `docs/build/indexes.md`.
 //!
-//! `args.rs` defines the subcommands, `wait.rs` follows a new index, and `report.rs` prints listings and verifications. A query is printed
-//! like a scan, so it is implemented in `kv/index_query.rs`.
+//! `args.rs` defines the subcommands, `wait.rs` follows a new index, and `report.rs` prints listings and verifications. `invalid_json.rs`
+//! describes the rows that an index cannot parse. A query is printed like a scan, so it is implemented in `kv/index_query.rs`.
 
 pub(crate) mod args;
+mod invalid_json;
 mod report;
 mod wait;
 
@@ -13,6 +14,7 @@ use hansa_client::{Client, Error};
 use serde_json::json;
 
 use self::args::{IndexCommand, IndexName, NewIndex};
+use self::invalid_json::InvalidRows;
 use super::kv;
 use super::kv::args::{KvCommand, KvOptions};
 use crate::connect::client_in;
@@ -40,7 +42,7 @@ pub(crate) async fn run(options: &KvOptions, command: IndexCommand) -> Result<Co
             let client = connect(options).await?;
             let changed = client.drop_index(&index.keyspace, &index.name).await?;
             let state = if changed { "dropped" } else { "does not exist" };
-            print_change(output, &index, changed, state, 0)
+            print_change(output, &index, changed, state, Findings::default())
         }
     }
 }
@@ -62,21 +64,21 @@ async fn find(client: &Client, index: &IndexName) -> Result<Option<IndexInfo>, E
 
 async fn create(options: &KvOptions, output: Output, new: &NewIndex) -> Result<Code, Failure> {
     let (client, index, spec) = (connect(options).await?, &new.index, new.spec());
+    // The reply does not distinguish a new index from a new option.
+    let before = match new.may_add_option() {
+        true => find(&client, index).await,
+        false => Ok(None),
+    };
     let changed = client
         .create_index(&index.keyspace, &index.name, &spec)
         .await?;
-    let done = match (changed, new.unique) {
-        (false, _) => "already exists",
-        (true, false) => "created",
-        // The index may have existed with duplicates.
-        (true, true) => "checked for duplicates",
-    };
+    let done = effect(changed, new.unique, &before);
     if !new.wait && !new.unique {
         let state = format!(
             "{done}; `{} index list` shows whether it is ready",
             invocation()
         );
-        return print_change(output, index, changed, &state, 0);
+        return print_change(output, index, changed, &state, Findings::default());
     }
     let info = wait::until_settled(&client, output, index, options.reach.patience.timeout).await?;
     for it in info.nodes.iter().filter(|it| !it.error.is_empty()) {
@@ -89,11 +91,38 @@ async fn create(options: &KvOptions, output: Output, new: &NewIndex) -> Result<C
         true => format!("{done}, and ready"),
         false => format!("{done}, but not ready"),
     };
-    let code = print_change(output, index, changed, &state, info.duplicates);
+    let invalid = invalid_json::count(&client, output, &info).await;
+    if let Some(problem) = invalid.problem(&info) {
+        output.remark(&format!("warning: {problem}"));
+    }
+    let findings = Findings {
+        duplicates: info.duplicates,
+        invalid,
+    };
+    let code = print_change(output, index, changed, &state, findings);
     if let Some(problem) = uniqueness_problem(&info) {
         output.remark(&problem);
     }
     code
+}
+
+/// The effect of a creation. `before` is the index from an earlier listing, or the failure of that listing.
+fn effect<E>(changed: bool, unique: bool, before: &Result<Option<IndexInfo>, E>) -> &'static str {
+    match (changed, unique, before) {
+        (false, ..) => "already exists",
+        (true, _, Ok(Some(known))) if known.duplicates == 0 => "options updated",
+        // The index may have existed with duplicates.
+        (true, true, Ok(_)) => "checked for duplicates",
+        (true, false, Ok(_)) => "created",
+        (true, _, Err(_)) => "created or updated",
+    }
+}
+
+/// The problems of the existing rows.
+#[derive(Default)]
+struct Findings {
+    duplicates: u64,
+    invalid: InvalidRows,
 }
 
 /// Prints the result of a creation or a drop, and returns the exit code.
@@ -102,16 +131,39 @@ fn print_change(
     index: &IndexName,
     changed: bool,
     state: &str,
-    duplicates: u64,
+    findings: Findings,
 ) -> Result<Code, Failure> {
     let IndexName { keyspace, name } = index;
     let mut shown = json!({"keyspace": keyspace, "name": name, "changed": changed});
     let mut code = Code::Ok;
-    if duplicates > 0 {
-        shown["duplicates"] = duplicates.into();
+    if findings.invalid.count > 0 {
+        shown["invalid_json"] = findings.invalid.count.into();
+    }
+    if findings.duplicates > 0 {
+        shown["duplicates"] = findings.duplicates.into();
         code = Code::No;
     }
     let text = format!("index {} of {keyspace}: {state}\n", name.escape_debug());
     let printed = output.either(&shown, &text);
     code_after_printing(printed.map_err(Failure::afterwards), code)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_creation_that_only_adds_an_option_is_not_reported_as_a_new_index() {
+        let listed = |duplicates| {
+            Ok::<_, ()>(Some(IndexInfo {
+                duplicates,
+                ..IndexInfo::default()
+            }))
+        };
+        assert_eq!(effect(true, false, &Ok::<_, ()>(None)), "created");
+        assert_eq!(effect(true, false, &listed(0)), "options updated");
+        assert_eq!(effect(true, true, &listed(0)), "options updated");
+        assert_eq!(effect(true, true, &listed(2)), "checked for duplicates");
+        assert_eq!(effect(false, true, &listed(0)), "already exists");
+    }
 }

@@ -18,13 +18,13 @@ these types. Other rows are stored as usual.
 The nodes index the existing rows in the background while they serve requests. Until then, queries can fail with \
 INDEX_BUILDING. Interrupting --wait does not stop the indexing. The command needs a majority of the regions.
 
-A unique index needs a strong_only register keyspace. With --unique, the command waits until every node enforces the \
-index and the existing rows are checked. If they have duplicates, it exits with code 1. List them with `index query \
+A unique index needs a strong_only register keyspace. With --unique, the command waits until the earlier writes of all \
+regions have arrived and the existing rows are checked. If they have duplicates, it exits with code 1. List them with `index query \
 --duplicates`, change or delete them, and run the command again. Uniqueness is guaranteed once the index is ready.
 
 Examples:
   hansa index create orders by-status --match /status:string --order /placed:number --wait
-  hansa index create accounts by-email --match /email:string --unique
+  hansa index create accounts by-email --match /email:string --unique --require-json
   hansa index create users by-town --map-field town --match value:string"
     )]
     Create(NewIndex),
@@ -34,7 +34,7 @@ The progress is the number of shard replicas whose existing rows are indexed.
 
 States:
   building    The existing rows are being indexed.
-  checking    A unique index waits until every node enforces it, and then checks the rows.
+  checking    A unique index waits for the earlier writes of all regions, and then checks the rows.
   duplicates  The last check of a unique index has found duplicates.
   ready       The index is complete on every node that responds, and has passed any check.
 
@@ -58,11 +58,14 @@ Examples:
   hansa index query orders by-status open --start-after 1001 --start-after-order 1700000000
   hansa index query accounts by-email --duplicates --level strong")]
     Query(Box<IndexQueryArgs>),
-    /// Compare the entries of an index with the rows on every node
+    /// Compare an index with the rows on every node, and search for duplicates and invalid JSON
     #[command(after_help = "\
 Exits with code 1 if a row is missing from the index on any node, if a node was not checked completely, or if a unique \
-index is still checking its rows or has found duplicates. Stale entries belong to no row. Queries skip them, so they are \
-not a failure.
+index is still checking its rows or has duplicates. A ready index with duplicates starts a new check. Stale entries \
+belong to no row. Queries skip them, so they are not a failure.
+
+Rows that are not valid JSON are counted, and some of their keys are shown if you may read them. They are a failure only \
+if the index has --require-json.
 
 Example:
   hansa index verify orders by-status")]
@@ -103,6 +106,10 @@ pub(crate) struct NewIndex {
     /// Reject a write if another row has the same match fields; implies --wait
     #[arg(long, requires = "matched")]
     pub(super) unique: bool,
+    /// Reject a write if its value is not valid JSON, for example because it contains NaN; otherwise such a row is not checked
+    /// for uniqueness. To add this to an existing index, repeat its command with this flag
+    #[arg(long, requires = "unique")]
+    require_json: bool,
     /// Allow order fields from values, and hashes of unique values, to be stored unencrypted; required for them if a node that
     /// stores the keyspace encrypts data at rest. To allow this for an existing index, repeat its command with this flag
     #[arg(long)]
@@ -132,6 +139,11 @@ fn field(text: &str) -> Result<FieldArg, String> {
 }
 
 impl NewIndex {
+    /// Whether the command has an option that an existing index can gain.
+    pub(super) fn may_add_option(&self) -> bool {
+        self.require_json || self.order_unencrypted
+    }
+
     pub(super) fn spec(&self) -> IndexSpec {
         let mut spec = IndexSpec::new().key_prefix(self.key_prefix.clone().unwrap_or_default());
         for it in &self.matched {
@@ -145,6 +157,9 @@ impl NewIndex {
         }
         if self.unique {
             spec = spec.unique();
+        }
+        if self.require_json {
+            spec = spec.require_json();
         }
         if self.order_unencrypted {
             spec = spec.order_unencrypted();

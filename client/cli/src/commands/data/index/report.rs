@@ -1,9 +1,10 @@
 //! Prints the output of `hansa index list` and `hansa index verify`.
 
-use hansa_backup::indexes::uniqueness_problem;
+use hansa_backup::indexes::{awaited, duplicates_problem, uniqueness_problem};
 use hansa_client::admin::{IndexField, IndexInfo, IndexNode, IndexVerification};
 use serde_json::{Value as Json, json};
 
+use super::invalid_json::InvalidRows;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 use crate::terminal::text::Encoding;
@@ -23,9 +24,9 @@ pub(super) fn check_progress(index: &IndexInfo) -> Option<String> {
     if !index.checking {
         return (index.duplicates > 0).then(|| format!("duplicates: {}", index.duplicates));
     }
-    Some(match index.waiting_for.as_slice() {
-        [] => format!("{} rows checked for duplicates", index.checked_rows),
-        nodes => format!("waiting for {} to enforce the index", nodes.join(", ")),
+    Some(match awaited(index) {
+        None => format!("{} rows checked for duplicates", index.checked_rows),
+        Some(nodes) => format!("waiting for {nodes}"),
     })
 }
 
@@ -77,6 +78,11 @@ fn index_row(index: &IndexInfo) -> Vec<String> {
         let one = |it: &IndexField| format!("{}:{}", it.source, it.r#type);
         cell(&fields.iter().map(one).collect::<Vec<_>>().join(" "))
     };
+    let unique = match (spec.unique, spec.require_json) {
+        (false, _) => "no",
+        (true, false) => "yes",
+        (true, true) => "yes, requires JSON",
+    };
     let check = check_progress(index).map(|it| format!("; {it}"));
     vec![
         index.keyspace.clone(),
@@ -85,7 +91,7 @@ fn index_row(index: &IndexInfo) -> Vec<String> {
         fields(&spec.order),
         cell(&String::from_utf8_lossy(&spec.key_prefix)),
         cell(spec.map_field.as_deref().unwrap_or_default()),
-        if spec.unique { "yes" } else { "no" }.to_owned(),
+        unique.to_owned(),
         state(index).to_owned(),
         backfilled_rows(index).to_string(),
         progress(&index.nodes) + &check.unwrap_or_default(),
@@ -130,6 +136,7 @@ fn index_json(index: &IndexInfo) -> Json {
         "map_field": spec.map_field,
         "order_unencrypted": spec.order_unencrypted,
         "unique": spec.unique,
+        "require_json": spec.require_json,
         "state": state(index),
         "ready": index.ready,
         "waiting_for": index.waiting_for,
@@ -152,6 +159,24 @@ fn problem(nodes: &[IndexVerification]) -> Option<&'static str> {
     }
 }
 
+fn found_duplicates(nodes: &[IndexVerification]) -> u64 {
+    nodes.iter().map(|it| it.duplicates).sum()
+}
+
+/// The reasons why the rows violate a unique index. The listing may not show yet that the verification has started a check.
+fn violations(index: &IndexInfo, nodes: &[IndexVerification]) -> Vec<String> {
+    let found = duplicates_problem(index, "this verification", found_duplicates(nodes));
+    let mut all = Vec::from_iter(found.or_else(|| uniqueness_problem(index)));
+    if requires_json(index) {
+        all.extend(InvalidRows::of(nodes).problem(index));
+    }
+    all
+}
+
+fn requires_json(index: &IndexInfo) -> bool {
+    index.spec.as_ref().is_some_and(|it| it.require_json)
+}
+
 /// Prints the results, and returns the exit code. `index` is from a listing after the verification.
 pub(super) fn verification(
     output: Output,
@@ -160,12 +185,13 @@ pub(super) fn verification(
 ) -> Result<Code, Failure> {
     let mut problems = Vec::from_iter(problem(nodes).map(str::to_owned));
     match index {
-        Some(index) => problems.extend(uniqueness_problem(index)),
+        Some(index) => problems.extend(violations(index, nodes)),
         None => problems.push(
             "the index is not listed: check with `hansa index list` whether it was dropped"
                 .to_owned(),
         ),
     }
+    let invalid = InvalidRows::of(nodes);
     let printed = if output.is_json() {
         let node = |it: &IndexVerification| {
             json!({
@@ -178,12 +204,14 @@ pub(super) fn verification(
                 "error": unless_empty(&it.error),
             })
         };
-        let nodes: Json = nodes.iter().map(node).collect();
         output.json(&json!({
             "verified": problems.is_empty(),
             "checking": index.is_some_and(|it| it.checking),
             "duplicates": index.map_or(0, |it| it.duplicates),
-            "nodes": nodes,
+            "found_duplicates": found_duplicates(nodes),
+            "invalid_json": invalid.count,
+            "invalid_json_rows": invalid.samples_json(),
+            "nodes": nodes.iter().map(node).collect::<Json>(),
         }))
     } else {
         let row = |it: &IndexVerification| {
@@ -198,6 +226,10 @@ pub(super) fn verification(
         ];
         output.report(&head, &nodes.iter().map(row).collect::<Vec<_>>())
     };
+    let lenient = index.filter(|it| !requires_json(it));
+    if let Some(problem) = lenient.and_then(|it| invalid.problem(it)) {
+        output.remark(&format!("warning: {problem}"));
+    }
     let (remark, code) = match problems.is_empty() {
         true => ("the index is complete on every node".to_owned(), Code::Ok),
         false => (problems.join("\n"), Code::No),
@@ -223,5 +255,26 @@ mod tests {
         };
         assert!(fails(1, 0, "") && fails(0, 0, "UNREACHABLE") && !fails(0, 1, ""));
         assert!(problem(&[]).is_some());
+    }
+
+    #[test]
+    fn verification_fails_for_duplicates_of_a_ready_index_and_for_required_json() {
+        let mut index = IndexInfo {
+            ready: true,
+            ..IndexInfo::default()
+        };
+        let mut nodes = [IndexVerification {
+            invalid_json: 2,
+            invalid_json_keys: vec!["ada".into()],
+            invalid_json_sorts: vec!["7".into()],
+            ..IndexVerification::default()
+        }];
+        assert!(violations(&index, &nodes).is_empty());
+        nodes[0].duplicates = 3;
+        index.spec.get_or_insert_default().require_json = true;
+        let found = violations(&index, &nodes);
+        assert!(found[0].contains("found 3 duplicates"), "{found:?}");
+        assert!(found[1].starts_with("2 rows are not valid JSON"));
+        assert!(found[1].ends_with("ada --sort 7"), "{found:?}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use hansa_backup::indexes::awaited;
 use hansa_client::admin::IndexInfo;
 use hansa_client::{Changes, Client};
 use tokio::time::sleep;
@@ -12,7 +13,7 @@ use crate::terminal::exit::Failure;
 use crate::terminal::output::Output;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
-/// A node confirms a unique index only after its unchecked writes have ended or timed out, so a shorter wait is normal.
+/// The check of a unique index waits until earlier writes have arrived everywhere, so a shorter wait is normal.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 /// Polls until the index is ready or has duplicates. Gives up if no node has reported the index for the time `timeout`.
@@ -40,13 +41,15 @@ pub(super) async fn until_settled(
                         it.node, it.error
                     )));
                 }
-                if !has_warned && !info.waiting_for.is_empty() && waited >= WARN_AFTER {
+                if !has_warned
+                    && waited >= WARN_AFTER
+                    && let Some(nodes) = awaited(&info)
+                {
                     // Dropping the old bar erases it.
                     (bar, has_warned) = (ProgressBar::new(), true);
                     output.remark(&format!(
-                        "warning: still waiting for {}; the check for duplicates starts when every node is running and has ended its \
-                         earlier writes, even if you interrupt this command",
-                        info.waiting_for.join(", ")
+                        "warning: still waiting for {nodes}; the check for duplicates starts when every node that stores the keyspace \
+                         is running and has all earlier writes, even if you interrupt this command"
                     ));
                 }
                 show(&bar, &info);
