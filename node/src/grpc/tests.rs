@@ -10,6 +10,7 @@ mod conflicts;
 mod defaults;
 mod faces;
 mod fields;
+mod index_values;
 mod indexes;
 mod large;
 mod links;

@@ -469,7 +469,7 @@ impl Peer for PeerService {
             keyspace: KeyspaceId(keyspace),
             number: page.index,
         };
-        let reply = self.edge.verify_index_page(index, page.from).await;
+        let reply = self.edge.verify_index_page(index, page).await;
         Ok(Response::new(reply))
     }
 

@@ -173,7 +173,9 @@ impl Edge {
                     ..v1::IndexesReply::default()
                 });
             }
-            Some(Action::Verify(true)) => return self.verify_index(&request, deadline).await,
+            Some(Action::Verify(true)) => {
+                return self.verify_index(principal, &request, deadline).await;
+            }
             Some(Action::Drop(false) | Action::Verify(false)) => {
                 let message =
                     "`drop` and `verify` must be true if they are set; to list indexes, omit them";
@@ -202,7 +204,7 @@ impl Edge {
         }
     }
 
-    /// Returns whether the index is new, has gained `order_unencrypted`, or its check for duplicates has started again.
+    /// Returns whether the index is new, has gained an option, or its check for duplicates has started again.
     async fn create_index(
         self: &Arc<Edge>,
         principal: &Principal,
@@ -213,6 +215,7 @@ impl Edge {
         let id = self.parent_keyspace(&request.keyspace)?;
         let definition = Definition::new(&self.names(), id, &request.name, spec)?;
         self.check_store_suits(&definition)?;
+        self.check_nodes_can_require_json(&definition)?;
         if spec.unique {
             // A keyspace that is linked to a hub also gets rows from there.
             let left = deadline.saturating_duration_since(Instant::now());
@@ -226,8 +229,9 @@ impl Edge {
                 is_new = true;
                 return Ok(true);
             }
-            let has_consented = catalog.add_consent_of(&definition);
-            Ok((!is_new && catalog.repeat_failed_check(&definition, &mut round)) || has_consented)
+            let has_gained =
+                catalog.add_consent_of(&definition) | catalog.add_json_requirement_of(&definition);
+            Ok((!is_new && catalog.repeat_failed_check(&definition, &mut round)) || has_gained)
         };
         let created = within(deadline, self.change_catalog(add));
         let about = request.name.clone();

@@ -69,6 +69,7 @@ impl Edge {
             configuration_version: self.names().version(),
             encrypts: self.security.safeguards.keys.is_some(),
             uses_sled: self.security.safeguards.engine == Engine::Sled,
+            checks_values: true,
         }
     }
 }

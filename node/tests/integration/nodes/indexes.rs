@@ -70,7 +70,7 @@ async fn verify(client: &Client) -> Result<Vec<(u64, u64, String)>, Status> {
         if reply.next_page_token.is_empty() {
             return Ok(nodes.into_values().collect());
         }
-        assert!(reply.next_page_token.len() <= 16, "a token has no key");
+        assert!(reply.next_page_token.len() <= 17, "a token has no key");
         request.page_token = reply.next_page_token;
     }
 }

@@ -200,7 +200,7 @@ impl Edge {
     }
 
     /// Makes a row the owner of its current value with a transaction. Returns `false` if another row owns that value.
-    async fn register(
+    pub(in crate::service::indexes) async fn register(
         &self,
         index: &UniqueIndex,
         row: Row,
@@ -239,7 +239,10 @@ impl Edge {
         Ok(())
     }
 
-    async fn restart_check(&self, number: u32) -> Result<(), Failure> {
+    pub(in crate::service::indexes) async fn restart_check(
+        &self,
+        number: u32,
+    ) -> Result<(), Failure> {
         let round = || {
             self.applied_catalog()
                 .catalog
