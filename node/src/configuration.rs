@@ -177,7 +177,6 @@ impl ConfigurationFollower {
     /// configuration until the driver, the thread that runs the core, ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.report_drift(names);
-        self.edge.distrust_catalog();
         if let Some(kept) = names.configuration() {
             self.edge.follow(Arc::clone(kept)).await;
         }
@@ -191,9 +190,8 @@ impl ConfigurationFollower {
 
     /// Applies the newest configuration that the core knows.
     async fn catch_up(&mut self) {
-        let status = self.driver.status();
-        self.apply(status.configuration.clone()).await;
-        self.edge.review_catalog(&status);
+        let newest = self.driver.status().configuration.clone();
+        self.apply(newest).await;
     }
 
     async fn apply(&mut self, newest: Option<Arc<Configuration>>) {

@@ -94,7 +94,9 @@
 //! 13. `driver/intents.rs`: the locks of transactions, and the queue for their recovery.
 //! 14. `driver/indexes.rs`: the calls that concern secondary indexes.
 //! 15. `driver/jump_log.rs`: the log lines about a jump of the clocks.
+//! 16. `driver/barriers.rs`: the writes from before a unique index, and the rows that arrive without its check.
 
+mod barriers;
 mod caller;
 mod clock;
 mod failure;
@@ -146,6 +148,7 @@ use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
 
+pub(crate) use self::barriers::{BarrierReports, QueuedRow, listed_unique_indexes};
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;
 pub use self::clock::now;
@@ -263,12 +266,14 @@ pub(crate) fn spawn(parts: DriverParts) -> io::Result<Driver> {
     start_with(parts, DiskRules::of_process(), meter)
 }
 
-fn start_with(parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Result<Driver> {
+fn start_with(mut parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Result<Driver> {
+    parts.replica.read_catalogs_with(listed_unique_indexes);
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
     *crate::lock::lock(&progress.time) = parts.replica.time_status();
     *crate::lock::lock(&progress.indexes) = parts.replica.index_progress();
+    *crate::lock::lock(&progress.unchecked) = parts.replica.unchecked_rows();
     let shared = PipelineShared {
         node: parts.config.node,
         store: Arc::clone(&parts.store),

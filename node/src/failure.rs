@@ -427,6 +427,13 @@ impl Failure {
         self.reason == reason.name()
     }
 
+    /// Whether the core has rejected a write only because the unique indexes of its keyspace have changed since it was planned.
+    pub(crate) fn is_outdated_plan(&self) -> bool {
+        self.applied == Applied::No
+            && self.has_reason(Reason::NotHere)
+            && Refusal::not_applied(Reason::NotHere, self.message.as_str()).is_outdated_plan()
+    }
+
     /// An internal error. A write may have been applied.
     pub fn internal(message: impl Into<String>) -> Failure {
         Failure {

@@ -19,7 +19,7 @@ mod durations;
 mod hub;
 mod membership;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hansa_consistency::quorum::majority;
@@ -156,7 +156,9 @@ impl Health {
             findings.push((Severity::Critical, what));
         }
         findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
-        findings.dedup();
+        // Every node reports the problems of a unique index.
+        let mut seen = BTreeSet::new();
+        findings.retain(|it| seen.insert(it.clone()));
         // If rebalancing requires two quorums, report the set of voters that can lose fewer regions.
         let voters = next
             .as_ref()

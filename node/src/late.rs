@@ -220,6 +220,7 @@ impl LateRowMerger {
             self.until_writable().await;
             let deadline = self.edge.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
             let merge = Command::Merge(row.clone(), self.cluster, state.clone());
+            // If the keyspace has a unique index, each replica queues the row for a check.
             let submitted = self
                 .edge
                 .driver
@@ -227,15 +228,7 @@ impl LateRowMerger {
             match submitted.await {
                 Err(refusal) if refusal.reason.may_pass_for_merge() => {}
                 Err(refusal) => return Err(refusal),
-                Ok(_) => {
-                    if let Err(failure) = self.edge.register_restored_row(row, deadline).await {
-                        tracing::warn!(
-                            reason = failure.reason,
-                            "cannot check a late write against its unique indexes; to check all rows, drop and create those indexes"
-                        );
-                    }
-                    return Ok(());
-                }
+                Ok(_) => return Ok(()),
             }
             tokio::time::sleep(LATE_ROWS_RETRY).await;
         }

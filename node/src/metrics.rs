@@ -16,7 +16,7 @@
 //! 8. `metrics/keyspaces.rs`: the series of each keyspace, which end when the keyspace is purged.
 //! 9. `metrics/sites.rs`: the edge sites of a hub, and the link of a site.
 //! 10. `metrics/transactions.rs`: transactions and their recovery.
-//! 11. `metrics/indexes.rs`: the backfill of indexes.
+//! 11. `metrics/indexes.rs`: the backfill and the checks of indexes.
 
 mod http;
 mod indexes;
@@ -54,6 +54,7 @@ use crate::settings::{LiveNames, Names};
 pub(crate) use self::http::pages;
 pub use self::http::{Health, serve};
 use self::indexes::IndexMetrics;
+pub(crate) use self::indexes::UniqueFigures;
 use self::keyspaces::KeyspaceSeries;
 use self::operations::UsedSeries;
 use self::recent::RecentDurations;
@@ -181,6 +182,9 @@ pub const METRICS: &[Described] = &[
     row("hansa_transaction_intents", "gauge", "intents", "", "Locks of unfinished transactions that this node stores"),
     row("hansa_index_incomplete_shards", "gauge", "shards", "keyspace, index", "Shards on this node whose existing rows are not all indexed yet. The index is ready on this node at 0"),
     row("hansa_index_backfilled_rows_total", "counter", "rows", "keyspace, index", "Existing rows that this node has read to build an index"),
+    row("hansa_index_duplicates", "gauge", "rows", "keyspace, index", "Duplicates that the latest check of a unique index has found. 0 until that check has ended"),
+    row("hansa_index_checking", "gauge", "0 or 1", "keyspace, index", "1 while the check of a unique index for duplicates is waiting or running"),
+    row("hansa_index_unchecked_rows", "gauge", "rows", "keyspace, index", "Rows that have reached this node without passing through a unique index of their keyspace, and wait for a check"),
     row("hansa_move_copied_bytes", "gauge", "bytes", "", "Rows and change history that this node has copied for the current rebalancing since it started"),
     row("hansa_time_lead_seconds", "gauge", "seconds", "", "How far cluster time is ahead of the clocks of a majority of regions. It is negative if those clocks have jumped ahead and the cluster has not followed"),
 ];

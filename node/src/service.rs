@@ -37,6 +37,7 @@ mod transactions;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::future::Either;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{NodeId, RegionId};
@@ -48,7 +49,7 @@ use tonic::Status;
 
 use self::admin::AdminState;
 use self::admin::health::NotServing;
-use self::indexes::{IndexState, UniqueRoute, checked_row};
+use self::indexes::{IndexState, checked_row};
 use self::kv::KvState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
@@ -236,27 +237,21 @@ impl Edge {
         done.map_err(|error| Failure::internal(error.to_string()))
     }
 
-    /// Serves a request with the core. A write under a unique index becomes a transaction. At an edge site, the request must also follow
-    /// the rules of the link.
-    async fn execute(&self, request: Request) -> Result<Reply, Failure> {
-        if let Some(row) = checked_row(&request).filter(|it| self.may_miss_unique_index(it)) {
-            Box::pin(self.catch_up_catalog(row, request.deadline)).await?;
+    /// Serves a request with the core. A write under a unique index becomes a transaction.
+    fn execute(&self, request: Request) -> impl Future<Output = Result<Reply, Failure>> {
+        match checked_row(&request) {
+            Some(_) => Either::Left(self.write_strongly(request)),
+            None => Either::Right(self.execute_as_planned(request)),
         }
-        let write = match self.unique_route(&request)? {
-            UniqueRoute::Plain(write) => write,
-            UniqueRoute::Transaction(write, unique) => {
-                return self.write_unique(request, write, unique).await;
-            }
-        };
-        let result = match self.link.get() {
+    }
+
+    /// Serves a request without consulting the unique indexes. At an edge site, the request must follow the rules of the link.
+    async fn execute_as_planned(&self, request: Request) -> Result<Reply, Failure> {
+        match self.link.get() {
             // Box this future, so that it does not enlarge the future of every request.
             Some(link) => Box::pin(self.execute_at_site(link, request)).await,
             None => self.submit(request).await,
-        };
-        if let Some(write) = write {
-            write.end(&result);
         }
-        result
     }
 
     /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.

@@ -428,6 +428,8 @@ impl Options {
             ack_regions: self.ack_regions,
             ttl: self.ttl,
             max_staleness: self.max_staleness,
+            // `Edge::execute` sets the catalog when it plans a write.
+            catalog: 0,
             deadline: self.deadline,
         }
     }

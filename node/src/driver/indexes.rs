@@ -1,7 +1,6 @@
 //! The calls of a [`DriverHandle`] that concern secondary indexes.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use hansa_consistency::unstable::index::{
@@ -22,11 +21,6 @@ impl DriverHandle {
     /// Makes the replica delete a damaged entry, and derive the entries of its index again.
     pub(crate) fn report_damaged_entry(&self, key: Bytes) {
         self.mailbox.put(Mail::Event(Event::DamagedIndexEntry(key)));
-    }
-
-    /// Whether the writes up to a store sequence from [`Self::status`] survive a crash.
-    pub(crate) fn is_durable(&self, store_sequence: u64) -> bool {
-        self.progress.sequence.load(Ordering::Acquire) >= store_sequence
     }
 
     /// The state of each index on this node. At least as recent as [`Self::status`].

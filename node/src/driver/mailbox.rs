@@ -22,6 +22,7 @@ use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::{Command, Envelope, Event, Refusal, Reply, Request};
 use tokio::sync::{Semaphore, oneshot};
 
+use super::barriers::BarrierQuery;
 use super::caller::{Caller, Shares};
 use super::failure::Failure;
 use super::tips::{ChangeSource, Demand, NewestTip};
@@ -66,6 +67,8 @@ pub(super) enum Mail {
     Failed(Failure),
     /// The sender is notified when the effects of all earlier events have been carried out.
     Flush(oneshot::Sender<()>),
+    /// A request for the replica's progress in barriers (`barriers.rs`).
+    Barriers(BarrierQuery),
     /// Stops the driver after all acknowledged writes are durable.
     Stop,
 }

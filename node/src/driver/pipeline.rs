@@ -28,7 +28,7 @@
 
 mod release;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -36,7 +36,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use hansa_consistency::gap::Gap;
-use hansa_consistency::key::{NodeId, ShardId};
+use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::port::Write;
 use hansa_consistency::unstable::index::IndexProgress;
 use hansa_consistency::unstable::{Reason, Refusal, TimeStatus};
@@ -75,6 +75,8 @@ pub(super) struct GroupProgress {
     pub(super) gaps: Mutex<Vec<Gap>>,
     /// The state of each index. The driver updates it together with `unrecoverable`.
     pub(super) indexes: Mutex<Vec<IndexProgress>>,
+    /// The number of rows that unique indexes have yet to check, by keyspace. The driver updates it together with `unrecoverable`.
+    pub(super) unchecked: Mutex<BTreeMap<KeyspaceId, u64>>,
     /// How cluster time relates to calendar time. The driver updates it together with `unrecoverable`.
     pub(super) time: Mutex<TimeStatus>,
     /// The replica's reports about the locks of transactions.

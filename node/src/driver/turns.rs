@@ -28,6 +28,7 @@ use hansa_consistency::unstable::{
 };
 use tokio::sync::{oneshot, watch};
 
+use super::barriers::{BarrierQuery, listed_unique_indexes};
 use super::failure::{DiskTrouble, Failure, OpenRequest};
 use super::group::{Group, Output, carries_writes};
 use super::mailbox::{Mail, ReplySender};
@@ -248,7 +249,21 @@ impl Turns {
             Mail::TipWanted(source, time) => self.listeners.await_time(source, time),
             Mail::Failed(failure) => self.on_failed(failure),
             Mail::Flush(done) => self.flushes.push_back((self.prefetch.barrier(), done)),
+            Mail::Barriers(query) => self.report_barriers(query),
             Mail::Stop => self.stopping = true,
+        }
+    }
+
+    /// Answers a query, unless the disk has failed. A later failure cancels the flush, which invalidates the reports.
+    fn report_barriers(&mut self, query: BarrierQuery) {
+        let Some(replica) = self.replica.as_ref().filter(|_| self.failure.is_none()) else {
+            return;
+        };
+        let keyspaces = query.keyspaces.into_iter();
+        let reports = keyspaces.filter_map(|it| Some((it, replica.barrier_report(it)?)));
+        if query.reports.send(reports.collect()).is_ok() {
+            self.flushes
+                .push_back((self.prefetch.barrier(), query.durable));
         }
     }
 
@@ -600,6 +615,7 @@ impl Turns {
             *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
             *crate::lock::lock(&self.shared.progress.gaps) = replica.own_gaps();
             *crate::lock::lock(&self.shared.progress.indexes) = replica.index_progress();
+            *crate::lock::lock(&self.shared.progress.unchecked) = replica.unchecked_rows();
             let time = replica.time_status();
             let before =
                 std::mem::replace(&mut *crate::lock::lock(&self.shared.progress.time), time);
@@ -855,10 +871,12 @@ impl Turns {
         let overlay = Overlay::new(&*self.shared.store, &self.pending);
         let config = self.config.clone();
         let opened = Replica::open(config, self.opened, rand::random(), now(), &overlay);
-        opened.map_err(|error| {
+        let mut replica = opened.map_err(|error| {
             tracing::warn!(%error, "cannot reopen the replica after a disk error");
             overlay.take_failure().is_some_and(|error| error.may_pass())
-        })
+        })?;
+        replica.read_catalogs_with(listed_unique_indexes);
+        Ok(replica)
     }
 
     /// Tests whether the store accepts writes again. It must have space for a full group, or the next large group would end the new

@@ -205,11 +205,11 @@ impl Gateway {
             "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
             "check" => {
                 // Other fields of the body are ignored, as they were before the request had any.
-                let details = request["details"] == true;
-                let reply = self
-                    .edge
-                    .check_reply(&shown.who, v1::CheckRequest { details })
-                    .await?;
+                let request = v1::CheckRequest {
+                    details: request["details"] == true,
+                    barriers: request["barriers"] == true,
+                };
+                let reply = self.edge.check_reply(&shown.who, request).await?;
                 self.write("CheckReply", &reply)
             }
             "topology" => self.write("TopologyReply", &self.edge.topology_reply()),

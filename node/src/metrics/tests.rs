@@ -58,6 +58,12 @@ fn fill(metrics: &Metrics) {
     };
     let indexes = [("profiles", "by-name", &progress)];
     metrics.indexes.set(indexes.into_iter());
+    metrics.indexes.set_unique(std::iter::once(UniqueFigures {
+        keyspace: "profiles",
+        index: "by-name",
+        duplicates: Some(2),
+        unchecked_rows: 3,
+    }));
     let consumer = hansa_proto::v1::ConsumerStatus::default();
     metrics.streams.consumers(&[(consumer, 0)]);
     metrics.streams.count_stalled("profiles", "stable");

@@ -148,6 +148,7 @@ fn write(node: &mut Node) {
         ttl: None,
         max_staleness: None,
         ack_regions: 0,
+        catalog: 0,
         deadline: now.monotonic * 2,
     };
     let id = OpId(1);

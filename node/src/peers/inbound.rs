@@ -36,6 +36,7 @@ use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
 use crate::metrics::{Direction, Traffic};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
+use crate::service::admin::ReportParts;
 use crate::settings::{Names, Protections};
 use crate::wire::decode_envelope;
 
@@ -447,7 +448,8 @@ impl Peer for PeerService {
                 "only nodes of the same cluster may request a report on the peer port",
             ));
         };
-        let report = self.edge.report(Who::Node(peer)).await;
+        let parts = ReportParts::with_all_barriers(caller.all_barriers);
+        let report = self.edge.report(Who::Node(peer), parts).await;
         let mut report = report.map_err(|it| self.edge.refusal(it))?;
         report.files = caller.check_files.then(|| self.edge.file_check());
         Ok(Response::new(report))

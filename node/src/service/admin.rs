@@ -42,6 +42,7 @@ use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
 use self::check::PeerReports;
+pub(crate) use self::check::ReportParts;
 pub(super) use self::check::UNREACHABLE;
 use self::healing::HealingTurn;
 use self::health::DriverWatchdog;
@@ -163,7 +164,7 @@ impl Edge {
             },
             lost_keyspaces: self.lost_keyspaces(),
             stuck_keyspaces: self.stuck_keyspaces(),
-            index_warnings: self.index_warnings(),
+            index_warnings: [self.index_warnings(), self.unique_warnings()].concat(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
             damage: self.damage(&status),

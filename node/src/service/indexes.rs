@@ -16,7 +16,9 @@
 //! 6. `indexes/outdated.rs`: nodes whose catalog may be outdated.
 //! 7. `indexes/endpoint.rs`: the indexes of DynamoDB tables.
 //! 8. `indexes/stores.rs` and `indexes/withheld.rs`: nodes whose store does not suit an index.
+//! 9. `indexes/barriers.rs`: waiting for the writes from before a unique index or a change to `strong_only`.
 
+mod barriers;
 mod catalog;
 mod endpoint;
 mod outdated;
@@ -27,23 +29,21 @@ mod verify;
 mod withheld;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::index::{Index, IndexList};
+use hansa_consistency::unstable::index::{Index, IndexList, UniqueIndex};
 use hansa_proto::v1;
 use hansa_proto::v1::indexes_request::Action;
 use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::catalog::Catalog;
 use self::catalog::{Definition, check_name, with_parts};
-use self::unique::{AppliedUnique, Generation, UniqueState};
-pub(super) use self::unique::{RunningWrite, UniqueRoute, checked_row};
+use self::unique::UniqueState;
+pub(super) use self::unique::checked_row;
 use self::verify::Cursors;
 use self::withheld::WithheldState;
 use super::Edge;
@@ -56,8 +56,6 @@ use crate::wire;
 #[derive(Default)]
 pub(super) struct IndexState {
     applied: RwLock<Arc<AppliedCatalog>>,
-    /// Whether this node may have had a newer catalog before its startup or its data loss.
-    is_distrusted: AtomicBool,
     cursors: Cursors,
     unique: UniqueState,
     withheld: WithheldState,
@@ -68,17 +66,13 @@ pub(super) struct IndexState {
 struct AppliedCatalog {
     /// The version of the catalog's configuration, or 0 before the first one.
     version: u64,
-    /// The field of that configuration that encodes the catalog.
-    source: Bytes,
+    /// That configuration.
+    configuration: Option<Arc<Configuration>>,
     catalog: Catalog,
     /// The indexes of each keyspace and part, by name.
     indexes: BTreeMap<KeyspaceId, BTreeMap<String, Arc<Index>>>,
     /// The unique indexes of each keyspace that has any.
-    unique: BTreeMap<KeyspaceId, Vec<AppliedUnique>>,
-    /// The writes that have begun since the newest unique index took effect.
-    writes: Arc<Generation>,
-    /// The earlier generations of writes that may not have ended.
-    earlier_writes: Vec<Arc<Generation>>,
+    unique: BTreeMap<KeyspaceId, Vec<UniqueIndex>>,
 }
 
 impl Edge {
@@ -95,8 +89,8 @@ impl Edge {
     }
 
     /// Puts the catalog of a configuration into effect. The node must already use that configuration's topology.
-    pub(super) fn apply_catalog(&self, configuration: &Configuration) {
-        let mut applied = match self.expand_catalog(configuration) {
+    pub(super) fn apply_catalog(&self, configuration: &Arc<Configuration>) {
+        let applied = match self.expand_catalog(configuration) {
             Ok(applied) => applied,
             Err(Failure { message, .. }) => {
                 return tracing::error!(message, "keeping the previous indexes");
@@ -109,19 +103,19 @@ impl Edge {
             secret: rand::random(),
         });
         let current = self.indexes.applied.write();
-        let mut current = current.unwrap_or_else(PoisonError::into_inner);
-        self.start_enforcing(&current, &mut applied);
-        *current = Arc::new(applied);
+        *current.unwrap_or_else(PoisonError::into_inner) = Arc::new(applied);
     }
 
-    fn expand_catalog(&self, configuration: &Configuration) -> Result<AppliedCatalog, Failure> {
+    fn expand_catalog(
+        &self,
+        configuration: &Arc<Configuration>,
+    ) -> Result<AppliedCatalog, Failure> {
         let (names, catalog) = (self.names(), Catalog::of(configuration)?);
         let mut indexes = BTreeMap::<_, BTreeMap<_, _>>::new();
         let mut unique = BTreeMap::<_, Vec<_>>::new();
         for definition in catalog.definitions() {
             if let Some(index) = definition.unique_index(&names)? {
-                let all = unique.entry(definition.keyspace()).or_default();
-                all.push(AppliedUnique::new(index));
+                unique.entry(definition.keyspace()).or_default().push(index);
             }
             let parts = with_parts(&names, definition.keyspace());
             // A purged keyspace has no regions.
@@ -133,11 +127,10 @@ impl Edge {
         }
         Ok(AppliedCatalog {
             version: configuration.version,
-            source: configuration.default_levels.clone(),
+            configuration: Some(Arc::clone(configuration)),
             catalog,
             indexes,
             unique,
-            ..AppliedCatalog::default()
         })
     }
 
@@ -225,7 +218,7 @@ impl Edge {
         let (mut is_new, mut round) = (false, None);
         let add = move |catalog: &mut Catalog| {
             if catalog.add(&self.names(), &definition)? {
-                catalog.note_unique_change(&definition, self.unique_switch_ms());
+                catalog.note_unique_change(&definition, self.request_ids_until_ms());
                 is_new = true;
                 return Ok(true);
             }
@@ -237,9 +230,9 @@ impl Edge {
         let about = request.name.clone();
         let created = self.recorded(principal, "create_index", Some(id), about, created);
         let is_changed = created.await?;
-        self.await_repeated_check(id, &request.name, is_changed, deadline)
-            .await;
-        self.await_unique_change(id, deadline).await;
+        if spec.unique {
+            self.await_catalog_on_peers(deadline).await;
+        }
         Ok(is_changed)
     }
 
@@ -257,7 +250,7 @@ impl Edge {
             number = number.or(catalog.find(id, &request.name).map(|it| it.number));
             let removed = number.and_then(|it| catalog.remove(it));
             if let Some(removed) = &removed {
-                catalog.note_unique_change(removed, self.unique_switch_ms());
+                catalog.note_unique_change(removed, self.request_ids_until_ms());
             }
             Ok(removed.is_some())
         };
@@ -265,7 +258,10 @@ impl Edge {
         let about = request.name.clone();
         let dropped = self.recorded(principal, "drop_index", Some(id), about, dropped);
         let is_changed = dropped.await?;
-        self.await_unique_change(id, deadline).await;
+        let changed_ms = self.applied_catalog().catalog.unique_changed_ms(id);
+        if changed_ms.is_some() {
+            self.await_catalog_on_peers(deadline).await;
+        }
         Ok(is_changed)
     }
 

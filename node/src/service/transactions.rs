@@ -7,6 +7,7 @@
 //! 3. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
 //!
 //! It then runs in its own task, so a client that disconnects does not leave rows locked. Its steps are exempt from the caller's limits.
+//! If a unique index is created or dropped meanwhile, the task runs the transaction again under the new catalog.
 //!
 //! # Reading order
 //!
@@ -30,7 +31,7 @@ use std::time::Duration;
 use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::unstable::transaction::{
-    self, AttemptIds, Call, Committed, KeptClaims, Observed, Verdict,
+    self, AttemptIds, Call, Cleanup, Committed, KeptClaims, Observed, Verdict,
 };
 use hansa_consistency::unstable::{Command, Reason};
 use hansa_proto::v1;
@@ -42,7 +43,6 @@ use self::evaluator::NodeEvaluator;
 use self::host::NodeHost;
 use self::latches::{Latched, Latches};
 use super::Edge;
-use super::indexes::RunningWrite;
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::limits::{TRANSACTION_UNIT_BYTES, TRANSACTION_UNITS_RUNNING_MAX};
@@ -84,27 +84,13 @@ impl Edge {
     /// `evaluate` may run several times, and its error ends the call. Values are never encrypted in `evaluate` or in the result.
     pub(crate) async fn run_transaction(
         self: &Arc<Edge>,
-        call: Call,
-        bytes: usize,
-        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
-    ) -> Result<Committed, Failure> {
-        self.run_transaction_for(None, call, bytes, evaluate).await
-    }
-
-    /// Like [`Edge::run_transaction`]. If the transaction serves a `write` that is already counted, `call` must have the unique indexes
-    /// that were in effect when that write began.
-    pub(in crate::service) async fn run_transaction_for(
-        self: &Arc<Edge>,
-        write: Option<RunningWrite>,
         mut call: Call,
         bytes: usize,
         mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
         let caller = Caller::current();
-        let started = self
-            .start_transaction(caller, write, &mut call, bytes)
-            .await;
-        let (mut admitted, latched, capacity, writes) =
+        let started = self.start_transaction(caller, &mut call, bytes).await;
+        let (mut admitted, latched, capacity) =
             started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
         call.cleanup_time = *lock(&self.transactions.cleanup_time);
         let (edge, (reply_to, reply)) = (Arc::clone(self), oneshot::channel());
@@ -114,32 +100,42 @@ impl Edge {
                 caller,
             };
             let mut ids = lock(&edge.transactions.idle_ids).pop().unwrap_or_default();
-            let within_limits = |values: &[Observed]| {
-                admitted.hold_values(
-                    size_of_values(values, call.read_bytes_max)? / TRANSACTION_UNIT_BYTES,
-                )?;
-                evaluate(values)
+            let mut attempts = 0;
+            let (result, cleanup) = loop {
+                let within_limits = |values: &[Observed]| {
+                    admitted.hold_values(
+                        size_of_values(values, call.read_bytes_max)? / TRANSACTION_UNIT_BYTES,
+                    )?;
+                    evaluate(values)
+                };
+                let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, within_limits);
+                let ended = transaction::transact(&host, &call, &mut ids, &mut evaluator).await;
+                let result = evaluator.into_result(ended.result, ended.attempts);
+                attempts += ended.attempts;
+                if !result.as_ref().is_err_and(Failure::is_outdated_plan) {
+                    break (result, ended.cleanup);
+                }
+                // The next attempt must not meet the locks of this attempt. If they cannot be removed, recovery removes them.
+                let is_unlocked = ended.cleanup.run(&host).await.is_ok();
+                if !is_unlocked || !edge.await_replanning(call.catalog, call.deadline).await {
+                    break (result, Cleanup::default());
+                }
+                edge.plan_transaction(&mut call);
             };
-            let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, within_limits);
-            let ended = transaction::transact(&host, &call, &mut ids, &mut evaluator).await;
-            let result = evaluator.into_result(ended.result, ended.attempts);
             let outcome = match &result {
                 Ok(committed) if committed.replayed => "replayed",
                 Ok(_) => "committed",
                 Err(failure) => failure.reason,
             };
-            edge.metrics
-                .transactions
-                .count_call(outcome, ended.attempts);
-            writes.into_iter().for_each(|it| it.end(&result));
+            edge.metrics.transactions.count_call(outcome, attempts);
             drop(latched);
-            let (is_measured, replied) = (result.is_ok() && ended.attempts > 0, Instant::now());
+            let (is_measured, replied) = (result.is_ok() && attempts > 0, Instant::now());
             // An error means that the client has stopped waiting.
             if reply_to.send(result).is_err() && call.needs_etags {
                 // A later attempt from the same source would replace the outcome that the client's retry looks up.
                 ids = AttemptIds::default();
             }
-            if let Err(refusal) = ended.cleanup.run(&host).await {
+            if let Err(refusal) = cleanup.run(&host).await {
                 tracing::debug!(
                     reason = refusal.reason.name(),
                     "cannot unlock the rows of a transaction; leaving them to recovery"
@@ -160,10 +156,9 @@ impl Edge {
     async fn start_transaction(
         &self,
         caller: Caller,
-        write: Option<RunningWrite>,
         call: &mut Call,
         bytes: usize,
-    ) -> Result<(Admitted, Latched, OwnedSemaphorePermit, Vec<RunningWrite>), Failure> {
+    ) -> Result<(Admitted, Latched, OwnedSemaphorePermit), Failure> {
         self.check_joined()?;
         let mut keyspaces: Vec<KeyspaceId> = call
             .targets
@@ -185,10 +180,7 @@ impl Edge {
             .await?;
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
-        let writes = match write {
-            Some(write) => vec![write],
-            None => self.add_unique_indexes(call).await?,
-        };
+        self.plan_transaction(call);
         for target in &call.targets {
             self.hot_keys().note(&Command::Get(target.row.clone()));
         }
@@ -210,7 +202,7 @@ impl Edge {
             .map_err(|index| contended(call, index))?;
         let capacity = Arc::clone(&state.capacity).acquire_many_owned(units as u32);
         match timeout_at(start_by, capacity).await {
-            Ok(Ok(capacity)) => Ok((admitted, latched, capacity, writes)),
+            Ok(Ok(capacity)) => Ok((admitted, latched, capacity)),
             _ => Err(admission::overloaded()),
         }
     }

@@ -137,6 +137,7 @@ fn request(command: Command) -> Request {
         ack_regions: 2,
         ttl: Some(Duration::from_secs(30)),
         max_staleness: Some(Duration::from_millis(7)),
+        catalog: 0,
         deadline: Duration::from_micros(1_234_567),
     }
 }

@@ -49,7 +49,7 @@ async fn peer_reports_are_sent_only_to_members_of_the_cluster() {
     let request = |cluster_id: &str, node: &str| v1::PeerReportRequest {
         cluster_id: cluster_id.to_owned(),
         node: node.to_owned(),
-        check_files: false,
+        ..v1::PeerReportRequest::default()
     };
     let report = client
         .report(request(names.cluster_id(), "eu-central-1"))

@@ -1,5 +1,6 @@
 //! Tests of unique indexes on one node. The core's scripts and the harness cover races between regions.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use hansa_consistency::codec::Encode as _;
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use super::indexes::{call, keys};
 use super::*;
 use crate::late::LateRowMerger;
+use crate::service::admin::ReportParts;
 
 const USERS: &str = r#"
 [[keyspaces]]
@@ -158,13 +160,10 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
     assert_eq!(put(&node, "d", "y").await, Err("NOT_UNIQUE"));
     assert_eq!(put(&node, "d", "x").await, Err("NOT_UNIQUE"));
     put(&node, "b", "z").await.unwrap();
-    let repeated_at = std::time::Instant::now();
     assert_eq!(
         call(&node, "indexes", &create).await.unwrap()["changed"],
         true
     );
-    // The reply waits until other nodes would no longer list the previous result.
-    assert!(repeated_at.elapsed() >= Duration::from_secs(1));
     assert!(checked().await.is_empty());
 
     let source = run(&format!("{ALONE}{USERS}").replace("alone", "source")).await;
@@ -215,7 +214,7 @@ async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
         edge: Arc::clone(&node.edge),
     };
     let keyspace = names.keyspace("users").unwrap().0;
-    let merge = async |key: &str, seq| {
+    let merge = async |key: &str, email: &str, seq| {
         let origin = Origin {
             node: NodeId(0),
             incarnation: 0,
@@ -226,22 +225,113 @@ async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
             tag: Tag::Entry(Dot { origin, seq }),
         };
         let row = Row::new(keyspace, 1, key.as_bytes(), b"", None).unwrap();
-        let state = State::register(stamp, Some(user("x").into()));
+        let state = State::register(stamp, Some(user(email).into()));
         merger.merge_row(row, state).await.unwrap();
-        node.listed_index("users", "email").await
     };
-    assert_eq!(merge("a", 1).await["ready"], true);
+    // Returns whether the index was ready directly after the merges, and the listing after all checks.
+    let settle = async || {
+        assert!(node.edge.driver.flush().await);
+        let was_ready = node.listed_index("users", "email").await["ready"] == true;
+        node.until(async || node.listed_index("users", "email").await["checking"] == false)
+            .await;
+        assert!(node.edge.driver.unchecked_rows().is_empty());
+        (was_ready, node.listed_index("users", "email").await)
+    };
+    merge("a", "x", 1).await;
+    assert_eq!(settle().await.1["ready"], true);
     assert_eq!(put(&node, "b", "x").await, Err("NOT_UNIQUE"));
+    let status = node.edge.status_reply(&Who::Anybody);
+    assert!(status.index_warnings.is_empty());
 
-    assert_eq!(merge("c", 2).await["ready"], false);
-    node.until(async || node.listed_index("users", "email").await["checking"] == false)
-        .await;
-    let listed = node.listed_index("users", "email").await;
-    assert_eq!(listed["duplicates"].to_string().trim_matches('"'), "1");
+    // The rows fill more than one page of the queue.
+    let late: Vec<String> = (2..152).map(|it| format!("late-{it}")).collect();
+    let merges = late.iter().zip(2..).map(|(key, seq)| merge(key, "x", seq));
+    futures_util::future::join_all(merges).await;
+    let (was_ready, listed) = settle().await;
+    assert!(!was_ready && listed["ready"] == false);
+    assert_eq!(listed["duplicates"].to_string().trim_matches('"'), "150");
+    let check = node
+        .edge
+        .check_reply(&Who::Anybody, v1::CheckRequest::default())
+        .await
+        .unwrap();
+    let mut findings = check.findings.iter();
+    assert!(findings.any(|it| it.severity == "warning" && it.message.contains("150 duplicates")));
+    // A further run of the queue can begin while the merges are still in progress.
+    let round = check_round(&node).await;
+    assert!(round < 10, "the check was restarted {round} times");
+}
+
+/// The number of times that the check of the only index was started again.
+async fn check_round(node: &Running) -> u32 {
+    let report = node.edge.report(Who::Anybody, ReportParts::Usual).await;
+    report.unwrap().indexes[0].check_round
 }
 
 #[tokio::test]
-async fn a_write_waits_until_a_restarted_node_has_applied_the_catalog_of_its_core() {
+async fn a_duplicated_value_stays_taken_until_its_last_row_gives_it_up() {
+    let node = start().await;
+    for (key, email) in [("a1", "a"), ("a2", "a"), ("b1", "b"), ("b2", "b")] {
+        put(&node, key, email).await.unwrap();
+    }
+    let create = json!({"keyspace": "users", "name": "email", "create": spec()});
+    call(&node, "indexes", &create).await.unwrap();
+    node.until(async || node.listed_index("users", "email").await["checking"] == false)
+        .await;
+    // Either row can own a value, so change the first row of one pair and the second row of the other.
+    for (changed, remaining, email) in [("a1", "a2", "a"), ("b2", "b1", "b")] {
+        put(&node, changed, changed).await.unwrap();
+        assert_eq!(put(&node, "new", email).await, Err("NOT_UNIQUE"));
+        put(&node, remaining, remaining).await.unwrap();
+        put(&node, "new", email).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn writes_get_no_errors_while_a_unique_index_is_created_and_dropped() {
+    let node = start().await;
+    let is_done = Cell::new(false);
+    let change = async {
+        let mut spec = spec();
+        spec["key_prefix"] = "covered/".into();
+        node.create_index("users", "email", spec).await;
+        let drop = json!({"keyspace": "users", "name": "email", "drop": true});
+        call(&node, "indexes", &drop).await.unwrap();
+        is_done.set(true);
+    };
+    let write = async |key: &str, is_transaction: bool| {
+        let (mut kv, mut count) = (node.kv().await, 0);
+        while !is_done.get() {
+            count += 1;
+            let value = user(&format!("{key}-{count}"));
+            if is_transaction {
+                let items = json!({"items": [{"keyspace": "users", "key": key, "put": value}]});
+                call(&node, "transact", &items).await.unwrap();
+                continue;
+            }
+            let request = v1::PutRequest {
+                keyspace: "users".into(),
+                key: key.to_owned().into(),
+                value: value.into(),
+                options: Some(RequestOptions {
+                    request_id: Some(node.edge.new_request_id().unwrap()),
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            kv.put(request).await.unwrap();
+        }
+    };
+    tokio::join!(
+        change,
+        write("covered/a", false),
+        write("covered/b", true),
+        write("other", false)
+    );
+}
+
+#[tokio::test]
+async fn a_write_under_an_outdated_catalog_is_planned_again() {
     let node = start().await;
     node.create_index("users", "email", spec()).await;
     put(&node, "a", "x").await.unwrap();
@@ -251,9 +341,8 @@ async fn a_write_waits_until_a_restarted_node_has_applied_the_catalog_of_its_cor
     });
     let item = json!({"keyspace": "users", "key": "b", "value": user("x")});
     let items = json!({"items": [{"keyspace": "users", "key": "b", "put": user("x")}]});
-    node.edge.distrust_catalog();
     for (name, request) in [("put", item), ("transact", items)] {
-        // The next status restores the index.
+        // The core rejects the first plan, and the next status restores the index.
         node.edge.follow(Arc::clone(&without_indexes)).await;
         assert_eq!(call(&node, name, &request).await, Err("NOT_UNIQUE"));
     }

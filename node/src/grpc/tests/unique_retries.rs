@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::indexes::call;
 use super::*;
 
 const USERS: &str = r#"
@@ -81,4 +82,56 @@ async fn a_retried_unique_write_returns_its_own_etag() {
     let again = kv.delete(delete).await.unwrap().into_inner();
     assert!(!deleted.etag.is_empty());
     assert_eq!(again.etag, deleted.etag);
+}
+
+#[tokio::test]
+async fn a_retry_finds_a_plain_first_attempt_from_before_the_index() {
+    let node = run(&format!("{ALONE}{USERS}")).await;
+    node.allow_indexes().await;
+    let mut kv = node.kv().await;
+    let put = |key: &'static str, email: &str, request_id| v1::PutRequest {
+        keyspace: "users".into(),
+        key: key.into(),
+        value: json!({"email": email}).to_string().into(),
+        options: Some(RequestOptions {
+            level: Level::Strong.into(),
+            request_id,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let retry_of = |id: &v1::RequestId| {
+        Some(v1::RequestId {
+            attempt: 1,
+            first_node: "only".to_owned(),
+            first_level: Level::Strong.into(),
+            ..id.clone()
+        })
+    };
+    let [applied, lost, conflicting] = [(); 3].map(|()| node.edge.new_request_id().unwrap());
+    let first = kv.put(put("a", "x", Some(applied.clone()))).await;
+    let first = first.unwrap().into_inner();
+    let spec = json!({"match": [{"source": "/email", "type": "string"}], "unique": true});
+    node.create_index("users", "email", spec).await;
+
+    // The retry returns the first outcome, and does not undo a later write.
+    kv.put(put("a", "y", None)).await.unwrap();
+    let again = kv.put(put("a", "x", retry_of(&applied))).await;
+    assert_eq!(again.unwrap().into_inner().etag, first.etag);
+
+    // A retry whose first attempt never arrived passes through the index, and is applied once.
+    let written = kv.put(put("b", "x", retry_of(&lost))).await;
+    let again = kv.put(put("b", "x", retry_of(&lost))).await;
+    assert_eq!(
+        written.unwrap().into_inner().etag,
+        again.unwrap().into_inner().etag
+    );
+    let reason = |status: Status| status.get_details_error_info().unwrap().reason;
+    let rejected = kv.put(put("c", "x", retry_of(&conflicting))).await;
+    assert_eq!(reason(rejected.unwrap_err()), "NOT_UNIQUE");
+
+    let drop = json!({"keyspace": "users", "name": "email", "drop": true});
+    call(&node, "indexes", &drop).await.unwrap();
+    let unknown = kv.put(put("b", "x", retry_of(&lost))).await;
+    assert_eq!(reason(unknown.unwrap_err()), "UNKNOWN_OUTCOME");
 }

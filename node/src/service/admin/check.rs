@@ -35,10 +35,30 @@ pub(in crate::service) const UNREACHABLE: &str = "UNREACHABLE";
 /// The error of a peer whose version does not send reports.
 const NOT_SERVED: &str = "NOT_SERVED";
 
-/// The latest reports of the peers, and the time of their arrival. The lock is held while new reports are requested, so that concurrent
-/// callers share one round of requests.
+/// Selects the optional parts of a report.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ReportParts {
+    /// No optional part.
+    Usual,
+    /// The barriers of all `strong_only` keyspaces, and not only those for which a unique index waits.
+    AllBarriers,
+    /// The state of a peer's files.
+    Files,
+}
+
+impl ReportParts {
+    pub(crate) fn with_all_barriers(wanted: bool) -> ReportParts {
+        match wanted {
+            true => ReportParts::AllBarriers,
+            false => ReportParts::Usual,
+        }
+    }
+}
+
+/// The latest reports of the peers, with the time of their arrival and their parts. The lock is held while new reports are requested, so
+/// that concurrent callers share one round of requests.
 #[derive(Default)]
-pub(super) struct PeerReports(Mutex<Option<(Instant, Vec<v1::NodeReport>)>>);
+pub(super) struct PeerReports(Mutex<Option<(Instant, ReportParts, Vec<v1::NodeReport>)>>);
 
 impl Edge {
     /// Returns the health of the cluster and a report for each node.
@@ -47,30 +67,40 @@ impl Edge {
         caller: &Who,
         request: v1::CheckRequest,
     ) -> Result<v1::CheckReply, Failure> {
-        let mut reports = self.peer_reports().await;
-        reports.push(self.report(caller.clone()).await?);
+        let parts = ReportParts::with_all_barriers(request.barriers);
+        let mut reports = self.peer_reports(parts).await;
+        reports.push(self.report(caller.clone(), parts).await?);
         if !request.details {
             reports.iter_mut().for_each(|it| it.latencies = None);
+        }
+        if !request.details && !request.barriers {
             return Ok(evaluate(reports));
         }
         self.blocking(move |edge| v1::CheckReply {
-            placement: Some(cluster_placement(
-                &edge.names(),
-                &edge.driver.status(),
-                &reports,
-            )),
+            placement: (request.details)
+                .then(|| cluster_placement(&edge.names(), &edge.driver.status(), &reports)),
+            barriers: match request.barriers {
+                true => edge.weak_write_barriers(&reports),
+                false => Vec::new(),
+            },
             ..evaluate(reports)
         })
         .await
     }
 
-    /// Returns this node's report.
-    pub(crate) async fn report(self: &Arc<Edge>, caller: Who) -> Result<v1::NodeReport, Failure> {
-        self.blocking(move |edge| edge.measure(&caller)).await
+    /// Returns this node's report, without the state of its files.
+    pub(crate) async fn report(
+        self: &Arc<Edge>,
+        caller: Who,
+        parts: ReportParts,
+    ) -> Result<v1::NodeReport, Failure> {
+        let indexes = self.index_report(parts).await;
+        self.blocking(move |edge| edge.measure(&caller, indexes))
+            .await
     }
 
-    /// Builds the report. Blocks if the disk hangs.
-    fn measure(&self, caller: &Who) -> v1::NodeReport {
+    /// Completes a report that has the fields about indexes. Blocks if the disk hangs.
+    fn measure(&self, caller: &Who, indexes: v1::NodeReport) -> v1::NodeReport {
         let status = self.status_reply(caller);
         let disk = DiskSpace::of(self.default_levels().dir()).ok();
         let disk = disk.filter(|it| it.total_bytes.is_some());
@@ -94,16 +124,16 @@ impl Edge {
                 memory_limit_bytes: memory::available_bytes(),
             }),
             moving: self.moving(&self.names()),
-            indexes: self.index_progress(),
-            ..v1::NodeReport::default()
+            ..indexes
         }
     }
 
     /// The reports of all peers, which are at most [`REUSED_FOR`] old.
-    pub(in crate::service) async fn peer_reports(&self) -> Vec<v1::NodeReport> {
+    pub(in crate::service) async fn peer_reports(&self, parts: ReportParts) -> Vec<v1::NodeReport> {
         let mut latest = self.admin.reports.0.lock().await;
-        if let Some((at, reports)) = &*latest
+        if let Some((at, known, reports)) = &*latest
             && at.elapsed() < REUSED_FOR
+            && (parts == *known || parts == ReportParts::Usual)
         {
             return reports.clone();
         }
@@ -112,16 +142,20 @@ impl Edge {
             status
                 .peers
                 .iter()
-                .map(|peer| self.peer_report(peer, false)),
+                .map(|peer| self.peer_report(peer, parts)),
         );
         let reports = calls.await;
-        *latest = Some((Instant::now(), reports.clone()));
+        *latest = Some((Instant::now(), parts, reports.clone()));
         reports
     }
 
-    /// Requests a peer's report. With `check_files`, the report includes the state of the peer's files.
-    pub(super) async fn peer_report(&self, peer: &PeerStatus, check_files: bool) -> v1::NodeReport {
-        let names = self.names();
+    /// Requests a peer's report.
+    pub(in crate::service) async fn peer_report(
+        &self,
+        peer: &PeerStatus,
+        parts: ReportParts,
+    ) -> v1::NodeReport {
+        let (names, check_files) = (self.names(), parts == ReportParts::Files);
         let without_report = |error: &str| v1::NodeReport {
             node: names.node_name(peer.node).to_owned(),
             region: names.region_name(peer.region).to_owned(),
@@ -139,6 +173,7 @@ impl Edge {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(self.node).to_owned(),
             check_files,
+            all_barriers: parts == ReportParts::AllBarriers,
         };
         match timeout(REPORT_WITHIN, client.report(request)).await {
             Ok(Ok(report)) => report.into_inner(),
@@ -168,6 +203,7 @@ fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
     for report in &mut reports {
         // `Kv.Indexes` reports the progress with names.
         report.indexes.clear();
+        report.barriers.clear();
         if let Some(status) = &mut report.status {
             report.state = membership.state_of(status).to_owned();
             // Drop these lists, because with them the reply would grow with the square of the cluster's size.
@@ -193,6 +229,7 @@ fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
         nodes_up: health.nodes_up as u32,
         findings: findings.collect(),
         placement: None,
+        barriers: Vec::new(),
         reports,
     }
 }

@@ -127,7 +127,7 @@ impl Edge {
                     .iter()
                     .filter(|it| !it.evicted && needs(&names, self.node, it.node));
                 let (nodes, calls): (Vec<_>, Vec<_>) = needed
-                    .map(|it| (it.node, self.peer_report(it, true)))
+                    .map(|it| (it.node, self.peer_report(it, super::ReportParts::Files)))
                     .unzip();
                 obstacles(
                     names.topology(),

@@ -137,6 +137,7 @@ impl metrics::Health for Edge {
         let intents: usize = self.driver.intents().held().values().sum();
         metrics.transactions.intents.set(intents as i64);
         self.export_index_progress();
+        self.export_unique_indexes();
         let (gauges, now) = (&metrics.security, self.driver.monotonic());
         let version = self.access().version().unwrap_or(0) as i64;
         gauges

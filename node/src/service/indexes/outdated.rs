@@ -4,23 +4,30 @@
 //! | --- | --- |
 //! | Reporting that an index does not exist | The node has the catalog of a majority of regions. |
 //! | Listing indexes | The node has a catalog, and has not lost data. Backups of an isolated region depend on this listing. |
-//! | A strong write of a register | The node knows every unique index that it has reported as enforced, also with an earlier store. |
+//! | A strong write of a register | None. The core rejects a write under an outdated catalog, and the node plans it again. |
 //!
 //! The core processes a peer's message only if it knows the peer's configuration version. The catalog of that version takes effect later,
 //! when `ConfigurationFollower` finds it in the driver's status.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use hansa_consistency::key::Row;
+use futures_util::future::join_all;
 use hansa_consistency::replica::{PeerStatus, Standing, Status};
-use hansa_consistency::request::Level;
-use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Command, Reason, Request};
-use tokio::time::timeout;
+use hansa_consistency::unstable::Reason;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::admin::ReportParts;
+
+/// The pause before a write is planned again under the same catalog. A forwarded write can be rejected although its catalog is current.
+const REPLAN_PAUSE: Duration = Duration::from_millis(20);
+
+/// The longest wait for the peers to apply a new catalog. It passes only if a peer is very slow, or is too old to report its catalog.
+const PEERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// The pause between two requests for a peer's catalog version.
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether the core has heard the configuration versions of a majority of regions.
 fn has_heard_majority(status: &Status) -> bool {
@@ -46,7 +53,9 @@ impl Edge {
     fn has_catalog_of(&self, status: &Status) -> bool {
         let applied = self.applied_catalog();
         let newest = status.configuration.as_ref();
-        newest.is_none_or(|it| it.version <= applied.version || it.default_levels == applied.source)
+        let source = applied.configuration.as_ref();
+        let source = source.map_or(&[][..], |it| &it.default_levels[..]);
+        newest.is_none_or(|it| it.version <= applied.version || it.default_levels[..] == *source)
     }
 
     /// Fails with a temporary error if an index may exist that this node does not know.
@@ -74,54 +83,67 @@ impl Edge {
         }
     }
 
-    /// Records that this node may have had a newer catalog before its startup or its data loss.
-    pub(crate) fn distrust_catalog(&self) {
-        self.indexes.is_distrusted.store(true, Ordering::Release);
+    /// Waits until this node has applied the configuration version in the driver's status. The same catalog from an older version is not
+    /// enough, because after a startup, the core's barriers have the version of the stored configuration.
+    async fn await_version_of_status(&self) {
+        let newest = self.driver.status().configuration.clone();
+        self.await_catalog_version(newest.map_or(0, |it| it.version))
+            .await;
     }
 
-    /// Decides whether to trust the catalog, after the node has applied the configuration in `status`.
-    pub(crate) fn review_catalog(&self, status: &Status) {
-        // A confirmed store has its own configuration, and a readmitted node has learned the newest version.
-        let is_confirmed = status.standing == Standing::Voting && status.configuration.is_some();
-        if status.standing == Standing::Lost {
-            self.distrust_catalog();
-        } else if (is_confirmed || has_heard_majority(status)) && self.has_catalog_of(status) {
-            self.indexes.is_distrusted.store(false, Ordering::Release);
-        }
+    async fn await_catalog_version(&self, version: u64) {
+        let mut versions = self.watch_configuration();
+        let applied = versions.wait_for(|_| self.applied_catalog().version >= version);
+        // The sender belongs to `self`, so it is never dropped.
+        let _ = applied.await;
     }
 
-    /// Whether a strong write of this row must first call [`Edge::catch_up_catalog`]. The keyspace may have become `strong_only` in a
-    /// configuration that this node has forgotten, so only its type matters.
-    pub(in crate::service) fn may_miss_unique_index(&self, row: &Row) -> bool {
-        self.indexes.is_distrusted.load(Ordering::Acquire) && {
-            let names = self.names();
-            let keyspace = names.topology().keyspace(row.shard().keyspace);
-            keyspace.is_some_and(|it| it.value_type == ValueType::Register)
-        }
-    }
-
-    /// Waits until this node has the catalog of a quorum of the row's replicas. If a unique index is ready, all of those replicas know it.
-    pub(in crate::service) async fn catch_up_catalog(
-        &self,
-        row: &Row,
-        deadline: Duration,
-    ) -> Result<(), Failure> {
-        // If this node cannot serve strong requests, the read fails with the error that the write would get.
-        let read = Request::new(Command::Get(row.clone()), Level::Strong, deadline);
-        self.submit(read).await?;
+    /// Waits until this node has applied every configuration that the core knew at the time of the call.
+    pub(super) async fn await_catalog_of_core(&self, within: Duration) -> Result<(), Failure> {
         let applied = async {
-            if !self.driver.flush().await {
-                return false;
-            }
-            let (status, mut versions) = (self.driver.status(), self.watch_configuration());
-            let has_catalog = versions.wait_for(|_| self.has_catalog_of(&status));
-            has_catalog.await.is_ok()
+            let is_flushed = self.driver.flush().await;
+            self.await_version_of_status().await;
+            is_flushed
         };
-        // Leave time for the client to try another node.
-        let patience = deadline.saturating_sub(self.driver.monotonic()) / 2;
-        match timeout(patience, applied).await {
+        match timeout(within, applied).await {
             Ok(true) => Ok(()),
             Ok(false) | Err(_) => Err(not_applied_yet()),
+        }
+    }
+
+    /// Waits until a write whose catalog had the version `planned` can be planned again. Returns `false` if too little time is left.
+    pub(in crate::service) async fn await_replanning(
+        &self,
+        planned: u64,
+        deadline: Duration,
+    ) -> bool {
+        let caught_up = async {
+            let _ = timeout(REPLAN_PAUSE, self.await_catalog_version(planned + 1)).await;
+            self.await_version_of_status().await;
+        };
+        // Leave time for the write, or for the client to try another node.
+        let patience = deadline.saturating_sub(self.driver.monotonic()) / 2;
+        timeout(patience, caught_up).await.is_ok()
+    }
+
+    /// Waits until the peers that respond have applied this node's catalog. Every quorum includes one of them, so the core then rejects a
+    /// write that any node plans under an older catalog. Their listings also show the change.
+    pub(super) async fn await_catalog_on_peers(&self, deadline: Instant) {
+        let (version, status) = (self.applied_catalog().version, self.driver.status());
+        let peers = status.peers.iter();
+        let waits = join_all(peers.map(|it| self.await_catalog_on(it, version)));
+        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+        // Uniqueness does not depend on this wait: the check for duplicates finds any write that a slow peer still admits.
+        let _ = timeout(patience.min(PEERS_WITHIN), waits).await;
+    }
+
+    async fn await_catalog_on(&self, peer: &PeerStatus, version: u64) {
+        loop {
+            let report = self.peer_report(peer, ReportParts::Usual).await;
+            if !report.error.is_empty() || report.catalog_version >= Some(version) {
+                return;
+            }
+            sleep(PEER_POLL_INTERVAL).await;
         }
     }
 }

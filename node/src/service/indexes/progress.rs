@@ -4,21 +4,57 @@ use std::collections::BTreeMap;
 
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::index::{IndexId, IndexProgress};
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
+use super::barriers::{barrier_from_wire, barrier_to_wire};
 use super::catalog::with_parts;
+use crate::driver::BarrierReports;
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::admin::UNREACHABLE;
+use crate::service::admin::{ReportParts, UNREACHABLE};
 use crate::settings::Names;
 use crate::wire;
 
 /// The nodes that hold a keyspace or one of its parts. For each node, the number of its shards in each of those keyspaces.
 pub(super) type Holders = BTreeMap<NodeId, BTreeMap<KeyspaceId, u32>>;
 
-/// A node's progress by keyspace number and index number, or the reason why it is unknown.
-pub(super) type NodeProgress = Result<BTreeMap<(u32, u32), v1::IndexProgress>, String>;
+/// The part of a node's report that concerns indexes.
+pub(super) struct NodeProgress {
+    /// By keyspace number and index number.
+    indexes: BTreeMap<(u32, u32), v1::IndexProgress>,
+    pub(super) barriers: BarrierReports,
+    /// Whether the node's version is too old to have barriers.
+    pub(super) is_old_version: bool,
+}
+
+/// The progress of each node, or the reason why it is unknown.
+pub(super) type ClusterProgress = BTreeMap<NodeId, Result<NodeProgress, String>>;
+
+impl NodeProgress {
+    fn of(report: &v1::NodeReport) -> NodeProgress {
+        let keyed = |it: &v1::IndexProgress| ((it.keyspace, it.index), it.clone());
+        let barriers = report.barriers.iter().cloned();
+        NodeProgress {
+            indexes: report.indexes.iter().map(keyed).collect(),
+            barriers: barriers.filter_map(barrier_from_wire).collect(),
+            is_old_version: report.catalog_version.is_none(),
+        }
+    }
+
+    pub(super) fn knows(&self, id: IndexId) -> bool {
+        let key = (u32::from(id.keyspace.0), id.number);
+        self.indexes.contains_key(&key)
+    }
+
+    /// The number of rows that the node has yet to check against the unique indexes of a keyspace.
+    pub(super) fn unchecked_rows(&self, keyspace: KeyspaceId) -> u64 {
+        let number = u32::from(keyspace.0);
+        let indexes = self.indexes.range((number, 0)..=(number, u32::MAX));
+        indexes.map(|it| it.1.unchecked_rows).max().unwrap_or(0)
+    }
+}
 
 pub(super) fn holders(names: &Names, id: KeyspaceId) -> Holders {
     let mut all = Holders::new();
@@ -32,9 +68,15 @@ pub(super) fn holders(names: &Names, id: KeyspaceId) -> Holders {
     all
 }
 
-fn by_index(all: Vec<v1::IndexProgress>) -> NodeProgress {
-    let keyed = all.into_iter().map(|it| ((it.keyspace, it.index), it));
-    Ok(keyed.collect())
+pub(super) fn by_node(names: &Names, reports: &[v1::NodeReport]) -> ClusterProgress {
+    let keyed = reports.iter().filter_map(|it| {
+        let progress = match it.error.is_empty() {
+            true => Ok(NodeProgress::of(it)),
+            false => Err(it.error.clone()),
+        };
+        Some((names.node(&it.node)?, progress))
+    });
+    keyed.collect()
 }
 
 /// Adds up a node's progress in all parts. If the node does not know the index yet, all of its shards are incomplete.
@@ -43,7 +85,7 @@ fn node_state(
     node: NodeId,
     held: &BTreeMap<KeyspaceId, u32>,
     number: u32,
-    progress: Option<&NodeProgress>,
+    progress: Option<&Result<NodeProgress, String>>,
 ) -> v1::IndexNode {
     let mut state = v1::IndexNode {
         node: names.node_name(node).to_owned(),
@@ -55,7 +97,7 @@ fn node_state(
         Some(Err(error)) => state.error.clone_from(error),
         Some(Ok(progress)) => {
             for (keyspace, shards) in held {
-                let known = progress.get(&(keyspace.0.into(), number));
+                let known = progress.indexes.get(&(keyspace.0.into(), number));
                 state.shards += known.map_or(*shards, |it| it.shards);
                 state.complete_shards += known.map_or(0, |it| it.complete_shards);
                 state.backfilled_rows += known.map_or(0, |it| it.backfilled_rows);
@@ -68,34 +110,56 @@ fn node_state(
     state
 }
 
-/// The members of the cluster that have not reported an index with this property. `key` is as in [`NodeProgress`].
-pub(super) fn unconfirmed(
-    names: &Names,
-    progress: &BTreeMap<NodeId, NodeProgress>,
-    key: (u32, u32),
-    property: fn(&v1::IndexProgress) -> bool,
-) -> impl Iterator<Item = NodeId> {
-    let report = move |node: &NodeId| progress.get(node)?.as_ref().ok()?.get(&key);
-    let members = names.members().map(|it| it.0);
-    members.filter(move |node| !report(node).is_some_and(property))
-}
-
 impl Edge {
-    /// This node's progress in each index that is not dropped.
-    pub(in crate::service) fn index_progress(&self) -> Vec<v1::IndexProgress> {
-        let all = self.local_progress().into_iter();
-        all.filter(|it| !it.is_dropped)
-            .map(|it| v1::IndexProgress {
+    /// A report with only the fields about indexes and barriers.
+    pub(in crate::service) async fn index_report(&self, parts: ReportParts) -> v1::NodeReport {
+        let barriers = self.local_barriers(parts == ReportParts::AllBarriers).await;
+        // Keep this order. A row leaves the queue only after the catalog has the round that its duplicate has started.
+        let unchecked = self.driver.unchecked_rows();
+        let applied = self.applied_catalog();
+        let mut all = self.local_progress();
+        all.retain(|it| !it.is_dropped);
+        // The core can queue rows for an index that it does not build yet.
+        for unique in applied.unique.values().flatten() {
+            let id = unique.index.id;
+            if all.iter().all(|it| it.id != id) {
+                all.push(IndexProgress {
+                    id,
+                    shards: self.held_shards(id.keyspace).count(),
+                    complete_shards: 0,
+                    backfilled_rows: 0,
+                    is_dropped: false,
+                });
+            }
+        }
+        let to_wire = |it: IndexProgress| {
+            let unique = applied.catalog.uniqueness(it.id.number);
+            let queued = unique.and(unchecked.get(&it.id.keyspace));
+            let has_passed = barriers.get(&it.id.keyspace).is_some_and(|it| {
+                it.version >= applied.version && it.is_settled && it.missing_writers.is_empty()
+            });
+            v1::IndexProgress {
                 keyspace: it.id.keyspace.0.into(),
                 index: it.id.number,
                 shards: it.shards as u32,
                 complete_shards: it.complete_shards as u32,
                 backfilled_rows: it.backfilled_rows,
-                enforced: self.is_enforced(it.id),
+                enforced: queued.is_none()
+                    && unique.is_some_and(|it| has_passed || it.duplicates.is_some()),
                 checked_rows: self.checked_rows(it.id),
+                unchecked_rows: queued.copied().unwrap_or(0),
+                check_round: unique.map_or(0, |it| it.round),
                 withheld: self.withheld_error(it.id).to_owned(),
-            })
-            .collect()
+            }
+        };
+        let indexes = all.into_iter().map(to_wire).collect();
+        let barriers = barriers.into_iter();
+        v1::NodeReport {
+            indexes,
+            barriers: barriers.map(|it| barrier_to_wire(it.0, it.1)).collect(),
+            catalog_version: Some(applied.version),
+            ..v1::NodeReport::default()
+        }
     }
 
     /// Updates the metrics of the backfills.
@@ -116,7 +180,7 @@ impl Edge {
         request: &v1::IndexesRequest,
         deadline: Instant,
     ) -> Result<Vec<v1::IndexInfo>, Failure> {
-        let (names, applied) = (self.names(), self.applied_catalog());
+        let (applied, names) = (self.applied_catalog(), self.names());
         let keyspaces: Vec<KeyspaceId> = match request.keyspace.as_str() {
             "" => (names.named_keyspaces())
                 .filter_map(|(id, it)| it.part_of.is_none().then_some(id))
@@ -149,19 +213,30 @@ impl Edge {
                         .iter()
                         .filter(|it| it.error.is_empty() || it.shards > 0)
                 };
-                let checking = definition.is_checking();
-                let duplicates = definition.unique.and_then(|it| it.duplicates).unwrap_or(0);
                 let key = (parent.0.into(), definition.number);
-                let waiting_for = unconfirmed(&names, progress, key, |it| it.enforced);
-                let reports = progress.values().flatten().filter_map(|it| it.get(&key));
+                let reports = || {
+                    let responding = progress.values().flatten();
+                    responding.filter_map(|it| it.indexes.get(&key))
+                };
+                let unchecked_rows = reports().map(|it| it.unchecked_rows).max().unwrap_or(0);
+                let checked_rows = reports().map(|it| it.checked_rows).max().unwrap_or(0);
+                // Another node may have started a new check, whose result is unknown here.
+                let round = reports().map(|it| it.check_round).max().unwrap_or(0);
+                let result = (definition.unique)
+                    .map_or(Some(0), |it| it.duplicates.filter(|_| round <= it.round));
+                let checking = result.is_none() || unchecked_rows > 0;
+                let duplicates = result.unwrap_or(0);
+                let awaited = match definition.is_checking() && checked_rows == 0 {
+                    true => self.awaited_by_check(&names, &applied, definition.own_id(), progress),
+                    false => Vec::new(),
+                };
                 listed.push(v1::IndexInfo {
                     checking,
                     duplicates,
-                    waiting_for: waiting_for
-                        .filter(|_| checking)
-                        .map(|it| names.node_name(it).to_owned())
-                        .collect(),
-                    checked_rows: reports.map(|it| it.checked_rows).max().unwrap_or(0),
+                    waiting_for: awaited.iter().map(|it| it.node.clone()).collect(),
+                    awaited,
+                    checked_rows,
+                    unchecked_rows,
                     keyspace: names.keyspace_name(parent).to_owned(),
                     name: definition.name.clone(),
                     spec: Some(definition.spec()),
@@ -181,22 +256,17 @@ impl Edge {
         &self,
         names: &Names,
         deadline: Instant,
-    ) -> BTreeMap<NodeId, NodeProgress> {
-        let mut all = BTreeMap::new();
-        match timeout_at(deadline, self.peer_reports()).await {
-            Ok(reports) => all.extend(reports.into_iter().filter_map(|it| {
-                let progress = match it.error.is_empty() {
-                    true => by_index(it.indexes),
-                    false => Err(it.error),
-                };
-                Some((names.node(&it.node)?, progress))
-            })),
+    ) -> ClusterProgress {
+        let mut all = match timeout_at(deadline, self.peer_reports(ReportParts::Usual)).await {
+            Ok(reports) => by_node(names, &reports),
             Err(_) => {
                 let late = Reason::DeadlineExceeded.name();
-                all.extend(names.members().map(|it| (it.0, Err(late.to_owned()))));
+                let members = names.members();
+                members.map(|it| (it.0, Err(late.to_owned()))).collect()
             }
-        }
-        all.insert(self.node, by_index(self.index_progress()));
+        };
+        let local = self.index_report(ReportParts::Usual).await;
+        all.insert(self.node, Ok(NodeProgress::of(&local)));
         all
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::topology::{Mixing, ValueType};
-use hansa_consistency::unstable::index::{UNIQUE_INDEXES_MAX, UniqueIndex};
+use hansa_consistency::unstable::index::{IndexId, UNIQUE_INDEXES_MAX, UniqueIndex};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Definition};
@@ -19,6 +19,10 @@ pub(in crate::service::indexes) struct Uniqueness {
     pub(in crate::service::indexes) round: u32,
     /// The result of the latest check, or `None` until it has ended.
     pub(in crate::service::indexes) duplicates: Option<u64>,
+    /// Once the first check has ended, a Unix time in milliseconds after the request IDs of all writes that bypassed the index. Version
+    /// 0.3.0 does not set it, and removes it when it changes the catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fenced_ms: Option<u64>,
 }
 
 impl Uniqueness {
@@ -27,7 +31,18 @@ impl Uniqueness {
             salt: rand::random(),
             round: 0,
             duplicates: None,
+            fenced_ms: None,
         }
+    }
+
+    /// Whether duplicates have been found, and no later check has ended without any. Only a duplicate starts a further round.
+    pub(in crate::service::indexes) fn has_duplicates(self) -> bool {
+        self.duplicates.map_or(self.round > 0, |it| it > 0)
+    }
+
+    /// Whether all writes from before the index are known to have ended.
+    pub(in crate::service::indexes) fn is_fenced(self) -> bool {
+        self.fenced_ms.is_some()
     }
 }
 
@@ -87,8 +102,16 @@ impl Definition {
             shards: policy.shards,
             default_ttl: policy.ttl,
             requires_json: self.require_json,
-            has_duplicates: false,
+            has_duplicates: unique.has_duplicates(),
         }))
+    }
+
+    /// The ID of this index in its own keyspace, as opposed to a part.
+    pub(in crate::service::indexes) fn own_id(&self) -> IndexId {
+        IndexId {
+            keyspace: self.keyspace(),
+            number: self.number,
+        }
     }
 
     pub(in crate::service::indexes) fn is_checking(&self) -> bool {
@@ -112,7 +135,7 @@ impl Catalog {
         }
     }
 
-    /// Records when the creation or drop of this index takes effect, if it is unique.
+    /// Records that a request ID from before `at_ms` may precede the creation or drop of this index, if the index is unique.
     pub(in crate::service::indexes) fn note_unique_change(
         &mut self,
         index: &Definition,
@@ -151,6 +174,40 @@ impl Catalog {
         self.definitions().find(|it| it.number == number)?.unique
     }
 
+    /// Whether a write whose request ID has this time may have been applied without passing through a unique index.
+    pub(in crate::service::indexes) fn may_have_bypassed(
+        &self,
+        id: IndexId,
+        issued_ms: u64,
+    ) -> bool {
+        let until_ms = self.uniqueness(id.number).and_then(|it| {
+            // If version 0.3.0 has ended the check, only the time of the creation is known.
+            let created_ms = it.duplicates.and(self.unique_changed_ms(id.keyspace));
+            it.fenced_ms.or(created_ms)
+        });
+        until_ms.is_none_or(|it| issued_ms < it)
+    }
+
+    /// Ends the check `round` with a result, as [`Catalog::set_check`] does. If it is the first check to end, also stores `fenced_ms`.
+    pub(in crate::service::indexes) fn end_check(
+        &mut self,
+        number: u32,
+        round: u32,
+        duplicates: u64,
+        fenced_ms: u64,
+    ) -> bool {
+        let has_ended = self.set_check(number, round, Some(duplicates));
+        if let Some(unique) = self.uniqueness_mut(number).filter(|_| has_ended) {
+            unique.fenced_ms.get_or_insert(fenced_ms);
+        }
+        has_ended
+    }
+
+    fn uniqueness_mut(&mut self, number: u32) -> Option<&mut Uniqueness> {
+        let found = self.definitions.iter_mut().find(|it| it.number == number);
+        found?.unique.as_mut()
+    }
+
     /// Ends the check `round` with a result, or replaces it with a new check if the result is `None`. Returns whether that check was the
     /// latest, and its state has changed.
     pub(in crate::service::indexes) fn set_check(
@@ -159,8 +216,7 @@ impl Catalog {
         round: u32,
         duplicates: Option<u64>,
     ) -> bool {
-        let found = self.definitions.iter_mut().find(|it| it.number == number);
-        let Some(unique) = found.and_then(|it| it.unique.as_mut()) else {
+        let Some(unique) = self.uniqueness_mut(number) else {
             return false;
         };
         if unique.round != round || (duplicates.is_some() && unique.duplicates.is_some()) {
@@ -184,5 +240,93 @@ impl Catalog {
         };
         let round = *round.get_or_insert(unique.round);
         unique.duplicates > Some(0) && self.set_check(number, round, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use hansa_consistency::configuration::Configuration;
+    use hansa_consistency::unstable::index::ListedUnique;
+    use hansa_proto::v1;
+
+    use super::*;
+    use crate::defaults::Chosen;
+    use crate::driver::listed_unique_indexes;
+    use crate::settings::TopologySpec;
+
+    const TOPOLOGY: &str = r#"
+        cluster_id = "test"
+        epoch = 1
+        regions = [{ name = "eu", nodes = [{ name = "eu-1", peer_address = "a:1", client_address = "a:2" }] }]
+        keyspaces = [{ name = "plain", type = "register" }, { name = "users", type = "register", mixing = "strong_only" }]
+    "#;
+
+    const ID: IndexId = IndexId {
+        keyspace: KeyspaceId(1),
+        number: 2,
+    };
+
+    /// A catalog with an ordinary index, and with the unique index `ID` that was created at the time 100.
+    fn catalog() -> (Names, Catalog) {
+        let topology = TopologySpec::from_text("t".as_ref(), TOPOLOGY);
+        let (names, mut catalog) = (topology.unwrap().names().unwrap(), Catalog::default());
+        for (name, unique) in [("ordinary", false), ("unique", true)] {
+            let spec = v1::IndexSpec {
+                r#match: vec![v1::IndexField {
+                    source: "/email".to_owned(),
+                    r#type: "string".to_owned(),
+                }],
+                unique,
+                ..v1::IndexSpec::default()
+            };
+            let index = Definition::new(&names, ID.keyspace, name, &spec).unwrap();
+            catalog.add(&names, &index).unwrap();
+            catalog.note_unique_change(&index, 100);
+        }
+        (names, catalog)
+    }
+
+    #[test]
+    fn core_finds_the_unique_indexes_and_keeps_its_barriers_if_the_catalog_is_unreadable() {
+        let (names, mut catalog) = catalog();
+        let listed = |default_levels| {
+            listed_unique_indexes(&Configuration {
+                default_levels,
+                ..Configuration::of_files(Arc::clone(names.topology()))
+            })
+        };
+        let levels = Chosen::default();
+        assert!(listed(Catalog::default().encode_with(&levels)).is_empty());
+        for is_checking in [true, false] {
+            let expected = ListedUnique {
+                id: ID,
+                is_checking,
+            };
+            assert_eq!(listed(catalog.encode_with(&levels)), [expected]);
+            catalog.end_check(ID.number, 0, 0, 200);
+        }
+        let placeholders = listed(r#"{"indexes": 7}"#.into());
+        let ids: Vec<IndexId> = placeholders.iter().map(|it| it.id).collect();
+        assert_eq!(ids, [IndexId { number: 0, ..ID }]);
+    }
+
+    #[test]
+    fn only_a_request_id_from_before_the_end_of_the_first_check_may_have_bypassed_the_index() {
+        let (_, mut catalog) = catalog();
+        let bypassed = |it: &Catalog| [99, 199, 200].map(|ms| it.may_have_bypassed(ID, ms));
+        assert_eq!(bypassed(&catalog), [true; 3]);
+
+        let mut ended_by_old_version = catalog.clone();
+        assert!(ended_by_old_version.set_check(ID.number, 0, Some(0)));
+        assert_eq!(bypassed(&ended_by_old_version), [true, false, false]);
+
+        assert!(catalog.end_check(ID.number, 0, 1, 200));
+        assert!(catalog.set_check(ID.number, 0, None));
+        assert!(catalog.uniqueness(ID.number).unwrap().has_duplicates());
+        assert!(catalog.end_check(ID.number, 1, 0, 300));
+        assert!(!catalog.uniqueness(ID.number).unwrap().has_duplicates());
+        assert_eq!(bypassed(&catalog), [true, true, false]);
     }
 }

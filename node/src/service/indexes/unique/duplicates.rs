@@ -28,7 +28,7 @@ impl Edge {
             return Err(Failure::invalid("duplicates", message));
         }
         let applied = self.applied_catalog();
-        let unique = applied.unique_index(index.id).map(|it| it.index.clone());
+        let unique = applied.unique_index(index.id).cloned();
         unique.ok_or_else(|| {
             Failure::invalid(
                 "duplicates",

@@ -1,16 +1,59 @@
-//! Runs a put, delete or compare-and-set as a transaction, and gives it the reply of a plain write.
+//! Plans a strong put, delete or compare-and-set. If a unique index covers its row, it runs as a transaction, and gets the reply of a plain
+//! write.
+//!
+//! A plain write records its request ID in the row, and a transaction records it in a separate row. A retry therefore needs care if its
+//! first attempt may have had the other plan.
 
 use std::slice::from_ref;
 
 use futures_util::future::BoxFuture;
+use hansa_consistency::key::Row;
 use hansa_consistency::register::Expect;
-use hansa_consistency::unstable::index::UniqueIndex;
 use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange, evaluate};
-use hansa_consistency::unstable::{Answer, Command, Reply, Request};
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
-use super::RunningWrite;
+use super::checked_row;
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::indexes::AppliedCatalog;
+
+/// The way in which a write is served.
+enum Plan {
+    /// As usual, because no unique index covers the row.
+    Plain,
+    /// As a transaction.
+    Transaction,
+    /// As a transaction, unless a *probe* of this row finds that a plain first attempt was applied. The probe is a write with the client's
+    /// request ID and a condition that never holds. It also prevents the first attempt from being applied later.
+    ProbeFirst(Row),
+    /// Not at all, because the first attempt may have been a transaction under an index that is now dropped.
+    UnknownOutcome,
+}
+
+impl AppliedCatalog {
+    fn plan(&self, request: &Request) -> Plan {
+        let Some(row) = checked_row(request) else {
+            return Plan::Plain;
+        };
+        let retried = request.request_id.filter(|_| request.retry_of.is_some());
+        let issued_ms = retried.map(|it| it.issued.ms());
+        if self.covering(row).next().is_none() {
+            let changed_ms = self.catalog.unique_changed_ms(row.shard().keyspace);
+            return match issued_ms.is_some_and(|it| Some(it) < changed_ms) {
+                true => Plan::UnknownOutcome,
+                false => Plan::Plain,
+            };
+        }
+        let may_have_been_plain = issued_ms.is_some_and(|issued_ms| {
+            self.covering(row)
+                .all(|it| self.catalog.may_have_bypassed(it.index.id, issued_ms))
+        });
+        match may_have_been_plain {
+            true => Plan::ProbeFirst(row.clone()),
+            false => Plan::Transaction,
+        }
+    }
+}
 
 fn item_of(request: &Request) -> Option<Item> {
     let (row, expect, value) = match request.command.clone() {
@@ -33,24 +76,57 @@ fn item_of(request: &Request) -> Option<Item> {
 }
 
 impl Edge {
-    /// Serves a write that a unique index covers.
+    /// Serves a write that a unique index could cover.
     ///
     /// The future is boxed, because a transaction can make further requests, and to keep the future of every request small.
-    pub(in crate::service) fn write_unique(
+    pub(in crate::service) fn write_strongly(
         &self,
         request: Request,
-        write: RunningWrite,
-        unique: Vec<UniqueIndex>,
     ) -> BoxFuture<'_, Result<Reply, Failure>> {
-        Box::pin(self.write_as_transaction(request, write, unique))
+        Box::pin(self.plan_and_write(request))
     }
 
-    async fn write_as_transaction(
-        &self,
-        request: Request,
-        write: RunningWrite,
-        unique: Vec<UniqueIndex>,
-    ) -> Result<Reply, Failure> {
+    /// Plans the write again whenever the core finds its catalog outdated. A transaction does that in its own task.
+    async fn plan_and_write(&self, mut request: Request) -> Result<Reply, Failure> {
+        loop {
+            let applied = self.applied_catalog();
+            request.catalog = applied.version;
+            let result = match applied.plan(&request) {
+                Plan::Plain => self.execute_as_planned(request.clone()).await,
+                Plan::Transaction => break,
+                Plan::ProbeFirst(row) => {
+                    let probe = Request {
+                        command: Command::CompareAndSet(row, Expect::never(), None),
+                        ttl: None,
+                        ..request.clone()
+                    };
+                    match self.execute_as_planned(probe).await {
+                        Err(failure) if failure.has_reason(Reason::ConditionFailed) => break,
+                        result => result,
+                    }
+                }
+                Plan::UnknownOutcome => return Err(self.unknown_outcome()),
+            };
+            let is_outdated = result.as_ref().is_err_and(Failure::is_outdated_plan);
+            if !is_outdated
+                || !self
+                    .await_replanning(request.catalog, request.deadline)
+                    .await
+            {
+                return result;
+            }
+        }
+        Box::pin(self.write_as_transaction(request)).await
+    }
+
+    fn unknown_outcome(&self) -> Failure {
+        let message = "a unique index of the keyspace was created or dropped after this request ID was issued, so the write may \
+                       already have been applied; read the key to check. For a new write, use a new request ID";
+        let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
+        Failure::from_refusal(self.names().cluster(), refusal)
+    }
+
+    async fn write_as_transaction(&self, request: Request) -> Result<Reply, Failure> {
         let Some(item) = item_of(&request) else {
             return Err(Failure::internal(
                 "internal error: a write cannot become a transaction",
@@ -61,7 +137,6 @@ impl Edge {
             _ => 0,
         };
         let call = Call {
-            unique,
             digest: item.digest(),
             context: request.context,
             request_id: request.request_id,
@@ -70,7 +145,7 @@ impl Edge {
             ..Call::new(vec![item.target()], request.deadline)
         };
         let edge = self.shared()?;
-        let committed = edge.run_transaction_for(Some(write), call, bytes, move |values| {
+        let committed = edge.run_transaction(call, bytes, move |values| {
             Ok(evaluate(from_ref(&item), values))
         });
         let committed = committed.await.map_err(without_items)?;
