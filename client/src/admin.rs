@@ -41,6 +41,8 @@ pub use hansa_proto::v1::{
 
 pub use hansa_proto::v1::{IndexField, IndexInfo, IndexNode, IndexVerification};
 
+pub use hansa_proto::v1::{AwaitedNode, KeyspaceBarrier};
+
 #[doc(hidden)]
 pub use hansa_proto::v1::{
     CheckReply, ClusterPlacement, KeyspacePlacement, NodeReport, PlacedNode, RecentLatencies,
@@ -180,15 +182,30 @@ impl Admin {
     /// Returns the state and the recent latencies of every node, and the placement of the shards.
     #[doc(hidden)]
     pub async fn check_with_details(&self) -> Result<CheckReply, Error> {
+        let request = v1::CheckRequest {
+            details: true,
+            ..v1::CheckRequest::default()
+        };
+        self.check_with(request).await
+    }
+
+    /// For each `strong_only` keyspace, returns the nodes that have yet to send or confirm earlier eventual and session writes. A node
+    /// before version 0.4.0 returns an empty list.
+    #[doc(hidden)]
+    pub async fn barriers(&self) -> Result<Vec<KeyspaceBarrier>, Error> {
+        let request = v1::CheckRequest {
+            barriers: true,
+            ..v1::CheckRequest::default()
+        };
+        Ok(self.check_with(request).await?.barriers)
+    }
+
+    async fn check_with(&self, request: v1::CheckRequest) -> Result<CheckReply, Error> {
         let mut client = self
             .cluster
             .clone()
             .max_decoding_message_size(REPLY_BYTES_MAX);
-        self.bounded(
-            client.check(v1::CheckRequest { details: true }),
-            Applied::No,
-        )
-        .await
+        self.bounded(client.check(request), Applied::No).await
     }
 
     /// Changes the topology of a running cluster and returns once the change is committed. The call

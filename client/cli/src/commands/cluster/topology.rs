@@ -20,12 +20,14 @@
 //! 4. `apply.rs`: applying a change and rolling it back.
 //! 5. `status.rs`: the progress of rebalancing.
 //! 6. `keyspaces.rs`: `hansa keyspace create` and `drop`, which are short forms of `apply`.
+//! 7. `weak_writes.rs`: waiting for the earlier writes of a keyspace that becomes `strong_only`.
 
 mod apply;
 pub(crate) mod args;
 mod effects;
 pub(crate) mod keyspaces;
 mod status;
+mod weak_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write as _};

@@ -5,7 +5,7 @@
 //! topology is the one that the user requests. *Rebalancing* moves shards between nodes after a change. A *joining*
 //! node has started and is waiting to be added to the topology.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::args::ApplyTopologyArgs;
 use super::status::{self, stage};
+use super::weak_writes::WeakWrites;
 use super::{NodeTopology, RunningTopology, TargetTopology, lines};
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
@@ -24,6 +25,9 @@ use crate::terminal::output::Output;
 
 /// How often the nodes are polled while waiting for a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long the command waits for earlier writes before it names the nodes. The nodes' reports alone can take a few seconds.
+const NAME_NODES_AFTER: Duration = Duration::from_secs(5);
 
 /// The time allowed for the round trip to a node.
 const ROUND_TRIP_ALLOWANCE: Duration = Duration::from_secs(2);
@@ -99,10 +103,17 @@ pub(super) async fn change(
         }
         reply => reply?,
     };
-    let WaitOutcome { behind, absent } = match waiting {
+    let began = Instant::now();
+    let WaitOutcome { mut behind, absent } = match waiting {
         Some((time, wanted)) => wait(reach, wanted, &reply, time).await,
         None => WaitOutcome::default(),
     };
+    let weak_writes = match waiting.filter(|_| behind.is_empty()) {
+        Some((time, _)) => wait_for_weak_writes(reach, &reply, &absent, began + time, output).await,
+        None => WeakWrites::unconfirmed(&reply),
+    };
+    let notes = weak_writes.notes();
+    behind.extend(weak_writes.behind);
     let json =
         json!({"epoch": reply.epoch, "changes": reply.changes, "behind": behind, "absent": absent});
     let text = match reply.changes.is_empty() {
@@ -117,7 +128,7 @@ pub(super) async fn change(
     } else {
         Code::Applied
     };
-    let text = text + &status::absent(&absent) + &lines(waited);
+    let text = text + &status::absent(&absent) + &lines(waited) + &notes;
     code_after_printing(output.either(&json, &text), code)
 }
 
@@ -255,6 +266,35 @@ async fn wait(
         };
         if waited.behind.is_empty() || began.elapsed() >= time {
             return waited;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits at most until `deadline` for the eventual and session writes from before a change to `strong_only`.
+async fn wait_for_weak_writes(
+    reach: &ConnectionOptions,
+    reply: &ApplyTopologyReply,
+    absent: &[String],
+    deadline: Instant,
+    output: Output,
+) -> WeakWrites {
+    let (began, mut named) = (Instant::now(), BTreeSet::new());
+    loop {
+        let state = WeakWrites::query(reach, reply, absent).await;
+        let state = state.unwrap_or_else(|failure| {
+            let mut unknown = WeakWrites::unconfirmed(reply);
+            let why = failure.to_string();
+            unknown.behind.insert("any node".to_owned(), why);
+            unknown
+        });
+        if state.behind.is_empty() || Instant::now() >= deadline {
+            return state;
+        }
+        for (node, why) in state.behind {
+            if began.elapsed() >= NAME_NODES_AFTER && named.insert(node) {
+                output.remark(&format!("waiting: {why}"));
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
