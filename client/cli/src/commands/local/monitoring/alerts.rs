@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 43] = [
+const ALERTS: [Alert; 45] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -199,6 +199,20 @@ const ALERTS: [Alert; 43] = [
         minutes: 5,
         severity: Severity::Critical,
         summary: "{{ $labels.node }} cannot recover unfinished transactions, so their rows stay locked",
+    },
+    Alert {
+        name: "HansaIndexDuplicates",
+        expression: "max by (keyspace, index) (hansa_index_duplicates) > 0",
+        minutes: 0,
+        severity: Severity::Warning,
+        summary: "The unique index {{ $labels.index }} of keyspace {{ $labels.keyspace }} has duplicates: {{ $value }}",
+    },
+    Alert {
+        name: "HansaIndexCheckDelayed",
+        expression: "max by (keyspace, index) (hansa_index_checking + hansa_index_unchecked_rows) > 0",
+        minutes: 60,
+        severity: Severity::Warning,
+        summary: "The unique index {{ $labels.index }} of keyspace {{ $labels.keyspace }} has had unchecked rows for an hour",
     },
     Alert {
         name: "HansaHistoryShort",
@@ -468,6 +482,30 @@ tests:
           - {labels: '{alertname="HansaClusterTimeAhead",node="future"}', value: 1}
           - {labels: '{alertname="HansaClockOff",node="drifting"}', value: 1}
           - {labels: '{alertname="HansaClockOff",node="old"}', value: 1}
+"#;
+        assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
+    }
+
+    #[test]
+    fn index_alerts_fire_once_for_each_index() {
+        let tests = r#"
+rule_files: [rules.yaml]
+evaluation_interval: 10m
+tests:
+  - interval: 5m
+    input_series:
+      - {series: 'hansa_index_duplicates{node="a",keyspace="users",index="email"}', values: '2x20'}
+      - {series: 'hansa_index_duplicates{node="b",keyspace="users",index="email"}', values: '2x20'}
+      - {series: 'hansa_index_checking{node="a",keyspace="users",index="name"}', values: '1x8 0x12'}
+      - {series: 'hansa_index_unchecked_rows{node="a",keyspace="users",index="name"}', values: '0x8 5x12'}
+      - {series: 'hansa_index_checking{node="a",keyspace="users",index="phone"}', values: '1x8 0x12'}
+      - {series: 'hansa_index_unchecked_rows{node="a",keyspace="users",index="phone"}', values: '0x20'}
+    promql_expr_test:
+      - expr: 'count by (alertname, index) (ALERTS{alertstate="firing"})'
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="HansaIndexDuplicates",index="email"}', value: 1}
+          - {labels: '{alertname="HansaIndexCheckDelayed",index="name"}', value: 1}
 "#;
         assert_promtool_succeeds(["test", "rules", "tests.yaml"], tests);
     }
