@@ -191,6 +191,10 @@ pub fn unconfirmed(mut listed: Vec<IndexInfo>, keyspaces: &[String]) -> Vec<Inde
 /// The nodes for which the check of a unique index waits, each with its region and the reason. `None` if the check does not wait.
 pub fn awaited(info: &IndexInfo) -> Option<String> {
     let describe = |name: &String| {
+        if let Some(node) = info.awaited.iter().find(|it| it.node == *name) {
+            return format!("{name} ({})", node.message);
+        }
+        // Version 0.3.0 sends only the names.
         let Some(node) = info.nodes.iter().find(|it| it.node == *name) else {
             return name.clone();
         };
