@@ -788,6 +788,9 @@ pub struct IndexesRequest {
     /// Only the deadline applies.
     #[prost(message, optional, tag = "7")]
     pub options: ::core::option::Option<RequestOptions>,
+    /// Limits `verify` to the search for values that are not valid JSON, which reads each row only once.
+    #[prost(bool, tag = "30")]
+    pub json_only: bool,
     #[prost(oneof = "indexes_request::Action", tags = "3, 4, 5")]
     pub action: ::core::option::Option<indexes_request::Action>,
 }
@@ -803,12 +806,13 @@ pub mod indexes_request {
         /// Drops the index. Does nothing if it does not exist. Needs a majority of regions.
         #[prost(bool, tag = "4")]
         Drop(bool),
-        /// Compares the index's entries with the rows on every node, page by page.
+        /// Compares the index's entries with the rows on every node, page by page. It also searches for values that are
+        /// not valid JSON, and for duplicates. If a ready unique index has duplicates, its check starts again.
         #[prost(bool, tag = "5")]
         Verify(bool),
     }
 }
-/// The definition of an index. It cannot change.
+/// The definition of an index. It cannot change, except that it can gain `order_unencrypted` and `require_json`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IndexSpec {
     /// The fields that a query compares for equality. At most 4.
@@ -823,14 +827,19 @@ pub struct IndexSpec {
     /// The name of the indexed register field. Required in a map keyspace, and not allowed in a register keyspace.
     #[prost(string, optional, tag = "4")]
     pub map_field: ::core::option::Option<::prost::alloc::string::String>,
-    /// Confirms that `order` fields from values, and hashes of unique values, may be stored unencrypted. A cluster
-    /// with encryption at rest requires it for such an index.
+    /// Confirms that `order` fields from values, and hashes of unique values, may be stored unencrypted. Such an
+    /// index requires it if a node that stores the keyspace uses encryption at rest. A repeated creation can add it.
     #[prost(bool, tag = "5")]
     pub order_unencrypted: bool,
     /// Rejects a write with NOT_UNIQUE if another row has the same `match` fields. It requires `match` fields, and a
     /// strong_only register keyspace without parts or `encrypted_by`.
     #[prost(bool, tag = "6")]
     pub unique: bool,
+    /// Rejects a write with INVALID if its value is not valid JSON, for example because it contains NaN. Otherwise such
+    /// a row is not indexed, and so is not checked for uniqueness. It requires `unique`, a field with a JSON pointer, and
+    /// version 0.4.0 on all nodes. A repeated creation can add it.
+    #[prost(bool, tag = "30")]
+    pub require_json: bool,
 }
 /// One field of an index. A row is indexed only if it has all fields, with the right types.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -874,10 +883,10 @@ pub struct IndexInfo {
     /// The progress on each node that holds the keyspace. The data is at most about a second old.
     #[prost(message, repeated, tag = "5")]
     pub nodes: ::prost::alloc::vec::Vec<IndexNode>,
-    /// Whether a unique index is still checking the existing rows for duplicates.
+    /// Whether a unique index is checking the existing rows for duplicates, or has `unchecked_rows`.
     #[prost(bool, tag = "6")]
     pub checking: bool,
-    /// The nodes for which that check waits. Every node of the cluster must first confirm that it enforces the index.
+    /// The nodes for which that check waits. `awaited` has the reasons.
     #[prost(string, repeated, tag = "7")]
     pub waiting_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The number of duplicates that the last check found. Change or delete them, and create the index again.
@@ -886,6 +895,27 @@ pub struct IndexInfo {
     /// The rows that the running check has passed.
     #[prost(uint64, tag = "9")]
     pub checked_rows: u64,
+    /// The rows that have arrived without a check, for example from a restore, and wait for one. It is the highest
+    /// number on any node that has answered.
+    #[prost(uint64, tag = "20")]
+    pub unchecked_rows: u64,
+    /// The nodes in `waiting_for`, each with its region and the reason.
+    #[prost(message, repeated, tag = "21")]
+    pub awaited: ::prost::alloc::vec::Vec<AwaitedNode>,
+}
+/// A node for which a unique index or a change to `strong_only` waits.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitedNode {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub region: ::prost::alloc::string::String,
+    /// UNREACHABLE, NEEDS_UPGRADE, SENDING_WRITES, CHECKING_ROWS or CATCHING_UP.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// A sentence that names the node, its region and the reason.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
 }
 /// The progress of an index on one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -903,7 +933,8 @@ pub struct IndexNode {
     /// The existing rows that the node has read for this index since it started.
     #[prost(uint64, tag = "5")]
     pub backfilled_rows: u64,
-    /// The reason why the node has not answered, such as UNREACHABLE. The counts are then 0.
+    /// The reason why the node has not answered, such as UNREACHABLE. The counts are then 0. If `shards` is not 0,
+    /// the reason why the node does not build the index: NEEDS_ORDER_UNENCRYPTED or TOO_LONG_FOR_SLED.
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
 }
@@ -929,6 +960,19 @@ pub struct IndexVerification {
     /// The reason why the rest of the node was not checked, such as UNREACHABLE or INDEX_BUILDING.
     #[prost(string, tag = "7")]
     pub error: ::prost::alloc::string::String,
+    /// The rows that have the unique value of another row. One node searches the whole keyspace, so add up all nodes.
+    /// There is no search while the index is `checking`.
+    #[prost(uint64, tag = "30")]
+    pub duplicates: u64,
+    /// The rows that the index omits because their value is not valid JSON. Add up all nodes, as for `duplicates`.
+    #[prost(uint64, tag = "31")]
+    pub invalid_json: u64,
+    /// The partition keys of up to 10 of those rows. Only rows that the caller may get are included.
+    #[prost(bytes = "bytes", repeated, tag = "32")]
+    pub invalid_json_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The sort key for each of those partition keys.
+    #[prost(bytes = "bytes", repeated, tag = "33")]
+    pub invalid_json_sorts: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// One row returned by a scan.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4207,6 +4251,10 @@ pub struct StatusReply {
     /// concerns the whole cluster.
     #[prost(string, tag = "48")]
     pub time_trouble: ::prost::alloc::string::String,
+    /// A warning with advice for each index that conflicts with this node's encryption at rest or storage engine, and for
+    /// each unique index that has duplicates or whose check is delayed.
+    #[prost(string, repeated, tag = "60")]
+    pub index_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6901,6 +6949,9 @@ pub struct CheckRequest {
     /// Whether to include the placement of the shards and the nodes' recent latencies, as `hansa tune` needs them.
     #[prost(bool, tag = "1")]
     pub details: bool,
+    /// Whether to include `CheckReply.barriers`.
+    #[prost(bool, tag = "20")]
+    pub barriers: bool,
 }
 /// The cluster's health, as seen from one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6935,6 +6986,19 @@ pub struct CheckReply {
     /// The replicas of all shards, if the request set `details`.
     #[prost(message, optional, tag = "10")]
     pub placement: ::core::option::Option<ClusterPlacement>,
+    /// One entry for each `strong_only` keyspace, if the request set `barriers`.
+    #[prost(message, repeated, tag = "20")]
+    pub barriers: ::prost::alloc::vec::Vec<KeyspaceBarrier>,
+}
+/// Whether the eventual and session writes from before a keyspace became `strong_only` have reached all of its replicas.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyspaceBarrier {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The nodes that have yet to send or confirm such writes. The list also has entries for a moment after a node has
+    /// restarted or the configuration has changed.
+    #[prost(message, repeated, tag = "2")]
+    pub awaited: ::prost::alloc::vec::Vec<AwaitedNode>,
 }
 /// A problem of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6981,9 +7045,35 @@ pub struct NodeReport {
     /// The node's recent latencies. A CheckReply has them only if the request set `details`.
     #[prost(message, optional, tag = "10")]
     pub latencies: ::core::option::Option<RecentLatencies>,
+    /// The node's progress in the `strong_only` keyspaces that have a running check for duplicates, or in all of them if the
+    /// peer has requested that. Only peers receive it.
+    #[prost(message, repeated, tag = "20")]
+    pub barriers: ::prost::alloc::vec::Vec<BarrierProgress>,
+    /// The configuration version whose indexes are in effect on the node. Absent before version 0.4.0.
+    #[prost(uint64, optional, tag = "21")]
+    pub catalog_version: ::core::option::Option<u64>,
+}
+/// A node's durable progress in ending the writes under a keyspace's earlier rules.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BarrierProgress {
+    /// The number of the keyspace.
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// The node's configuration version.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// The configuration version with which the node's rebalancing stage began.
+    #[prost(uint64, tag = "3")]
+    pub stage: u64,
+    /// The numbers of the nodes whose earlier eventual or session writes this node may lack.
+    #[prost(uint32, repeated, tag = "4")]
+    pub missing_writers: ::prost::alloc::vec::Vec<u32>,
+    /// Whether the strong writes that this node accepted before the newest unique index are chosen or replaced.
+    #[prost(bool, tag = "5")]
+    pub settled: bool,
 }
 /// The progress of one index on a node. `Kv.Indexes` reports the same figures with names.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IndexProgress {
     /// The number of the keyspace.
     #[prost(uint32, tag = "1")]
@@ -6998,12 +7088,21 @@ pub struct IndexProgress {
     pub complete_shards: u32,
     #[prost(uint64, tag = "5")]
     pub backfilled_rows: u64,
-    /// Whether the index is unique, and all of the node's unfinished and future writes are checked against it.
+    /// Whether the index is unique, and this node is ready for its check. Only version 0.3.0 reads this field.
     #[prost(bool, tag = "6")]
     pub enforced: bool,
     /// As in IndexInfo, on the node that runs the check.
     #[prost(uint64, tag = "7")]
     pub checked_rows: u64,
+    /// As in IndexInfo, on this node.
+    #[prost(uint64, tag = "20")]
+    pub unchecked_rows: u64,
+    /// The number of times that the check for duplicates was started again, as far as this node knows.
+    #[prost(uint32, tag = "21")]
+    pub check_round: u32,
+    /// The reason why the node does not build the index, as in `IndexNode.error`. Otherwise empty.
+    #[prost(string, tag = "40")]
+    pub withheld: ::prost::alloc::string::String,
 }
 /// The state of a node's files, for a peer that wants to give up damaged shards and recover them from this node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7627,6 +7726,15 @@ pub struct PeerVerifyIndexRequest {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub node: ::prost::alloc::string::String,
+    /// Scans the values of the whole keyspace instead of the node's entries. It requires `PeerKnown.checks_values`.
+    #[prost(bool, tag = "30")]
+    pub values: bool,
+    /// As in IndexesRequest.
+    #[prost(bool, tag = "31")]
+    pub json_only: bool,
+    /// The time limit of that scan, in milliseconds.
+    #[prost(uint32, tag = "32")]
+    pub deadline_ms: u32,
 }
 /// The result of checking one page of an index.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7668,6 +7776,9 @@ pub struct PeerReportRequest {
     /// the result in its reports.
     #[prost(bool, tag = "3")]
     pub check_files: bool,
+    /// Whether `NodeReport.barriers` should cover all `strong_only` keyspaces.
+    #[prost(bool, tag = "20")]
+    pub all_barriers: bool,
 }
 /// A client's change stream request, limited to some of its shards.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7841,6 +7952,15 @@ pub struct PeerKnown {
     /// The numbers of the keyspaces that the sender could not recover after a data loss.
     #[prost(uint32, repeated, tag = "6")]
     pub lost_keyspaces: ::prost::alloc::vec::Vec<u32>,
+    /// Whether the sender supports `IndexSpec.require_json` and `PeerVerifyIndexRequest.values`. Version 0.3.0 does not.
+    #[prost(bool, tag = "30")]
+    pub checks_values: bool,
+    /// Whether the sender has the setting `keys`, which enables encryption at rest.
+    #[prost(bool, tag = "40")]
+    pub encrypts: bool,
+    /// Whether the sender's storage engine is sled.
+    #[prost(bool, tag = "41")]
+    pub uses_sled: bool,
 }
 /// The round-trip times measured by one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
