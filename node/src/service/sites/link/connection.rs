@@ -1,7 +1,8 @@
 //! The connection from a site to its hub.
 //!
 //! All tasks share one connection to one of the configured URLs. When a call fails in a way that another node might not, the next call
-//! connects to the next URL. Calls in progress continue on the old connection.
+//! connects to the next URL. Transfers in progress continue on the old connection unless it has failed, but a download stops waiting for
+//! changes there.
 
 use std::error::Error as _;
 use std::fmt;
@@ -12,7 +13,8 @@ use hansa_certs::files::Folder;
 use hansa_certs::{Dialler, tls};
 use hansa_proto::v1;
 use hansa_proto::v1::sites_client::SitesClient;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
@@ -33,11 +35,16 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5 * 60);
 /// The time limit for a call with rows. Pings detect a dead connection much sooner, so this only has to allow for the slowest link.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(15 * 60);
 
-/// The silence after which the site pings the hub. The pings also keep the mapping of a NAT router alive.
-const PING_AFTER: Duration = Duration::from_secs(8);
+/// The silence after which the site pings the hub. With [`PONG_WITHIN`], it bounds the time that the site stays with a silent node.
+/// The pings also keep the mapping of a NAT router alive.
+const PING_AFTER: Duration = Duration::from_secs(4);
 
 /// The time limit for the answer to a ping.
 const PONG_WITHIN: Duration = Duration::from_secs(8);
+
+/// How long a download keeps waiting at a node that the site has left. Without this delay, two keyspaces that need different nodes would
+/// make the site reconnect without a pause.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// The reason why a step of the link failed.
 #[derive(Clone, Debug)]
@@ -127,6 +134,8 @@ pub(super) struct Contact {
 struct Session {
     channel: Channel,
     token: AsciiMetadataValue,
+    /// Ends all calls when the transport has failed. The channel would otherwise connect again for each queued call, one after another.
+    broken: CancellationToken,
 }
 
 #[derive(Default)]
@@ -137,12 +146,17 @@ struct State {
     contact: Contact,
     /// After the site has left a node that answers, the number of other nodes that may fail before the hub counts as unreachable.
     alternatives: usize,
+    /// Whether the current node has last reported that it cannot reach a majority of the hub's regions.
+    is_isolated: bool,
+    /// Cancelled when the site leaves the current node.
+    left: CancellationToken,
 }
 
 impl State {
     fn select_next_url(&mut self, alternatives: usize) {
         (self.generation, self.session) = (self.generation.wrapping_add(1), None);
-        self.alternatives = alternatives;
+        (self.alternatives, self.is_isolated) = (alternatives, false);
+        std::mem::take(&mut self.left).cancel();
     }
 }
 
@@ -194,6 +208,7 @@ impl Connection {
             return Ok(Session {
                 channel: endpoint.connect_lazy(),
                 token,
+                broken: CancellationToken::new(),
             });
         }
         let folder = Folder::read(&self.settings.certs, None).map_err(|it| it.to_string())?;
@@ -201,6 +216,7 @@ impl Connection {
         Ok(Session {
             channel: endpoint.connect_with_connector_lazy(dialler),
             token,
+            broken: CancellationToken::new(),
         })
     }
 
@@ -226,15 +242,28 @@ impl Connection {
         send: impl FnOnce(SitesClient<Channel>, Request<Q>) -> F,
     ) -> Result<R, LinkError> {
         let (generation, session) = self.session(pong_within);
+        let mut to_cancel = None;
         let outcome = async {
-            let Session { channel, token } = session.map_err(LinkError::Unreachable)?;
+            let Session {
+                channel,
+                token,
+                broken,
+            } = session.map_err(LinkError::Unreachable)?;
             let mut request = Request::new(message);
             request.metadata_mut().insert("authorization", token);
             let client = SitesClient::new(channel).max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
-            match timeout(within, send(client, request)).await {
-                Ok(reply) => reply
-                    .map(Response::into_inner)
-                    .map_err(|it| LinkError::of(&it)),
+            let sent = tokio::select! {
+                biased;
+                sent = timeout(within, send(client, request)) => sent,
+                () = broken.cancelled() => return Err(LinkError::Unreachable("the connection has failed".to_owned())),
+            };
+            match sent {
+                Ok(Ok(reply)) => Ok(reply.into_inner()),
+                Ok(Err(status)) => {
+                    // Only an error of the transport has a source.
+                    to_cancel = status.source().is_some().then_some(broken);
+                    Err(LinkError::of(&status))
+                }
                 Err(_) => Err(LinkError::Unreachable(format!(
                     "no answer within {} s",
                     within.as_secs()
@@ -243,6 +272,10 @@ impl Connection {
         };
         let outcome = outcome.await;
         self.record(generation, outcome.as_ref().err());
+        // Cancel only now, so that the recorded error is the one with the cause.
+        if let Some(broken) = to_cancel {
+            broken.cancel();
+        }
         outcome
     }
 
@@ -289,23 +322,42 @@ impl Connection {
         }
     }
 
-    /// Continues at the next URL, because the node cannot do what the site needs.
-    pub(super) fn try_next_node(&self) {
+    fn record_description(&self, generation: usize, hub: &v1::DescribeSiteReply) {
         let mut state = lock(&self.state);
-        if self.settings.urls.len() > 1 {
+        if generation == state.generation {
+            state.is_isolated = hub.server_hlc == 0;
+        }
+    }
+
+    /// Continues at the next URL if the current node has reported to [`Self::describe`] that it cannot reach a majority of regions. Such a
+    /// node cannot apply uploads, and its downloads lack the writes of the other regions.
+    pub(super) fn leave_isolated_node(&self) {
+        let mut state = lock(&self.state);
+        if state.is_isolated && self.settings.urls.len() > 1 {
             state.select_next_url(self.settings.urls.len() - 1);
         }
     }
 
+    /// Returns a future that completes [`LINGER`] after the site has left the node that it uses now.
+    pub(super) fn node_left(&self) -> impl Future<Output = ()> {
+        let left = lock(&self.state).left.clone();
+        async move {
+            left.cancelled().await;
+            sleep(LINGER).await;
+        }
+    }
+
     pub(super) async fn describe(&self) -> Result<v1::DescribeSiteReply, LinkError> {
-        let request = v1::DescribeSiteRequest {};
-        self.call(
-            request,
+        let generation = lock(&self.state).generation;
+        let described = self.call(
+            v1::DescribeSiteRequest {},
             ANSWER_WITHIN,
             PONG_WITHIN,
             |mut hub, it| async move { hub.describe(it).await },
-        )
-        .await
+        );
+        let hub = described.await?;
+        self.record_description(generation, &hub);
+        Ok(hub)
     }
 
     pub(super) async fn download(
@@ -340,7 +392,70 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
+
+    use futures_util::FutureExt as _;
+
     use super::*;
+
+    /// A connection to three nodes, none of which the tests contact.
+    fn connection(token_file: &std::path::Path) -> Connection {
+        Connection::new(HubSettings {
+            urls: ["http://a", "http://b", "http://c"]
+                .map(str::to_owned)
+                .to_vec(),
+            token_file: token_file.into(),
+            certs: "certs".into(),
+        })
+    }
+
+    #[tokio::test]
+    async fn connection_leaves_an_isolated_node_once_and_ends_the_waits_there() {
+        let connection = connection("token".as_ref());
+        let report = |generation, server_hlc| {
+            let hub = v1::DescribeSiteReply {
+                server_hlc,
+                ..v1::DescribeSiteReply::default()
+            };
+            connection.record_description(generation, &hub);
+            connection.leave_isolated_node();
+            connection.contact().url
+        };
+        let has_left = lock(&connection.state).left.clone();
+        let first_left = connection.node_left();
+        assert_eq!(report(0, 1), "http://a");
+        assert!(!has_left.is_cancelled());
+        assert_eq!(report(0, 0), "http://b");
+        assert_eq!(report(0, 0), "http://b", "the report is from the old node");
+        assert!(!lock(&connection.state).left.is_cancelled());
+        assert!(timeout(10 * LINGER, first_left).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn connection_ends_the_calls_of_a_channel_only_if_its_transport_has_failed() {
+        let token = tempfile::NamedTempFile::new().unwrap();
+        let refused = Status::from_error(Box::new(std::io::Error::other("refused")));
+        for (status, pong_within, ends) in [
+            (refused.clone(), PONG_WITHIN, true),
+            (Status::unavailable("from a proxy"), PONG_WITHIN, false),
+            // A large page has its own channel.
+            (refused, 4 * PONG_WITHIN, false),
+        ] {
+            let connection = connection(token.path());
+            let never = |_, _| pending::<Result<Response<()>, Status>>();
+            let mut other = Box::pin(connection.call((), ANSWER_WITHIN, pong_within, never));
+            assert!(other.as_mut().now_or_never().is_none());
+            let fail = |_, _| ready(Err::<Response<()>, Status>(status));
+            let failed = connection.call((), ANSWER_WITHIN, PONG_WITHIN, fail).await;
+            assert_eq!(other.now_or_never().is_some(), ends);
+            let contact = connection.contact();
+            assert_eq!(contact.url, "http://b");
+            assert_eq!(
+                contact.error.unwrap().to_string(),
+                failed.unwrap_err().to_string()
+            );
+        }
+    }
 
     #[test]
     fn a_site_that_looks_for_a_better_node_is_offline_only_if_all_nodes_are_silent() {

@@ -236,9 +236,12 @@ impl Downloader<'_> {
             wait_ms: if may_wait { WAIT_MS } else { 0 },
             ..self.request()
         };
+        let node_left = self.link.connection.node_left();
         let reply = tokio::select! {
             reply = self.link.connection.download(request) => reply,
             _ = refresh.changed(), if may_wait => return Ok(()),
+            // The old node may be cut off from the writes that this request waits for.
+            () = node_left, if may_wait => return Ok(()),
         };
         let is_first = self.position.cursor.is_empty();
         let reply = match reply {

@@ -195,6 +195,8 @@ impl Follower<'_> {
     async fn query_hub(&mut self) -> Result<(), Failure> {
         // The connection records why a call fails. Another user's grants must not change this site's rows.
         let described = self.link.connection.describe().await.ok();
+        // A site without writes would otherwise notice this only at its next contact.
+        self.link.connection.leave_isolated_node();
         let Some(hub) = described.filter(|it| it.name == self.link.view().name) else {
             return Ok(());
         };

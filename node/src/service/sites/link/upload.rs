@@ -335,7 +335,7 @@ impl Uploader<'_> {
     fn page_time(&self, hub: &v1::DescribeSiteReply) -> Result<u64, LinkError> {
         match hub.server_hlc {
             0 => {
-                self.link.connection.try_next_node();
+                self.link.connection.leave_isolated_node();
                 Err(LinkError::Hub {
                     code: tonic::Code::Unavailable,
                     reason: "QUORUM_UNREACHABLE".to_owned(),
