@@ -236,9 +236,9 @@ impl Probes {
         home: &'a Place,
         now: &Situation,
     ) -> (&'a Place, &'a Client) {
-        // The site may use any region, so its rows cannot be compared with those of a region that is cut off.
+        // The site may use any region, so it need not receive the writes of a region that is cut off.
         let place = match feature {
-            Feature::SiteLink | Feature::SiteUpload if now.is_cut(home.region) => &self.places[0],
+            Feature::SiteLink if now.is_cut(home.region) => &self.places[0],
             _ => home,
         };
         // A session stays in its region while any node there works. Failing over would hide a wait for a failed node.

@@ -2,7 +2,8 @@
 
 use std::cell::RefCell;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use hansa_client::Client;
 use hansa_client::Consistency::Eventual;
 use hansa_consistency::unstable::availability::Feature;
 
@@ -23,6 +24,8 @@ users.shop = { roles = ["shop"] }
 
 pub(super) struct Shop {
     site: Site,
+    /// For each region of the hub, a client that uses only its nodes.
+    regions: Vec<Client>,
 }
 
 impl Shop {
@@ -39,7 +42,20 @@ impl Shop {
             false,
         )
         .await?;
-        Ok(Shop { site })
+        let (layout, mut regions) = (stage.layout(), Vec::new());
+        for region in 0..layout.regions {
+            regions.push(stage.connect(region, layout.nodes_of(region)).await?);
+        }
+        Ok(Shop { site, regions })
+    }
+
+    /// Returns the client of a connected region without failed nodes. A node with a full disk answers `eventual` reads with old rows, which
+    /// would hide the uploads.
+    fn observer(&self, task: Task<'_>) -> Result<&Client> {
+        let now = task.control.situation();
+        let mut regions = std::iter::once(task.place.region).chain(0..self.regions.len());
+        let intact = regions.find(|it| !now.is_cut(*it) && !now.allows_failover(*it));
+        Ok(&self.regions[intact.context("no region is intact")?])
     }
 
     pub(super) fn check(&self, stage: &Stage) -> Result<()> {
@@ -107,7 +123,7 @@ impl Probes {
 
     async fn upload(&self, task: Task<'_>, sent: &Sent) -> Result<()> {
         let keys = remember(sent, task, self.sell(task).await?);
-        has_any(task.client, UPLOADS, keys).await
+        has_any(self.shop.observer(task)?, UPLOADS, keys).await
     }
 
     async fn download(&self, task: Task<'_>, sent: &Sent) -> Result<()> {
@@ -119,7 +135,7 @@ impl Probes {
     }
 }
 
-async fn has_any(client: &hansa_client::Client, keyspace: &str, keys: Vec<String>) -> Result<()> {
+async fn has_any(client: &Client, keyspace: &str, keys: Vec<String>) -> Result<()> {
     let batch = client.batch_get(keyspace, keys).level(Eventual).await?;
     ensure!(
         batch.rows.iter().any(|it| it.bytes().is_some()),
