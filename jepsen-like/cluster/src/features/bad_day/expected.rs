@@ -112,6 +112,7 @@ pub(super) const EXPECTED: &[Expected] = &[
             TableWrite,
             TableStream,
             TableExpiry,
+            SiteUpload,
         ],
         checks: &["dynamodb"],
         cases: &[(THREE, &[HeavyNeighbor])],
@@ -136,6 +137,12 @@ pub(super) const EXPECTED: &[Expected] = &[
             (ANY, &[LostDisk]),
         ],
         cause: "If a failed node held slices of a consumer or sink, other nodes take them over only after its lease of 15 seconds.",
+        ..NOTHING
+    },
+    Expected {
+        features: &[Transaction, TableExpiry],
+        cases: &[(ONE, &[HeavyNeighbor])],
+        cause: "Nodes do not limit transactions by their cost, so one user's large transactions can delay every strong request by seconds. Transactions on shared rows then miss their deadlines, and the expiry of DynamoDB items falls behind.",
         ..NOTHING
     },
 ];
