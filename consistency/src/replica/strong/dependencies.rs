@@ -236,6 +236,7 @@ impl StrongState {
             ranges: Default::default(),
             unsettled: Default::default(),
             intents: Default::default(),
+            settling: Default::default(),
             dependencies: Dependencies::new(clock_bound, sequence),
             tables: Default::default(),
             #[cfg(feature = "mutants")]
