@@ -10,7 +10,7 @@
 # Then the nodes start again, with certificates: who shows one is answered over TLS, who shows none is refused, and openssl gets
 # TLS 1.3 only. Under access rules the same clients show a token, which console.mts types into the console.
 #
-#   deploy/test-client.sh --binary target/release/hansa [--python FILE] [--shot FILE] [--require]
+#   deploy/test-client.sh --binary target/release/hansa [--python FILE] [--shot FILE] [--skip PART] [--require]
 #
 # It starts three nodes (`hansa serve`) on free loopback ports with the keyspaces of
 # compose/topology.toml, in a temporary folder; runs the clients from each region to
@@ -21,6 +21,8 @@
 #                   is taken, and when that has not got them, a virtual environment
 #                   in the temporary folder into which pip installs them
 #   --shot FILE     keep a picture of the console here, a PNG
+#   --skip PART     leave out `browser`, which is browser.test.mts, or `security`, which is
+#                   everything with certificates and tokens
 #   --require       exit 3 when something could not be run, instead of 0
 #
 # What was not run is said in a line that starts with "not run:". Exit code: 0 all
@@ -29,7 +31,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 regions=(us-east eu-central ap-northeast)
-binary='' python='' shot='' require=no missing=no work='' step=arguments
+binary='' python='' shot='' skip='' require=no missing=no work='' step=arguments
 browser='' prometheus='' fetching='' nodes=() clients=() peers=() pages=()
 # What the binary, and curl, are told of certificates: nothing at first.
 secured=() shown=()
@@ -235,6 +237,7 @@ run_curl() {
 run_browser() {
     step="browser"
     browser=$(command -v chromium || command -v google-chrome) || not_run "chromium is missing" || return 0
+    [[ $skip != browser ]] || not_run "omit --skip to run browser.test.mts" || return 0
     [[ -f $work/npm/browser.test.mjs ]] || not_run "the test was not compiled" || return 0
     PATH=$PATH:/usr/sbin command -v nginx >/dev/null || missing=yes
     PATH=$PATH:/usr/sbin timeout 600 node "$work/npm/browser.test.mjs" "$binary" "$browser" "$here/../docs" ${shot:+"$shot"} ||
@@ -358,7 +361,8 @@ stop_nodes() {
     say "three nodes stopped with exit code 0"
 }
 
-parse "binary python shot" require "$@"
+parse "binary python shot skip" require "$@"
+[[ $skip =~ ^(|browser|security)$ ]] || { say "invalid --skip $skip: expected browser or security"; exit 2; }
 tools
 fetch_typescript
 choose_addresses
@@ -369,8 +373,13 @@ run_curl "${pages[0]}"
 run_browser
 run_prometheus
 stop_nodes
-run_secured
-run_tokens
-stop_nodes
+if [[ $skip = security ]]; then
+    step=security
+    not_run "omit --skip to run the clients with certificates and tokens" || true
+else
+    run_secured
+    run_tokens
+    stop_nodes
+fi
 say "ok"
 finish

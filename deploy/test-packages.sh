@@ -63,8 +63,8 @@ trap clean_up EXIT
 
 make_packages() {
     step="cargo xtask dist"
-    # Small files are nothing that this looks for.
-    (cd "$checkout" && DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 \
+    # Compressing unoptimized binaries is slow, and the size of the packages is not tested.
+    (cd "$checkout" && DPKG_DEB_COMPRESSOR_TYPE=none GZIP=-1 \
         cargo xtask dist --binary "$binary" ${sink_binary:+--sink-binary "$sink_binary"} --out "$work/packages") >"$work/dist.out" 2>&1 ||
         fail "it makes no packages"
     (cd "$work/packages" && sha256sum --quiet --check SHA256SUMS) || fail "SHA256SUMS does not fit"
