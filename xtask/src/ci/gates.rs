@@ -12,7 +12,7 @@ use super::rotation::Rotation;
 use crate::test_build::{self, CORE_MUTANTS, binary, target};
 use crate::{documented, tidy};
 use GateAction::{Call, Cargo, Harness, Script};
-use Lane::{Build, Idle, Programs, Release, Tests};
+use Lane::{Build, Idle, IdleBuilds, Programs, Release, Tests};
 
 /// Where `cargo xtask ci` runs a gate. The gates of one lane run in sequence, and the lanes run concurrently.
 ///
@@ -27,6 +27,8 @@ pub(super) enum Lane {
     Programs,
     /// Does not depend on timing, so it uses the remaining CPU time, at the lowest priority.
     Idle,
+    /// Like [`Idle`], for the gates that compile. Cargo runs one build at a time, so other gates in this lane would leave a core unused.
+    IdleBuilds,
     /// Is part of the release check, but not of `cargo xtask ci`.
     Release,
 }
@@ -72,24 +74,23 @@ const fn gate(name: &'static str, lane: Lane, action: GateAction) -> Gate {
 
 /// All gates, in order.
 ///
-/// Cargo runs one build at a time, also at the lowest priority. So in the idle lane, gates that need no build come first and follow
-/// `sink-build`, which lets the other lanes find their executables. The release check ends with the gates that replace the binaries.
+/// In the idle lane, the checks come before the sampled searches. The release check ends with the gates that replace the binaries.
 pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
     gate("test", Tests, Call(test)),
     gate("end-to-end", Tests, Call(slow_tests)),
     gate("fmt", Idle, Cargo(FMT)),
     gate("tidy", Idle, Call(check_rules)),
-    gate("sink-build", Idle, Script("sink/ci", &["--build"])),
+    gate("lint", Idle, Script(".ci/lint/run", &[])),
     gate("sim", Idle, Call(simulate)),
     gate("model", Idle, Call(model)),
-    gate("clippy", Idle, Call(clippy)),
-    gate("check", Idle, Cargo(CHECK)),
-    gate("compat", Idle, Cargo(COMPAT)),
-    gate("doc", Idle, Call(doc)),
-    gate("protobuf", Idle, Cargo(PROTOBUF)),
-    gate("lint", Idle, Script(".ci/lint/run", &[])),
     gate("site-model", Idle, Call(site_model)),
+    gate("sink-build", IdleBuilds, Script("sink/ci", &["--build"])),
+    gate("clippy", IdleBuilds, Call(clippy)),
+    gate("check", IdleBuilds, Cargo(CHECK)),
+    gate("compat", IdleBuilds, Cargo(COMPAT)),
+    gate("doc", IdleBuilds, Call(doc)),
+    gate("protobuf", IdleBuilds, Cargo(PROTOBUF)),
     gate("run", Programs, Harness(RUN)),
     gate("features", Programs, Harness(FEATURES)),
     gate("sdk", Programs, Harness(SDK)),
@@ -100,13 +101,9 @@ pub(super) const GATES: &[Gate] = &[
     gate("bad-day", Programs, Call(bad_day)),
     gate("matrix", Programs, Call(matrix)),
     gate("boto3", Programs, Script("node/dynamodb/ci", BINARY)),
-    gate("python", Programs, Script("client/python/ci", BINARY)),
-    gate(
-        "typescript",
-        Programs,
-        Script("client/typescript/ci", BINARY),
-    ),
-    gate("client", Programs, Script("deploy/test-client.sh", BINARY)),
+    gate("python", Programs, Call(python)),
+    gate("typescript", Programs, Call(typescript)),
+    gate("client", Programs, Call(client)),
     gate(
         "deploy",
         Programs,
@@ -215,14 +212,14 @@ const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
-/// A commit runs one of these gates.
-const ROTATING: [&str; 6] = [
-    "features",
-    "sdk",
-    "sites",
-    "transactions",
-    "indexes",
-    "dynamodb",
+/// A commit runs one of these groups of gates. The most expensive group bounds the time of CI, so only the cheap runs have company.
+const TURNS: [&[&str]; 6] = [
+    &["features"],
+    &["sdk", "run", "bad-day"],
+    &["sites"],
+    &["transactions", "run", "bad-day"],
+    &["indexes", "run"],
+    &["dynamodb"],
 ];
 /// A commit probes one of these groups of features under one of these conditions. The counts have no common factor.
 const BAD_DAY_CONDITIONS: [&str; 3] = ["node-down", "region-down", "region-cut"];
@@ -232,16 +229,20 @@ const BAD_DAY_FEATURES: [&str; 4] = [
     "stream,stable-stream,consumer,bounded,index-query",
     "table-stream,table-read,strong-in-session",
 ];
+/// A commit runs one of this many parts of the slow tests. No executable may have fewer tests.
+const END_TO_END_PARTS: u32 = 8;
 /// A commit runs one of this many parts of the sink's integration tests.
-const SINK_PARTS: u32 = 6;
+const SINK_PARTS: u32 = 12;
+/// A commit runs one of this many parts of the Python SDK's test files.
+const PYTHON_PARTS: u32 = 3;
 /// A commit runs one of this many parts of the matrix.
-const MATRIX_PARTS: u32 = 16;
-/// A commit searches for one of this many parts of the mutants without a script, which is about six mutants.
-const MUTANT_PARTS: u32 = 16;
+const MATRIX_PARTS: u32 = 32;
+/// A commit searches for one of this many parts of the mutants without a script, which is about three mutants.
+const MUTANT_PARTS: u32 = 32;
 /// The most simulated runs per mutant in a sample. A run takes about a second of CPU time.
 const SAMPLE_RUNS: &str = "40";
 /// The CPU time of a sample, in seconds, after which the kernel sends `SIGXCPU`. A mutant may prevent a simulated run from ending.
-const SAMPLE_LIMIT: &str = "--cpu=100:110";
+const SAMPLE_LIMIT: &str = "--cpu=45:55";
 const SIGXCPU: i32 = 24;
 
 /// The fixed steps of the feature run.
@@ -324,11 +325,16 @@ impl Gate {
 
     /// Whether the samples of this scope leave out the gate.
     pub(super) fn is_rotated_out(&self, scope: Scope) -> bool {
-        matches!(scope, Scope::Commit(it) if ROTATING.contains(&self.name) && it.pick(&ROTATING) != self.name)
+        let takes_turns = TURNS.iter().any(|it| it.contains(&self.name));
+        takes_turns && matches!(scope, Scope::Commit(it) if !it.pick(&TURNS).contains(&self.name))
     }
 
     /// Runs the gate with its output passed through. Returns true if it passed.
     pub(super) fn run(&self, root: &Path, scope: Scope) -> anyhow::Result<bool> {
+        let scope = match scope {
+            Scope::Commit(rotation) => Scope::Commit(rotation.for_gate(self.name)),
+            Scope::Full => Scope::Full,
+        };
         match self.action {
             Cargo(arguments) => succeeds(cargo(root).args(arguments)),
             Harness(arguments) => succeeds(harness(root).args(arguments)),
@@ -361,12 +367,18 @@ fn test(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 }
 
 fn slow_tests(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let filters: &[&str] = match scope {
-        Scope::Commit(_) => SKIP_HARNESS_TESTS,
-        Scope::Full => &[],
-    };
     let mut command = cargo_test(root, scope);
-    succeeds(command.args(END_TO_END).args(RUN_ALL).args(filters))
+    command.args(END_TO_END);
+    let Scope::Commit(rotation) = scope else {
+        return succeeds(command.args(RUN_ALL));
+    };
+    let part = rotation.part(END_TO_END_PARTS);
+    println!(
+        "not run: the slow tests outside part {part}: `cargo xtest --workspace --test end_to_end` runs them"
+    );
+    let runner = format!("target.'cfg(unix)'.runner='.ci/test-part end_to_end {part}'");
+    command.args(["--config", &runner]);
+    succeeds(command.args(RUN_ALL).args(SKIP_HARNESS_TESTS))
 }
 
 /// Runs every case of the sweep. Other tests must not see the variable, because `hansa` would reject it.
@@ -404,7 +416,7 @@ fn clippy(root: &Path, _: Scope) -> anyhow::Result<bool> {
 }
 
 fn site_model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let seeds = if scope == Scope::Full { "1000" } else { "200" };
+    let seeds = if scope == Scope::Full { "1000" } else { "50" };
     script(root, "jepsen-like/models/edge_sites.py", &[seeds])
 }
 
@@ -497,7 +509,7 @@ fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let seeds = if scope == Scope::Full { "120" } else { "20" };
+    let seeds = if scope == Scope::Full { "120" } else { "12" };
     succeeds(harness(root).args(["sim", "--seeds", seeds]))
 }
 
@@ -505,7 +517,7 @@ fn model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let schedules = if scope == Scope::Full {
         "100000"
     } else {
-        "20000"
+        "5000"
     };
     succeeds(harness(root).args(["model", "--schedules", schedules]))
 }
@@ -515,6 +527,24 @@ fn sink(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         Scope::Commit(rotation) => script(root, "sink/ci", &["--part", &rotation.part(SINK_PARTS)]),
         Scope::Full => script(root, "sink/ci", &[]),
     }
+}
+
+fn python(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    sampled_script(root, scope, "client/python/ci", "--part", |it| {
+        it.part(PYTHON_PARTS)
+    })
+}
+
+fn typescript(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    sampled_script(root, scope, "client/typescript/ci", "--skip", |it| {
+        it.pick(&["tests", "examples"]).to_owned()
+    })
+}
+
+fn client(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    sampled_script(root, scope, "deploy/test-client.sh", "--skip", |it| {
+        it.pick(&["browser", "security"]).to_owned()
+    })
 }
 
 fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -591,6 +621,20 @@ fn build_all_mutants(root: &Path) -> anyhow::Result<bool> {
     succeeds(cargo(root).args(TEST_MUTANTS).arg("--no-run"))
 }
 
+/// Runs a script with the `hansa` binary. For a commit, `option` and the result of `value` select the script's sample.
+fn sampled_script(
+    root: &Path,
+    scope: Scope,
+    path: &str,
+    option: &str,
+    value: fn(Rotation) -> String,
+) -> anyhow::Result<bool> {
+    match scope {
+        Scope::Commit(it) => script(root, path, &["--binary", HANSA, option, &value(it)]),
+        Scope::Full => script(root, path, BINARY),
+    }
+}
+
 fn script(root: &Path, path: &str, arguments: &[&str]) -> anyhow::Result<bool> {
     let mut command = Command::new(root.join(path));
     for argument in arguments {
@@ -645,13 +689,16 @@ mod tests {
     }
 
     #[test]
-    fn each_rotating_gate_runs_for_a_sixth_of_the_commits_and_before_a_release() {
+    fn only_the_gates_that_take_turns_are_left_out_and_never_before_a_release() {
         for gate in GATES {
             let runs = (0..6).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
-            assert_eq!(
-                runs.count(),
-                if ROTATING.contains(&gate.name) { 1 } else { 6 }
-            );
+            let expected = match gate.name {
+                "features" | "sdk" | "sites" | "transactions" | "indexes" | "dynamodb" => 1,
+                "bad-day" => 2,
+                "run" => 3,
+                _ => 6,
+            };
+            assert_eq!(runs.count(), expected, "{}", gate.name);
             assert!(!gate.is_rotated_out(Scope::Full));
         }
     }

@@ -93,7 +93,7 @@ fn wrapped(program: &Path, lane: Lane, left: Option<Duration>) -> Command {
         let seconds = left.as_secs_f64().max(0.001);
         command.args(["timeout", "--kill-after=30", &format!("{seconds:.3}")]);
     }
-    if lane == Lane::Idle {
+    if matches!(lane, Lane::Idle | Lane::IdleBuilds) {
         command.args(["chrt", "--idle", "0"]);
     }
     command.arg(program);
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn lanes_run_concurrently_after_the_build_and_a_gate_waits_for_what_it_needs() {
-        let names = ["build", "test", "sink-build", "sim", "sink"];
+        let names = ["build", "test", "sink-build", "clippy", "sink"];
         let gates: Vec<&Gate> = GATES.iter().filter(|it| names.contains(&it.name)).collect();
         let (events, both_lanes) = (Mutex::new(Vec::new()), Barrier::new(2));
         let results = schedule(&gates, |gate| {
@@ -164,7 +164,7 @@ mod tests {
         for (first, second) in [
             ("build", "test"),
             ("build", "sink-build"),
-            ("sink-build", "sim"),
+            ("sink-build", "clippy"),
             ("sink-build", "sink"),
         ] {
             let is_ordered = at(format!("end {first}")) < at(format!("start {second}"));

@@ -44,8 +44,18 @@ impl Rotation {
         Ok(Rotation(sum))
     }
 
-    pub(super) fn pick<'a>(self, names: &[&'a str]) -> &'a str {
-        names[self.0 as usize % names.len()]
+    /// Derives the number for one gate's samples. With a shared number, some samples of different gates would never run together.
+    pub(super) fn for_gate(self, name: &str) -> Rotation {
+        // The factor is 2^32 divided by the golden ratio, as in Fibonacci hashing.
+        let mix = |state: u32, byte: u8| {
+            let product = (state ^ u32::from(byte)).wrapping_mul(0x9e37_79b1);
+            product.rotate_left(15)
+        };
+        Rotation(name.bytes().fold(self.0, mix))
+    }
+
+    pub(super) fn pick<T: Copy>(self, items: &[T]) -> T {
+        items[self.0 as usize % items.len()]
     }
 
     /// Selects one of `count` parts, in the harness's notation `NUMBER/COUNT`.
@@ -56,12 +66,23 @@ impl Rotation {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
     fn consecutive_rotations_select_every_part() {
         let parts = [4, 5, 6, 7].map(|number| Rotation(number).part(4));
         assert_eq!(parts, ["1/4", "2/4", "3/4", "4/4"]);
+    }
+
+    #[test]
+    fn every_combination_of_the_samples_of_different_gates_occurs() {
+        let parts = |it: Rotation| [it, it.for_gate("sink"), it.for_gate("bad-day")];
+        let combinations: BTreeSet<[String; 3]> = (0..1000)
+            .map(|number| parts(Rotation(number)).map(|it| it.part(4)))
+            .collect();
+        assert_eq!(combinations.len(), 4 * 4 * 4);
     }
 
     #[test]
