@@ -113,11 +113,11 @@ fn play(rules: Rules, steps: &[Step]) -> Result<(), String> {
     Ok(())
 }
 
-fn look(rules: Rules, cases: u32) -> Result<(), String> {
+fn look(rules: Rules, cases: u32, max_shrink_iters: u32) -> Result<(), String> {
     let config = Config {
         cases,
         failure_persistence: None,
-        max_shrink_iters: 300,
+        max_shrink_iters,
         ..Config::default()
     };
     let played = |steps: Vec<Step>| play(rules, &steps).map_err(TestCaseError::fail);
@@ -127,7 +127,7 @@ fn look(rules: Rules, cases: u32) -> Result<(), String> {
 
 #[test]
 fn a_read_never_sees_part_of_an_atomic_write_under_faults() {
-    look(Rules::default(), 40).unwrap();
+    look(Rules::default(), 40, 300).unwrap();
 }
 
 #[cfg(feature = "mutants")]
@@ -135,7 +135,7 @@ fn a_read_never_sees_part_of_an_atomic_write_under_faults() {
 fn mutants_that_split_an_atomic_write_are_detected() {
     use hansa_consistency::mutants::Mutant;
     for mutant in [Mutant::AtomicHalved, Mutant::SnapshotCutsKeys] {
-        let found = look(Rules::without(mutant), 2000);
+        let found = look(Rules::without(mutant), 2000, 0);
         println!("{mutant:?}: {}", found.expect_err("nobody saw a part"));
     }
 }

@@ -9,7 +9,7 @@ use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::support::Play;
+use crate::support::{Play, is_full_size};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 /// The number of canaries. The first `REGISTERS` are registers, and the others are set elements.
@@ -203,7 +203,8 @@ fn wrong(rules: Rules, steps: &[Step], configured: usize) -> Result<(), String> 
 #[test]
 fn deleted_rows_stay_deleted_and_no_other_row_is_lost() {
     let cases = std::env::var_os("HANSA_CANARIES");
-    let cases = cases.map_or(200, |cases| cases.to_str().unwrap().parse().unwrap());
+    let usual = if is_full_size() { 200 } else { 50 };
+    let cases = cases.map_or(usual, |cases| cases.to_str().unwrap().parse().unwrap());
     let config = ProptestConfig {
         failure_persistence: None,
         ..ProptestConfig::with_cases(cases)

@@ -1,10 +1,12 @@
-//! A region is isolated for three days of virtual time. The data that each side retains for the other stays bounded.
+//! A region is isolated for up to three days of virtual time. The data that each side retains for the other stays bounded.
 
 use hansa_consistency::mutants::Rules;
 
-use crate::support::Play;
+use crate::support::{Play, is_full_size};
 
 const HOURS: u32 = 72;
+/// Unless the test has its full size, the isolation ends after this many rejected writes, which is four hours with a full log.
+const ENOUGH_REJECTIONS: usize = 32;
 /// The size limit of the logs, in bytes.
 const LOG_BYTES: usize = 6000;
 /// An upper bound on the bytes written in one hour, and on the size of all rows and tombstones.
@@ -19,7 +21,7 @@ fn stored(play: &mut Play, node: &str) -> [usize; 2] {
 }
 
 #[test]
-fn disks_stay_small_while_a_region_is_away_for_three_days() {
+fn disks_stay_small_while_a_region_is_away_for_a_long_time() {
     let mut play = Play::new(Rules::default());
     play.run(&format!("cluster bytes={LOG_BYTES}"));
     play.run("isolate c");
@@ -27,8 +29,12 @@ fn disks_stay_small_while_a_region_is_away_for_three_days() {
         play.run("c put registers/alone first")
             .starts_with("written")
     );
-    let mut refused = 0;
+    let (mut refused, mut last_hour) = (0, 0);
     for hour in 0..HOURS {
+        if refused >= ENOUGH_REJECTIONS && !is_full_size() {
+            break;
+        }
+        last_hour = hour;
         for row in 0..8 {
             let value = format!("{hour}-{row}");
             let written = play.run(&format!("a put registers/{row} {value}"));
@@ -55,7 +61,8 @@ fn disks_stay_small_while_a_region_is_away_for_three_days() {
         let first = play.run(&format!("{node} get registers/alone"));
         assert!(first.starts_with("value first"), "{node}: {first}");
         let last = play.run(&format!("{node} get registers/7"));
-        assert!(last.starts_with("value 71-7"), "{node}: {last}");
+        let expected = format!("value {last_hour}-7");
+        assert!(last.starts_with(&expected), "{node}: {last}");
     }
     assert_eq!(play.run("digests"), "equal");
 }

@@ -7,9 +7,17 @@ use hansa_jepsen::sim::focus::Focus;
 use hansa_jepsen::sim::profile::{Profile, Shape};
 use hansa_jepsen::sim::{run, run_focused, run_shaped};
 
+/// The number of random runs for each test. The release check runs the tests at their full size.
+fn seed_count() -> u64 {
+    match std::env::var_os("FULL_SIZE_TESTS") {
+        Some(_) => 6,
+        None => 2,
+    }
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace_and_history() {
-    for seed in 1..=6 {
+    for seed in 1..=seed_count() {
         let (one, two) = (run(seed, Rules::default()), run(seed, Rules::default()));
         assert_eq!(one.trace, two.trace, "seed {seed}");
         assert_eq!(one.history, two.history, "seed {seed}");
@@ -19,7 +27,7 @@ fn the_same_seed_gives_the_same_trace_and_history() {
 
 #[test]
 fn a_few_seeds_are_clean_and_most_of_their_operations_succeed() {
-    for seed in 1..=6 {
+    for seed in 1..=seed_count() {
         let run = run(seed, Rules::default());
         assert!(
             run.violations.is_empty(),

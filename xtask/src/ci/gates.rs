@@ -124,6 +124,7 @@ pub(super) const GATES: &[Gate] = &[
 /// The checks that only the release check runs. The harness reports its own omissions.
 pub(super) const RELEASE_ONLY: &[&str] = &[
     "the tests in a build without mutants",
+    "the longest tests at their full size",
     "the mutant tests of the canaries, the harness and the node",
     "the mutants outside the sample, and the mutants on real processes",
     "the benchmark tests, and the checkers on very long histories",
@@ -156,6 +157,9 @@ const SKIP_MUTANT_TESTS: &[&str] = &[
     "--skip=run::mutants::",
     "--skip=planned::broken::",
 ];
+
+/// Gives the longest tests their full size. The name must not start with `HANSA_`, because `hansa` rejects such unknown variables.
+const FULL_SIZE: &str = "FULL_SIZE_TESTS";
 
 /// Selects the slow tests, which `cargo test` and `--all-targets` leave out.
 const END_TO_END: &[&str] = &["--test", "end_to_end"];
@@ -359,11 +363,11 @@ fn build(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 }
 
 fn test(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    succeeds(
-        cargo_test(root, scope)
-            .args(RUN_ALL)
-            .args(SKIP_MUTANT_TESTS),
-    )
+    let mut command = cargo_test(root, scope);
+    if scope == Scope::Full {
+        command.env(FULL_SIZE, "1");
+    }
+    succeeds(command.args(RUN_ALL).args(SKIP_MUTANT_TESTS))
 }
 
 fn slow_tests(root: &Path, scope: Scope) -> anyhow::Result<bool> {

@@ -41,3 +41,8 @@ pub(crate) mod words;
 
 pub(crate) use durable_disk::DurableDisk;
 pub(crate) use play::Play;
+
+/// Whether the longest tests run at their full size, as they do in the release check.
+pub(crate) fn is_full_size() -> bool {
+    std::env::var_os("FULL_SIZE_TESTS").is_some()
+}
