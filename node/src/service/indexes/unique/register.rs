@@ -38,7 +38,7 @@ impl Edge {
     }
 
     /// Makes a row the owner of its current value with a transaction. Returns `false` if another row owns that value.
-    async fn register(
+    pub(in crate::service::indexes) async fn register(
         &self,
         index: &UniqueIndex,
         row: Row,
@@ -79,7 +79,7 @@ impl Edge {
 
     /// Starts a new check of the whole index because of a duplicate. A check that is in progress is replaced only if it has the round
     /// `outdated`. The whole index is checked, because a restore may be about to change the other row.
-    pub(super) async fn restart_check(
+    pub(in crate::service::indexes) async fn restart_check(
         &self,
         id: IndexId,
         outdated: Option<u32>,

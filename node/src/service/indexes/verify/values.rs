@@ -124,7 +124,7 @@ impl Edge {
         }
         if result.duplicates > 0
             && self.has_passed_check(id.number)
-            && let Err(failure) = self.restart_check(id.number).await
+            && let Err(failure) = self.restart_check(id, None).await
         {
             result.error = failure.reason.to_owned();
             return Ok((result, None));
