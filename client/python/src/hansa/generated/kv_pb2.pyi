@@ -541,7 +541,7 @@ class QueryIndexReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., count: _Optional[int] = ...) -> None: ...
 
 class IndexesRequest(_message.Message):
-    __slots__ = ("keyspace", "name", "create", "drop", "verify", "page_token", "options")
+    __slots__ = ("keyspace", "name", "create", "drop", "verify", "page_token", "options", "json_only")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CREATE_FIELD_NUMBER: _ClassVar[int]
@@ -549,6 +549,7 @@ class IndexesRequest(_message.Message):
     VERIFY_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    JSON_ONLY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     name: str
     create: IndexSpec
@@ -556,23 +557,26 @@ class IndexesRequest(_message.Message):
     verify: bool
     page_token: bytes
     options: RequestOptions
-    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., create: _Optional[_Union[IndexSpec, _Mapping]] = ..., drop: bool = ..., verify: bool = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+    json_only: bool
+    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., create: _Optional[_Union[IndexSpec, _Mapping]] = ..., drop: bool = ..., verify: bool = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., json_only: bool = ...) -> None: ...
 
 class IndexSpec(_message.Message):
-    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted", "unique")
+    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted", "unique", "require_json")
     MATCH_FIELD_NUMBER: _ClassVar[int]
     ORDER_FIELD_NUMBER: _ClassVar[int]
     KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
     MAP_FIELD_FIELD_NUMBER: _ClassVar[int]
     ORDER_UNENCRYPTED_FIELD_NUMBER: _ClassVar[int]
     UNIQUE_FIELD_NUMBER: _ClassVar[int]
+    REQUIRE_JSON_FIELD_NUMBER: _ClassVar[int]
     match: _containers.RepeatedCompositeFieldContainer[IndexField]
     order: _containers.RepeatedCompositeFieldContainer[IndexField]
     key_prefix: bytes
     map_field: str
     order_unencrypted: bool
     unique: bool
-    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ..., unique: bool = ...) -> None: ...
+    require_json: bool
+    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ..., unique: bool = ..., require_json: bool = ...) -> None: ...
 
 class IndexField(_message.Message):
     __slots__ = ("source", "type")
@@ -595,7 +599,7 @@ class IndexesReply(_message.Message):
     def __init__(self, indexes: _Optional[_Iterable[_Union[IndexInfo, _Mapping]]] = ..., changed: bool = ..., verification: _Optional[_Union[IndexVerification, _Mapping]] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
 
 class IndexInfo(_message.Message):
-    __slots__ = ("keyspace", "name", "spec", "ready", "nodes", "checking", "waiting_for", "duplicates", "checked_rows")
+    __slots__ = ("keyspace", "name", "spec", "ready", "nodes", "checking", "waiting_for", "duplicates", "checked_rows", "unchecked_rows", "awaited")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
@@ -605,6 +609,8 @@ class IndexInfo(_message.Message):
     WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
     DUPLICATES_FIELD_NUMBER: _ClassVar[int]
     CHECKED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    AWAITED_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     name: str
     spec: IndexSpec
@@ -614,7 +620,21 @@ class IndexInfo(_message.Message):
     waiting_for: _containers.RepeatedScalarFieldContainer[str]
     duplicates: int
     checked_rows: int
-    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., spec: _Optional[_Union[IndexSpec, _Mapping]] = ..., ready: bool = ..., nodes: _Optional[_Iterable[_Union[IndexNode, _Mapping]]] = ..., checking: bool = ..., waiting_for: _Optional[_Iterable[str]] = ..., duplicates: _Optional[int] = ..., checked_rows: _Optional[int] = ...) -> None: ...
+    unchecked_rows: int
+    awaited: _containers.RepeatedCompositeFieldContainer[AwaitedNode]
+    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., spec: _Optional[_Union[IndexSpec, _Mapping]] = ..., ready: bool = ..., nodes: _Optional[_Iterable[_Union[IndexNode, _Mapping]]] = ..., checking: bool = ..., waiting_for: _Optional[_Iterable[str]] = ..., duplicates: _Optional[int] = ..., checked_rows: _Optional[int] = ..., unchecked_rows: _Optional[int] = ..., awaited: _Optional[_Iterable[_Union[AwaitedNode, _Mapping]]] = ...) -> None: ...
+
+class AwaitedNode(_message.Message):
+    __slots__ = ("node", "region", "reason", "message")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    region: str
+    reason: str
+    message: str
+    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class IndexNode(_message.Message):
     __slots__ = ("node", "region", "shards", "complete_shards", "backfilled_rows", "error")
@@ -633,7 +653,7 @@ class IndexNode(_message.Message):
     def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., shards: _Optional[int] = ..., complete_shards: _Optional[int] = ..., backfilled_rows: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class IndexVerification(_message.Message):
-    __slots__ = ("node", "region", "rows", "missing", "entries", "stale", "error")
+    __slots__ = ("node", "region", "rows", "missing", "entries", "stale", "error", "duplicates", "invalid_json", "invalid_json_keys", "invalid_json_sorts")
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
@@ -641,6 +661,10 @@ class IndexVerification(_message.Message):
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     STALE_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATES_FIELD_NUMBER: _ClassVar[int]
+    INVALID_JSON_FIELD_NUMBER: _ClassVar[int]
+    INVALID_JSON_KEYS_FIELD_NUMBER: _ClassVar[int]
+    INVALID_JSON_SORTS_FIELD_NUMBER: _ClassVar[int]
     node: str
     region: str
     rows: int
@@ -648,7 +672,11 @@ class IndexVerification(_message.Message):
     entries: int
     stale: int
     error: str
-    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., rows: _Optional[int] = ..., missing: _Optional[int] = ..., entries: _Optional[int] = ..., stale: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+    duplicates: int
+    invalid_json: int
+    invalid_json_keys: _containers.RepeatedScalarFieldContainer[bytes]
+    invalid_json_sorts: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., rows: _Optional[int] = ..., missing: _Optional[int] = ..., entries: _Optional[int] = ..., stale: _Optional[int] = ..., error: _Optional[str] = ..., duplicates: _Optional[int] = ..., invalid_json: _Optional[int] = ..., invalid_json_keys: _Optional[_Iterable[bytes]] = ..., invalid_json_sorts: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ScanRow(_message.Message):
     __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field", "withheld")
