@@ -194,6 +194,22 @@ groups:
         annotations:
           summary: "{{ $labels.node }} cannot recover unfinished transactions, so their rows stay locked"
           runbook: docs/operate/runbooks.md#hansatransactionsstuck
+      - alert: HansaIndexDuplicates
+        expr: "max by (keyspace, index) (hansa_index_duplicates) > 0"
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The unique index {{ $labels.index }} of keyspace {{ $labels.keyspace }} has duplicates: {{ $value }}"
+          runbook: docs/operate/runbooks.md#hansaindexduplicates
+      - alert: HansaIndexCheckDelayed
+        expr: "max by (keyspace, index) (hansa_index_checking + hansa_index_unchecked_rows) > 0"
+        for: 60m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The unique index {{ $labels.index }} of keyspace {{ $labels.keyspace }} has had unchecked rows for an hour"
+          runbook: docs/operate/runbooks.md#hansaindexcheckdelayed
       - alert: HansaHistoryShort
         expr: "hansa_history_seconds < 600"
         for: 15m

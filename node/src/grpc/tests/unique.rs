@@ -300,26 +300,15 @@ async fn writes_get_no_errors_while_a_unique_index_is_created_and_dropped() {
         is_done.set(true);
     };
     let write = async |key: &str, is_transaction: bool| {
-        let (mut kv, mut count) = (node.kv().await, 0);
+        let mut count = 0;
         while !is_done.get() {
             count += 1;
-            let value = user(&format!("{key}-{count}"));
-            if is_transaction {
-                let items = json!({"items": [{"keyspace": "users", "key": key, "put": value}]});
-                call(&node, "transact", &items).await.unwrap();
-                continue;
-            }
-            let request = v1::PutRequest {
-                keyspace: "users".into(),
-                key: key.to_owned().into(),
-                value: value.into(),
-                options: Some(RequestOptions {
-                    request_id: Some(node.edge.new_request_id().unwrap()),
-                    ..Default::default()
-                }),
-                ..Default::default()
+            let email = format!("{key}-{count}");
+            let items = json!({"items": [{"keyspace": "users", "key": key, "put": user(&email)}]});
+            match is_transaction {
+                true => call(&node, "transact", &items).await.unwrap(),
+                false => put(&node, key, &email).await.unwrap(),
             };
-            kv.put(request).await.unwrap();
         }
     };
     tokio::join!(
@@ -335,10 +324,8 @@ async fn a_write_under_an_outdated_catalog_is_planned_again() {
     let node = start().await;
     node.create_index("users", "email", spec()).await;
     put(&node, "a", "x").await.unwrap();
-    let without_indexes = Arc::new(Configuration {
-        version: 1,
-        ..Configuration::of_files(Arc::clone(node.edge.names().topology()))
-    });
+    let topology = Arc::clone(node.edge.names().topology());
+    let without_indexes = Arc::new(Configuration::of_files(topology));
     let item = json!({"keyspace": "users", "key": "b", "value": user("x")});
     let items = json!({"items": [{"keyspace": "users", "key": "b", "put": user("x")}]});
     for (name, request) in [("put", item), ("transact", items)] {

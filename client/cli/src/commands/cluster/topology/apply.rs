@@ -95,21 +95,15 @@ pub(super) async fn change(
     waiting: Option<(Duration, &TargetTopology<'_>)>,
     output: Output,
 ) -> Result<Code, Failure> {
-    let (nodes, _) = ReachableNodes::find(reach).await?;
-    let reply = match send_to_any(&nodes.all(), request).await {
-        Err(Failure::Call(error, what)) if error.kind() == ErrorKind::Conflict => {
-            let made = already_applied(&nodes.all(), request).await;
-            made.ok_or(Failure::Call(error, what))?
-        }
-        reply => reply?,
-    };
-    let began = Instant::now();
+    let deadline = Instant::now() + waiting.map_or(Duration::ZERO, |it| it.0);
+    let reply = send_until(reach, request, deadline, output).await?;
+    let left = deadline.saturating_duration_since(Instant::now());
     let WaitOutcome { mut behind, absent } = match waiting {
-        Some((time, wanted)) => wait(reach, wanted, &reply, time).await,
+        Some((_, wanted)) => wait(reach, wanted, &reply, left).await,
         None => WaitOutcome::default(),
     };
     let weak_writes = match waiting.filter(|_| behind.is_empty()) {
-        Some((time, _)) => wait_for_weak_writes(reach, &reply, &absent, began + time, output).await,
+        Some(_) => wait_for_weak_writes(reach, &reply, &absent, deadline, output).await,
         None => WeakWrites::unconfirmed(&reply),
     };
     let notes = weak_writes.notes();
@@ -169,6 +163,39 @@ pub(super) async fn rejection(
         Ok(_) => Ok(None),
         Err(Failure::Call(error, _)) => Ok(Some(error)),
         Err(failure) => Err(failure),
+    }
+}
+
+/// Sends a change, and repeats it until `deadline` while too few regions vote. Repeating a change that was applied has no effect.
+async fn send_until(
+    reach: &ConnectionOptions,
+    request: &ApplyTopologyRequest,
+    deadline: Instant,
+    output: Output,
+) -> Result<ApplyTopologyReply, Failure> {
+    let (nodes, _) = ReachableNodes::find(reach).await?;
+    // The first failure whose outcome is unknown. A later rejection must not claim that nothing was applied.
+    let (mut in_doubt, mut has_remarked) = (None, false);
+    loop {
+        let (error, what) = match send_to_any(&nodes.all(), request).await {
+            Err(Failure::Call(error, what)) => (error, what),
+            reply => return reply,
+        };
+        if error.kind() == ErrorKind::Conflict
+            && let Some(reply) = already_applied(&nodes.all(), request).await
+        {
+            return Ok(reply);
+        }
+        if error.reason() != "QUORUM_UNREACHABLE" || Instant::now() + POLL_INTERVAL >= deadline {
+            return Err(in_doubt.unwrap_or(Failure::Call(error, what)));
+        }
+        if !std::mem::replace(&mut has_remarked, true) {
+            output.remark(&format!("waiting for the regions to vote: {error}"));
+        }
+        if error.applied() != Applied::No {
+            in_doubt.get_or_insert(Failure::Call(error, what));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -114,9 +114,9 @@ pub(crate) struct ApplyTopologyArgs {
     /// [default: 32MB/s]
     #[arg(long, value_name = "RATE", value_parser = rate, group = "something")]
     pub(crate) max_rate: Option<u64>,
-    /// Wait up to this long, such as 30s or 10m, for new nodes to join, for all required nodes to adopt the change, for
-    /// rebalancing to finish, and for the earlier writes of a keyspace that becomes strong_only; exit with code 6
-    /// if the time runs out after the change was committed
+    /// Wait up to this long, such as 30s or 10m, for new nodes to join, for the regions to vote, for all required nodes to
+    /// adopt the change, for rebalancing to finish, and for the earlier writes of a keyspace that becomes strong_only;
+    /// exit with code 6 if the time runs out after the change was committed
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) wait: Option<Duration>,
 }
