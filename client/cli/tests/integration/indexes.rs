@@ -162,9 +162,8 @@ fn start_with_users(id: &'static str, is_strong_only: bool) -> Cluster {
 #[test]
 fn unique_index_reports_duplicates_rejects_writes_and_is_restored() {
     let home = start_with_users("home", true);
-    // A new unique index waits for the deadlines of earlier writes, so these are short.
     let put = |cluster: &Cluster, row: &str| {
-        let line = format!("kv put users {row} --level strong --timeout 2s");
+        let line = format!("kv put users {row} --level strong");
         cluster.until(&words(&line), 0);
     };
     put(&home, "ada a@x");
@@ -191,6 +190,7 @@ fn unique_index_reports_duplicates_rejects_writes_and_is_restored() {
 
     let lenient = "index create locks by-id --match /id:string --unique";
     let nan = r#"kv put locks json/ida {"id":"a","x":NaN} --level strong"#;
+    home.ok(&words("kv delete locks ready --level strong"));
     home.ok(&words(nan));
     let warned = text_of(&home, lenient, 0);
     let strict = format!("{lenient} --require-json");
