@@ -116,6 +116,17 @@ impl StrongValue {
         !self.intents().is_empty()
     }
 
+    pub(crate) fn has_claims(&self) -> bool {
+        !self.locks.claims.is_empty()
+    }
+
+    /// Whether an intent has a write that the state lacks, and therefore blocks every request.
+    pub(crate) fn has_pending_write(&self) -> bool {
+        let is_pending =
+            |it: &Intent| it.write.is_some() && !is_superseded(it, self.state.as_ref());
+        self.intents().iter().any(is_pending)
+    }
+
     pub(crate) fn intent(&self, id: TransactionId) -> Option<&Intent> {
         self.intents().get(self.locks.position(id)?)
     }
