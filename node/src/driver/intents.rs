@@ -89,6 +89,7 @@ impl IntentReports {
             && lock(&self.held).get(&keyspace).is_some_and(|it| *it > 0)
     }
 
+    /// Ends a recovery. A failure also drops the reports that have arrived meanwhile, so that the next try waits for a new report.
     pub(crate) fn end_recovery(&self, attempt: &Abandoned, has_failed: bool) {
         let (mut queue, id) = (lock(&self.queue), attempt.id);
         for keyspace in attempt.rows.iter().map(|it| it.shard().keyspace) {
@@ -98,7 +99,9 @@ impl IntentReports {
             };
         }
         queue.running.remove(&id);
-        if queue.waiting.contains_key(&id) {
+        if has_failed {
+            queue.waiting.remove(&id);
+        } else if queue.waiting.contains_key(&id) {
             queue.ready.push_back(id);
             self.arrived.notify_one();
         }
@@ -138,5 +141,17 @@ mod tests {
         assert_eq!(reports.take_ready(), None);
         reports.end_recovery(&first, false);
         assert_eq!(reports.take_ready().unwrap().rows.len(), 2);
+    }
+
+    #[test]
+    fn a_failed_recovery_waits_for_a_new_report() {
+        let reports = IntentReports::default();
+        reports.report(attempt(1, b"a"));
+        let first = reports.take_ready().unwrap();
+        reports.report(attempt(1, b"a"));
+        reports.end_recovery(&first, true);
+        assert_eq!(reports.take_ready(), None);
+        reports.report(attempt(1, b"a"));
+        assert_eq!(reports.take_ready(), Some(first));
     }
 }
