@@ -481,9 +481,13 @@ pub const OWNER_RANK_MS: u128 = 10;
 /// off like any other proposer.
 pub const OWNER_ATTEMPTS_MAX: u32 = 16;
 
-/// How many times a node sends the same batch to a responsive owner before it proposes the batch itself. The node retries first because
-/// its own proposal would compete with the owner's ballots.
+/// How many times a node sends the same batch to an owner that has gone silent before it proposes the batch itself. The node retries
+/// first because its own proposal would compete with the owner's ballots.
 pub const OWNER_ASKED_MAX: usize = 2;
+
+/// How long a node at first keeps sending the same batch to an owner that is not silent, in milliseconds. It covers the retries of an
+/// overloaded owner, and leaves a request with the default deadline enough time for a proposal of its own node.
+pub(crate) const OWNER_WAIT_MS: u64 = 3000;
 
 /// The maximum number of rows whose owner a node tracks.
 pub const OWNERS_MAX: usize = 4096;

@@ -1104,6 +1104,10 @@ rules! {
     LatePrepareOutlivesOwner: Script("a_late_prepare_does_not_outlive_its_owner_row");
     /// The retry of a committed transaction returns the current etag of a row, although another write has replaced its value.
     LaterEtagReplayed: Script("a_retry_gets_the_etag_of_its_own_write");
+    /// A coordinator waits only a few round trips for a contended row's owner, so the coordinators keep preempting a slow owner.
+    SlowOwnerPreempted: Stories("contended");
+    /// An acceptor starts to recover a transaction although it sees another node working on it.
+    RecoveryIgnoresOtherNodes: Stories("contended");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

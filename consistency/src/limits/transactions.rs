@@ -34,6 +34,16 @@ pub(crate) const INTENT_TIMEOUT_MS_MAX: u64 = 20_000;
 /// Milliseconds after which an acceptor starts another recovery of the same intent, at the earliest.
 pub(crate) const INTENT_REPEAT_MS: u64 = 4000;
 
+/// Milliseconds up to which that interval doubles with each recovery. It bounds the delay after a long outage has ended.
+pub(crate) const INTENT_REPEAT_MS_MAX: u64 = 8000;
+
+/// Milliseconds by which an acceptor can defer a recovery because another node seems to work on the attempt. That node may never finish.
+pub(crate) const INTENT_DEFERRAL_MS_MAX: u64 = 10_000;
+
+/// Milliseconds by which each voter of a shard starts a recovery later than the previous one. The first step of a recovery reaches the
+/// other regions within this time.
+pub(crate) const INTENT_STAGGER_MS: u64 = 250;
+
 /// Written bytes that add one millisecond to that timeout. This allows for a link of 4 Mbit/s.
 pub(crate) const INTENT_BYTES_PER_MS: u64 = 512;
 

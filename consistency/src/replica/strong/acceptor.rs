@@ -338,6 +338,7 @@ impl Replica {
     }
 
     pub(crate) fn store_promise(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot) {
+        self.strong.intents.note_promise(row, turn.now.monotonic);
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::PromiseNotDurable) {
             return self.promise_in_memory(row, ballot);

@@ -7,8 +7,12 @@
 //! each ballot serves all waiting batches, and no coordinator starves.
 //!
 //! The choice of the proposer costs time if it is wrong, but does not affect safety. A batch keeps its ID, and
-//! takes effect once regardless of its proposer (`register/batches.rs`). If the owner does not respond in time,
-//! the coordinator proposes the batch itself. `late_batches.rs` handles copies that arrive after the row was collected.
+//! takes effect once regardless of its proposer (`register/batches.rs`). `late_batches.rs` handles copies that arrive after the row
+//! was collected.
+//!
+//! If the owner does not respond, the coordinator *reclaims* the batch and proposes it itself. That preempts an owner that is merely slow,
+//! and with many coordinators no ballot would ever last long enough. Round-trip times cannot show that an owner is slow, because they omit
+//! its syncs and retries. A coordinator therefore waits for seconds while it hears from the owner, and twice as long after each reclaim.
 //!
 //! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. In that case it
 //! first retries, and yields only if its retries also fail: the owner may never be rejected, because a delegation takes
@@ -16,7 +20,8 @@
 //!
 //! A coordinator that holds forwarded batches yields only to an owner that ranks before it, by distance to a quorum and
 //! then by node ID. It returns those batches, and their coordinators forward them to the new owner. When two owners
-//! compete, one of them therefore yields, and returned batches move only toward the highest-ranked owner.
+//! compete, one of them therefore yields, and returned batches move only toward the highest-ranked owner. A node that has
+//! yielded to a higher-ranked owner also returns the batches that arrive later.
 //!
 //! A *batch* is the strong operations on one row that a coordinator proposes together. A *round* is one numbered exchange of requests and
 //! responses.
@@ -28,8 +33,8 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row};
 use crate::limits::{
-    COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, OWNER_ASKED_MAX,
-    OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS,
+    COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, HEARTBEAT_IDLE_MS,
+    OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNER_WAIT_MS,
 };
 use crate::message::Vote;
 use crate::mutants::Mutant;
@@ -46,6 +51,18 @@ use crate::replica::{Replica, Timer};
 /// Retries of a batch after which its coordinator also yields to a distant owner.
 const RETRIES_BEFORE_DISTANT_OWNER: u32 = 2;
 
+/// The first wait for an owner that is not silent lasts at least this many timeouts, which grow with the round trips.
+const OWNER_WAIT_TIMEOUTS: u32 = 4;
+
+/// How often the wait for an owner can double. A longer wait would let an owner that never succeeds stall the row.
+const OWNER_WAIT_DOUBLINGS: u32 = 2;
+
+/// A node's distance from its quorum, for the choice of an owner. Longer round trips result from overload. They vary so much that the
+/// nodes would not agree on their order.
+fn distance(round_trip: Duration) -> Duration {
+    round_trip.min(Duration::from_millis(300))
+}
+
 /// A batch that another coordinator has forwarded to this node.
 #[derive(Clone, Debug)]
 pub(crate) struct ForwardedGroup {
@@ -59,19 +76,19 @@ pub(crate) struct ForwardedGroup {
     pub(crate) until: Duration,
 }
 
-/// The owner of each recently contended row, and the time at which that hint expires.
+/// A ballot of the owner of each recently contended row, and the time at which that hint expires.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Owners {
-    rows: BTreeMap<Row, (NodeId, Duration)>,
+    rows: BTreeMap<Row, (Ballot, Duration)>,
 }
 
 impl Owners {
-    fn of(&self, row: &Row, now: Duration) -> Option<NodeId> {
+    fn of(&self, row: &Row, now: Duration) -> Option<Ballot> {
         let (owner, until) = self.rows.get(row)?;
         (now < *until).then_some(*owner)
     }
 
-    fn keep(&mut self, row: &Row, owner: NodeId, now: Duration, most: usize) {
+    fn keep(&mut self, row: &Row, owner: Ballot, now: Duration, most: usize) {
         if self.rows.len() >= most {
             self.rows.retain(|_, (_, until)| now < *until);
         }
@@ -79,6 +96,17 @@ impl Owners {
         if self.rows.len() < most || self.rows.contains_key(row) {
             let until = now + Duration::from_millis(OWNER_KEPT_MS);
             self.rows.insert(row.clone(), (owner, until));
+        }
+    }
+
+    /// Keeps the hint while a batch waits for this owner, which it does until `timeout_at`.
+    fn renew(&mut self, row: &Row, owner: NodeId, timeout_at: Duration) {
+        if let Some((_, until)) = self
+            .rows
+            .get_mut(row)
+            .filter(|it| it.0.origin.node == owner)
+        {
+            *until = timeout_at + Duration::from_millis(OWNER_KEPT_MS);
         }
     }
 
@@ -110,7 +138,7 @@ impl Replica {
         group.combiners.retain(|tried| *tried != owner);
         self.strong
             .owners
-            .keep(row, owner, now, self.batches.caps.owners);
+            .keep(row, promised, now, self.batches.caps.owners);
         true
     }
 
@@ -121,7 +149,7 @@ impl Replica {
             return false;
         };
         let own = self.regions_round_trip(now);
-        let near = |theirs: Duration| own.is_none_or(|own| theirs <= own * 5 / 4);
+        let near = |theirs: Duration| own.is_none_or(|own| distance(theirs) <= own * 5 / 4);
         let coordinator = self.strong.coordinators.get(row);
         let is_starving = coordinator.is_some_and(|it| it.attempts >= RETRIES_BEFORE_DISTANT_OWNER)
             && !self.rules.broken(Mutant::NeverYieldsToDistantOwner);
@@ -132,7 +160,7 @@ impl Replica {
     /// Whether an owner ranks before this node: it is nearer to its quorum, or equally near with a lower ID. All nodes see
     /// nearly the same order, so two owners never yield to each other for long.
     pub(crate) fn ranks_before(&self, now: Duration, owner: NodeId) -> bool {
-        let near = |quorum: Duration| quorum.as_millis() / OWNER_RANK_MS;
+        let near = |quorum: Duration| distance(quorum).as_millis() / OWNER_RANK_MS;
         let theirs = self.peers.get(&owner).and_then(|peer| peer.quorum);
         let theirs = theirs.map(|quorum| (near(quorum), owner));
         let own = self.regions_round_trip(now);
@@ -194,18 +222,19 @@ impl Replica {
         let (now, row) = (turn.now.monotonic, &vote.row);
         let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == vote.round;
-        let Some(group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
+        let Some(mut group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
             return false;
         };
+        // Proposing the batch here would preempt the new owner, so allow another request to it.
+        group.combiners.retain(|it| *it != promised.origin.node);
         self.end_attempt(row, group.round, group.round_ends);
         let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
             true => self.strong.owners.forget(row),
-            false => {
-                self.strong
-                    .owners
-                    .keep(row, promised.origin.node, now, self.batches.caps.owners)
-            }
+            false => self
+                .strong
+                .owners
+                .keep(row, promised, now, self.batches.caps.owners),
         }
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.back.push_back(group);
@@ -219,7 +248,8 @@ impl Replica {
         let now = turn.now.monotonic;
         // Remove the requests that have timed out, because their clients were told that nothing was applied.
         self.prune_group(row);
-        let (Some(owner), Some(group)) = (self.strong.owners.of(row, now), self.group(row)) else {
+        let owner = self.strong.owners.of(row, now).map(|it| it.origin.node);
+        let (Some(owner), Some(group)) = (owner, self.group(row)) else {
             return false;
         };
         let stays = !group.handed.is_empty()
@@ -244,6 +274,7 @@ impl Replica {
         group.phase = GroupPhase::Combine(owner);
         group.round_trips = group.round_trips.saturating_add(u8::from(far));
         self.fix_group(row);
+        self.strong.owners.renew(row, owner, now + patience);
         let round = self.next_round_within(turn, row, patience);
         self.send_to_owner(turn, owner, self.vote(row, round), batch);
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
@@ -280,8 +311,30 @@ impl Replica {
         Replica::timeout_for(there + ballots * quorum)
     }
 
-    /// Sends a batch to the owner again after a timeout, and returns whether it did. An owner that is still reachable may
-    /// just be busy, and proposing the batch here would compete with it.
+    /// Whether an owner that has left a batch unanswered for `timeouts` timeouts may just be slow.
+    fn may_be_slow(
+        &self,
+        now: Duration,
+        row: &Row,
+        owner: NodeId,
+        timeout: Duration,
+        timeouts: usize,
+    ) -> bool {
+        let reclaims = self
+            .strong
+            .coordinators
+            .get(row)
+            .map_or(0, |it| it.reclaims);
+        let first = Duration::from_millis(OWNER_WAIT_MS).max(timeout * OWNER_WAIT_TIMEOUTS);
+        let longest = first * 2u32.pow(reclaims.min(OWNER_WAIT_DOUBLINGS));
+        let silence = Duration::from_millis(HEARTBEAT_IDLE_MS) + timeout;
+        let peer = self.peers.get(&owner);
+        timeout * (timeouts as u32) < longest
+            && peer.is_some_and(|it| it.has_recent_message(now, silence))
+            && !self.rules.broken(Mutant::SlowOwnerPreempted)
+    }
+
+    /// Leaves a batch with the owner after a timeout, and returns whether it did. Sends the batch again if a request still waits for it.
     pub(crate) fn resend_to_owner(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let now = turn.now.monotonic;
         let away = self.strong.coordinators.get(row).map(|it| &it.away);
@@ -293,13 +346,16 @@ impl Replica {
         };
         let tried = group.combiners.iter().filter(|it| **it == owner).count();
         let waits = group.jobs.iter().any(|id| self.jobs.contains_key(id));
-        if !waits || tried >= OWNER_ASKED_MAX || !self.is_suitable_owner(now, row, owner) {
-            return false;
-        }
         let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
             return false;
         };
         let patience = self.owner_timeout(now, row, owner, bytes);
+        let stays = (waits && tried < OWNER_ASKED_MAX)
+            || self.may_be_slow(now, row, owner, patience, tried);
+        if !stays || !self.is_suitable_owner(now, row, owner) {
+            return false;
+        }
+        self.strong.owners.renew(row, owner, now + patience);
         self.set_timer(now + patience, Timer::Attempt(row.clone(), round));
         let away = self.strong.coordinators.get_mut(row).map(|it| &mut it.away);
         let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
@@ -307,7 +363,9 @@ impl Replica {
             group.combiners.push(owner);
             group.round_ends = now + patience;
         }
-        self.send_to_owner(turn, owner, self.vote(row, round), batch);
+        if waits {
+            self.send_to_owner(turn, owner, self.vote(row, round), batch);
+        }
         true
     }
 
@@ -328,6 +386,20 @@ impl Replica {
         (bytes <= COMBINE_BYTES_MAX).then_some((batch, bytes))
     }
 
+    /// A ballot of the node that should propose a forwarded batch, unless that is this node.
+    fn better_proposer(&self, now: Duration, row: &Row, batch: &Batch) -> Option<Ballot> {
+        let origin = batch.proposer;
+        if !self.quorum_reachable(now, row.shard()) {
+            // The sender may be able to reach a quorum.
+            return Some(Ballot { n: 1, origin });
+        }
+        let coordinator = self.strong.coordinators.get(row)?;
+        let has_yielded = coordinator.group.is_none() && !coordinator.away.is_empty();
+        let is_better = |it: NodeId| it != origin.node && self.ranks_before(now, it);
+        let owner = self.strong.owners.of(row, now);
+        owner.filter(|it| has_yielded && is_better(it.origin.node))
+    }
+
     /// Queues a batch that a peer has forwarded, to be proposed with the next ballot.
     pub(crate) fn on_combine(
         &mut self,
@@ -340,9 +412,13 @@ impl Replica {
         if !honest || batch.proposer.node != from {
             return;
         }
-        if !self.quorum_reachable(turn.now.monotonic, vote.row.shard()) {
-            // Drop the batch. The sender may be able to reach a quorum, and proposes the batch itself after a timeout.
-            return;
+        if let Some(promised) = self.better_proposer(turn.now.monotonic, &vote.row, &batch) {
+            let rejection = Message::Nack {
+                vote,
+                ballot: Ballot::ZERO,
+                promised,
+            };
+            return self.send(turn, from, rejection);
         }
         let row = vote.row.clone();
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
@@ -470,7 +546,7 @@ impl Replica {
             true => self
                 .strong
                 .owners
-                .keep(row, from, now, self.batches.caps.owners),
+                .keep(row, ballot, now, self.batches.caps.owners),
             false => self.strong.owners.forget(row),
         }
         self.conclude(turn, row, &group);
@@ -493,6 +569,7 @@ impl Replica {
         self.strong.owners.forget(row);
         group.refused = true;
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
+            coordinator.reclaims += 1;
             coordinator.back.push_back(group);
         }
         self.next_group(turn, row);

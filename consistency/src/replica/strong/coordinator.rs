@@ -637,6 +637,9 @@ impl Replica {
 
     /// Logs the value of a chosen batch, and replies once the entry is durable.
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
+        if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
+            coordinator.reclaims = 0;
+        }
         self.end_attempt(row, group.round, group.round_ends);
         if let GroupPhase::Accept(proposal) = &group.phase {
             self.strong.settling.note_chosen(row, proposal.ballot);

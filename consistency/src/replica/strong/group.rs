@@ -36,6 +36,8 @@ pub(crate) struct Coordinator {
     /// Forwarded batches that came back without a result, and need another attempt.
     pub(crate) back: VecDeque<Group>,
     pub(crate) attempts: u32,
+    /// The number of batches that an owner has left unanswered since this node's last batch was chosen.
+    pub(crate) reclaims: u32,
     /// If several batches are at the owner, new operations accumulate until this time.
     pub(crate) paced_until: Duration,
     /// The number of batches started so far.

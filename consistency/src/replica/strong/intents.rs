@@ -1,5 +1,8 @@
 //! The replica's part in transactions (`unstable/transaction.rs`): publishing values, waiting for locks, and reporting abandoned intents.
 //!
+//! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
+//! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
+//!
 //! The list of held intents exists only in memory. After a restart, the scan of the slots in `recovery.rs` rebuilds it.
 
 use std::collections::BTreeMap;
@@ -8,8 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::key::{KeyRange, KeyspaceId, RegionId, Row, ShardId};
-use crate::limits::transactions::{INTENT_REPEAT_MS, INTENT_SEARCH_MS};
+use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
+use crate::limits::transactions::{
+    INTENT_DEFERRAL_MS_MAX, INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX, INTENT_SEARCH_MS,
+    INTENT_STAGGER_MS,
+};
 use crate::mutants::Mutant;
 use crate::record::{Change, Entry};
 use crate::register::StrongValue;
@@ -48,9 +54,51 @@ struct HeldIntent {
     timeout: Duration,
     /// When the intent was accepted, or last reported.
     since: Duration,
+    /// The time of the row's latest ballot that counted as work on the attempt, or zero.
+    active_at: Duration,
+    /// Whether the row's ballots count as work on the attempt. They do not while other requests use the row or wait for it.
+    counts_ballots: bool,
+}
+
+impl HeldIntent {
+    fn note_ballot(&mut self, now: Duration) {
+        if self.counts_ballots {
+            self.active_at = now;
+        }
+    }
+
+    /// When the intent times out, if a node last worked on any row of its attempt at `active_at`.
+    fn due_at(&self, active_at: Duration) -> Duration {
+        let latest = self.since + Duration::from_millis(INTENT_DEFERRAL_MS_MAX);
+        active_at.clamp(self.since, latest) + self.timeout
+    }
+
+    /// Starts the longer wait for the next report.
+    fn back_off(&mut self, now: Duration) {
+        let [least, most] = [INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX].map(Duration::from_millis);
+        self.timeout = self.timeout.max((self.timeout * 2).clamp(least, most));
+        self.since = now;
+    }
 }
 
 impl HeldIntents {
+    /// Records that this acceptor has promised a ballot for a row.
+    pub(super) fn note_promise(&mut self, row: &Row, now: Duration) {
+        for intent in self.rows.get_mut(row).into_iter().flatten() {
+            intent.note_ballot(now);
+        }
+    }
+
+    /// For each attempt, the latest time at which a node seemed to work on it.
+    fn activity(&self) -> BTreeMap<TransactionId, Duration> {
+        let mut latest = BTreeMap::new();
+        for intent in self.rows.values().flatten() {
+            let known = latest.entry(intent.id).or_default();
+            *known = intent.active_at.max(*known);
+        }
+        latest
+    }
+
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.rows.retain(|row, _| row.shard() != shard);
     }
@@ -111,12 +159,23 @@ impl Replica {
         }
         let held = |Intent { owner, .. }: &Intent| {
             let known = before.iter().find(|it| it.id == owner.tag.id);
-            known.cloned().unwrap_or_else(|| HeldIntent {
+            let mut held = known.cloned().unwrap_or_else(|| HeldIntent {
                 id: owner.tag.id,
                 record: owner.record.clone(),
                 timeout: Duration::from_millis(owner.timeout_ms.into()),
                 since: now,
-            })
+                active_at: Duration::ZERO,
+                counts_ballots: false,
+            });
+            held.counts_ballots = !value.has_claims()
+                && (value.has_pending_write() || *row == owner.record)
+                && !self.rules.broken(Mutant::RecoveryIgnoresOtherNodes);
+            if value.has_claims() {
+                // The latest promise was probably for the request that now waits.
+                held.active_at = Duration::ZERO;
+            }
+            held.note_ballot(now);
+            held
         };
         let held: Vec<HeldIntent> = value.intents().iter().map(held).collect();
         #[cfg(feature = "mutants")]
@@ -144,9 +203,7 @@ impl Replica {
     /// Asks the caller to recover the attempts whose intents have timed out.
     pub(crate) fn report_abandoned_intents(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        // Acceptors wait for different times, so that they do not all start the same recovery at once.
-        let rank = u32::from(self.me.node.0 % 4);
-        let is_due = |it: &HeldIntent| now >= it.since + it.timeout + it.timeout * rank / 20;
+        let activity = self.strong.intents.activity();
         let mut attempts: BTreeMap<TransactionId, Abandoned> = BTreeMap::new();
         let mut rows = std::mem::take(&mut self.strong.intents.rows);
         // The voters recover the intents that a replica accepted before it became read-only.
@@ -162,6 +219,10 @@ impl Replica {
         let delegates = &mut self.strong.intents.delegates;
         delegates.retain(|row, _| rows.contains_key(row));
         for (row, intents) in &mut rows {
+            let is_due = |it: &HeldIntent| {
+                let due_at = it.due_at(activity.get(&it.id).copied().unwrap_or_default());
+                now >= due_at && now >= due_at + self.recovery_stagger(now, row.shard())
+            };
             let may_recover = || {
                 self.votes_in(now, row.shard())
                     && self.serves(row.shard())
@@ -173,7 +234,6 @@ impl Replica {
                 {
                     continue;
                 }
-                intent.since = now;
                 let attempt = attempts.entry(intent.id).or_insert_with(|| Abandoned {
                     id: intent.id,
                     record: intent.record.clone(),
@@ -181,7 +241,7 @@ impl Replica {
                     timeout: intent.timeout,
                 });
                 attempt.rows.push(row.clone());
-                intent.timeout = intent.timeout.max(Duration::from_millis(INTENT_REPEAT_MS));
+                intent.back_off(now);
             }
         }
         (self.strong.intents.rows, self.strong.intents.has_timer) = (rows, false);
@@ -189,6 +249,16 @@ impl Replica {
             turn.push_effect(Effect::Recover(attempt));
         }
         self.schedule_intent_search(now);
+    }
+
+    /// The time that this node leaves to the reachable voters with lower IDs to start a recovery.
+    fn recovery_stagger(&self, now: Duration, shard: ShardId) -> Duration {
+        let is_ahead = |node: &NodeId| {
+            *node < self.me.node && self.peers.get(node).is_some_and(|it| it.is_voting(now))
+        };
+        let held = self.shards.get(&shard);
+        let ahead = held.map_or(0, |it| it.voters().nodes().filter(is_ahead).count());
+        Duration::from_millis(INTENT_STAGGER_MS) * ahead as u32
     }
 
     /// Serves a publish step if this node's slot has the intent, and returns whether it did.

@@ -7,6 +7,10 @@
 //! A write's *path* is the way in which it was chosen. On the path `Delegated`, the nearest other region executes the write. On the path
 //! `Repeated`, the writer uses a ballot that it reserved during its previous write. On a contended key, one node *combines* the writes of
 //! several nodes in its own proposals.
+//!
+//! `overload.rs` tests contention between slow nodes.
+
+mod overload;
 
 use std::time::Duration;
 

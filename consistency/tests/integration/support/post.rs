@@ -47,6 +47,41 @@ pub(crate) struct Post {
     pub(crate) inlet: Option<Inlet>,
     /// If set, receives a copy of every message between two nodes, in the order of sending.
     pub(crate) recorded: Option<Vec<Mail>>,
+    /// If set, delays the messages between two nodes beyond their latency.
+    pub(crate) overload: Option<Overload>,
+}
+
+/// The delays of overloaded nodes. Each link still delivers its messages in order, except that heartbeats can overtake other messages.
+pub(crate) struct Overload {
+    /// The longest random delay of any message, in milliseconds. It makes the measured round trips long and uneven.
+    queueing_ms: u64,
+    /// The further delay of all messages except heartbeats, in milliseconds. The measured round trips do not include it.
+    processing_ms: u64,
+    seed: u64,
+    /// The latest arrival for each sender and receiver, separately for heartbeats.
+    arrivals: BTreeMap<(NodeId, NodeId, bool), Duration>,
+}
+
+impl Overload {
+    pub(crate) fn new(queueing_ms: u64, processing_ms: u64) -> Overload {
+        Overload {
+            queueing_ms,
+            processing_ms,
+            seed: 0,
+            arrivals: BTreeMap::new(),
+        }
+    }
+
+    fn delay(&mut self, arrival: Duration, mail: &Mail) -> Duration {
+        self.seed = (self.seed.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
+        let is_heartbeat = mail.envelope.message.name() == "heartbeat";
+        let processing_ms = if is_heartbeat { 0 } else { self.processing_ms };
+        let delay_ms = processing_ms + (self.seed >> 33) % (self.queueing_ms + 1);
+        let link = (mail.envelope.from, mail.to, is_heartbeat);
+        let latest = self.arrivals.entry(link).or_default();
+        *latest = (arrival + Duration::from_millis(delay_ms)).max(*latest);
+        *latest
+    }
 }
 
 /// A single link that carries all messages from other nodes to the nodes `behind` it, one message at a time.
@@ -107,8 +142,10 @@ impl Post {
         if let Some(recorded) = self.recorded.as_mut().filter(|_| !near) {
             recorded.push(mail.clone());
         }
+        let overload = self.overload.as_mut().filter(|_| !near);
+        let arrival = overload.map_or(left + latency, |it| it.delay(left + latency, &mail));
         self.sent += 1;
-        self.under_way.insert((left + latency, self.sent), mail);
+        self.under_way.insert((arrival, self.sent), mail);
     }
 
     /// Breaks the link in `inlet`, if there is one. Messages in flight are lost, and queued bytes do not count as carried.

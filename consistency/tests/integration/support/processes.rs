@@ -29,6 +29,8 @@ pub(crate) struct Processes {
     pub(super) stalled: Vec<Step>,
     /// The nodes that ignore abandoned intents.
     pub(super) without_recovery: BTreeSet<NodeId>,
+    /// The number of recoveries that have started.
+    pub(crate) recoveries: usize,
     /// The formatted results of the calls that have ended.
     pub(super) results: BTreeMap<OpId, String>,
 }
@@ -139,6 +141,7 @@ impl Cluster {
             && !self.processes.running.values().any(is_running)
         {
             let id = self.fresh_op();
+            self.processes.recoveries += 1;
             self.spawn(id, node, Process::recover(attempt, id.0, self.rules))
                 .recovers = recovers;
         }
