@@ -62,8 +62,8 @@ static EXPECTED_FAILURES: [ExpectedFailure; 7] = [
         example: Example::Case(Case::new(Condition::NodeCutFromRegions, 3, Load::Levels)),
     },
     ExpectedFailure {
-        cause: "Transactions on the same rows take no turns, and the replicas of a region that recover a transaction preempt each other.",
-        explains: |it| it.cell.is_transaction() && (it.has_rivals || it.has_several_replicas()),
+        cause: "Transactions on the same rows take no turns.",
+        explains: |it| it.cell.is_transaction() && it.has_rivals,
         example: Example::Seeds(&[190, 205, 175, 13, 7, 130, 2, 32]),
     },
 ];
@@ -117,10 +117,6 @@ impl Situation<'_> {
     /// The replicas of each needed shard in each region.
     fn replica_sets(&self) -> impl Iterator<Item = &Vec<NodeId>> {
         self.shards.iter().flat_map(|it| it.regions().values())
-    }
-
-    fn has_several_replicas(&self) -> bool {
-        self.replica_sets().any(|it| it.len() > 1)
     }
 
     /// Whether a node still waits for the confirmation of its store, while some other node is unavailable.
