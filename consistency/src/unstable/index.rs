@@ -174,8 +174,8 @@ impl Index {
     /// Whether the index would have to parse a row's value, but the value is not valid JSON or is nested too deeply.
     pub fn is_invalid_json(&self, row: &Row, value: &[u8]) -> bool {
         let mut all = self.matched.iter().chain(&self.ordered);
-        all.any(|it| matches!(it.source, Source::Json(_)))
-            && RowFields::new(row, value).is_some_and(|it| self.covers(&it) && !it.is_json())
+        let fields = RowFields::new(row, value).filter(|it| self.covers(it));
+        fields.is_some_and(|fields| all.any(|it| fields.is_invalid_json(it)))
     }
 
     fn covers(&self, fields: &RowFields<'_>) -> bool {

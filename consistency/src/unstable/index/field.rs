@@ -132,9 +132,13 @@ impl<'a> RowFields<'a> {
         })
     }
 
-    pub(super) fn is_json(&self) -> bool {
+    /// Whether a field cannot be extracted because the value is not valid JSON.
+    pub(super) fn is_invalid_json(&self, field: &IndexField) -> bool {
+        let Source::Json(pointer) = &field.source else {
+            return false;
+        };
         let document = self.document.get_or_init(|| Document::parse(self.value));
-        document.is_some()
+        (document.as_ref()).is_none_or(|it| it.has_invalid_string_at(pointer))
     }
 
     /// The sortable bytes of a field, or `None` if the field is missing, has another type or exceeds `most` bytes.

@@ -37,13 +37,22 @@ impl<'a> Document<'a> {
         parser.rest.is_empty().then_some(Document(parser.nodes))
     }
 
-    /// The string or number at a JSON pointer.
-    pub(super) fn scalar_at(&self, pointer: &str) -> Option<Scalar<'a>> {
+    /// Whether the value at a JSON pointer is a string with half of a surrogate pair, which is not Unicode text.
+    pub(super) fn has_invalid_string_at(&self, pointer: &str) -> bool {
+        matches!(self.text_at(pointer), Some([b'"', inner @ .., b'"']) if unescape(inner).is_none())
+    }
+
+    fn text_at(&self, pointer: &str) -> Option<&'a [u8]> {
         let mut at = 0;
         for token in pointer.split('/').skip(1) {
             at = self.child(at, token)?;
         }
-        match self.0[at].text {
+        Some(self.0[at].text)
+    }
+
+    /// The string or number at a JSON pointer.
+    pub(super) fn scalar_at(&self, pointer: &str) -> Option<Scalar<'a>> {
+        match self.text_at(pointer)? {
             [b'"', inner @ .., b'"'] => unescape(inner).map(Scalar::String),
             number @ [b'-' | b'0'..=b'9', ..] => Some(Scalar::Number(number)),
             _ => None,

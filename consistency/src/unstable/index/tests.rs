@@ -41,6 +41,20 @@ fn number(text: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
+fn a_value_is_invalid_json_if_that_hides_a_field() {
+    let index = index(vec![json("/a", FieldKind::String)], Vec::new());
+    for (value, is_invalid) in [
+        (r#"{"a":"x","b":NaN}"#, true),
+        (r#"{"a":"x\ud83d"}"#, true),
+        (r#"{"a":"x\ud83d\ude00","b":"\ud83d"}"#, false),
+        (r#"{"b":1}"#, false),
+    ] {
+        let found = index.is_invalid_json(&row("k"), value.as_bytes());
+        assert_eq!(found, is_invalid, "{value}");
+    }
+}
+
+#[test]
 fn json_pointers_find_these_strings() {
     let cases: [(&str, &str, Option<&str>); 18] = [
         (r#" { "a" : "x" } "#, "/a", Some("x")),

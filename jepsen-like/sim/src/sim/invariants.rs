@@ -188,6 +188,20 @@ impl Invariants {
             .any(|(_, it)| self.is_quorum(topology, row.shard(), &it.votes))
     }
 
+    /// Whether a ballot of a row is chosen once the vote of the node `by` is durable.
+    pub(super) fn is_chosen_with(
+        &self,
+        topology: &Topology,
+        row: &Row,
+        ballot: Ballot,
+        by: NodeId,
+    ) -> bool {
+        let proposal = self.proposals.get(&(row.clone(), ballot));
+        let mut votes = proposal.map(|it| it.votes.clone()).unwrap_or_default();
+        votes.count(by);
+        self.is_quorum(topology, row.shard(), &votes)
+    }
+
     /// Checks that the replicas in a strong operation's receipt form a quorum.
     pub fn decided(&mut self, topology: &Topology, row: &Row, by: &[NodeId]) {
         if !self.is_quorum(topology, row.shard(), &by.iter().copied().collect()) {

@@ -122,16 +122,16 @@ async fn a_retry_finds_a_plain_first_attempt_from_before_the_index() {
     // A retry whose first attempt never arrived passes through the index, and is applied once.
     let written = kv.put(put("b", "x", retry_of(&lost))).await;
     let again = kv.put(put("b", "x", retry_of(&lost))).await;
-    assert_eq!(
-        written.unwrap().into_inner().etag,
-        again.unwrap().into_inner().etag
-    );
+    let etag = written.unwrap().into_inner().etag;
+    assert_eq!(again.unwrap().into_inner().etag, etag);
     let reason = |status: Status| status.get_details_error_info().unwrap().reason;
     let rejected = kv.put(put("c", "x", retry_of(&conflicting))).await;
     assert_eq!(reason(rejected.unwrap_err()), "NOT_UNIQUE");
 
     let drop = json!({"keyspace": "users", "name": "email", "drop": true});
     call(&node, "indexes", &drop).await.unwrap();
-    let unknown = kv.put(put("b", "x", retry_of(&lost))).await;
-    assert_eq!(reason(unknown.unwrap_err()), "UNKNOWN_OUTCOME");
+    let after_drop = kv.put(put("b", "x", retry_of(&lost))).await;
+    assert_eq!(after_drop.unwrap().into_inner().etag, etag);
+    let fresh = node.edge.new_request_id().unwrap();
+    kv.put(put("d", "x", Some(fresh))).await.unwrap();
 }

@@ -135,17 +135,14 @@ impl Edge {
         let to_wire = |it: IndexProgress| {
             let unique = applied.catalog.uniqueness(it.id.number);
             let queued = unique.and(unchecked.get(&it.id.keyspace));
-            let has_passed = barriers.get(&it.id.keyspace).is_some_and(|it| {
-                it.version >= applied.version && it.is_settled && it.missing_writers.is_empty()
-            });
             v1::IndexProgress {
                 keyspace: it.id.keyspace.0.into(),
                 index: it.id.number,
                 shards: it.shards as u32,
                 complete_shards: it.complete_shards as u32,
                 backfilled_rows: it.backfilled_rows,
-                enforced: queued.is_none()
-                    && unique.is_some_and(|it| has_passed || it.duplicates.is_some()),
+                // Version 0.3.0 has no barrier, so it must not run the first check.
+                enforced: queued.is_none() && unique.is_some_and(|it| it.is_fenced()),
                 checked_rows: self.checked_rows(it.id),
                 unchecked_rows: queued.copied().unwrap_or(0),
                 check_round: unique.map_or(0, |it| it.round),

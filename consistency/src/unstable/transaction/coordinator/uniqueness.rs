@@ -134,7 +134,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
                 };
                 let message = format!(
                     "{value} is not valid JSON, which the unique index `{}` requires, so nothing was written; JSON has no NaN or \
-                     Infinity, must be UTF-8, and can be nested {JSON_DEPTH_MAX} levels deep",
+                     Infinity, must be valid Unicode, and can be nested {JSON_DEPTH_MAX} levels deep",
                     unique.name
                 );
                 return Err(Refusal::not_applied(Reason::Invalid, message));

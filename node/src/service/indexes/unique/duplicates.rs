@@ -83,8 +83,12 @@ impl Edge {
                 (None, Some(next)) => {
                     query.selection.range = query.selection.range.remainder(query.order, next)
                 }
-                (first, _) => return Ok(first.is_some_and(|it| it.row.row != row)),
+                (Some(first), _) if first.row.row != row => break,
+                _ => return Ok(false),
             }
         }
+        // The value may have moved to the other row after this row was listed.
+        let read = self.execute(options.request(Command::Get(row))).await?;
+        Ok(matches!(read.answer, Answer::Read { etag, .. } if etag == listed.etag))
     }
 }

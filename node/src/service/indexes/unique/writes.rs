@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::Expect;
 use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange, evaluate};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
+use hansa_consistency::unstable::{Answer, Command, Reason, Reply, Request};
 
 use super::checked_row;
 use crate::failure::Failure;
@@ -26,8 +26,6 @@ enum Plan {
     /// As a transaction, unless a *probe* of this row finds that a plain first attempt was applied. The probe is a write with the client's
     /// request ID and a condition that never holds. It also prevents the first attempt from being applied later.
     ProbeFirst(Row),
-    /// Not at all, because the first attempt may have been a transaction under an index that is now dropped.
-    UnknownOutcome,
 }
 
 impl AppliedCatalog {
@@ -39,8 +37,9 @@ impl AppliedCatalog {
         let issued_ms = retried.map(|it| it.issued.ms());
         if self.covering(row).next().is_none() {
             let changed_ms = self.catalog.unique_changed_ms(row.shard().keyspace);
+            // The first attempt may have been a transaction under an index that is now dropped.
             return match issued_ms.is_some_and(|it| Some(it) < changed_ms) {
-                true => Plan::UnknownOutcome,
+                true => Plan::ProbeFirst(row.clone()),
                 false => Plan::Plain,
             };
         }
@@ -105,7 +104,6 @@ impl Edge {
                         result => result,
                     }
                 }
-                Plan::UnknownOutcome => return Err(self.unknown_outcome()),
             };
             let is_outdated = result.as_ref().is_err_and(Failure::is_outdated_plan);
             if !is_outdated
@@ -117,13 +115,6 @@ impl Edge {
             }
         }
         Box::pin(self.write_as_transaction(request)).await
-    }
-
-    fn unknown_outcome(&self) -> Failure {
-        let message = "a unique index of the keyspace was created or dropped after this request ID was issued, so the write may \
-                       already have been applied; read the key to check. For a new write, use a new request ID";
-        let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
-        Failure::from_refusal(self.names().cluster(), refusal)
     }
 
     async fn write_as_transaction(&self, request: Request) -> Result<Reply, Failure> {

@@ -14,7 +14,7 @@ use crate::terminal::output::Output;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
 /// The check of a unique index waits until earlier writes have arrived everywhere, so a shorter wait is normal.
-const WARN_AFTER: Duration = Duration::from_secs(15);
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Polls until the index is ready or has duplicates. Gives up if no node has reported the index for the time `timeout`.
 pub(super) async fn until_settled(

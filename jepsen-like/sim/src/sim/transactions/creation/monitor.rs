@@ -336,7 +336,10 @@ impl BarrierMonitor {
             write.is_some_and(|it| it.method == Method::Strong && it.stored_at.is_empty())
                 && !invariants.has_chosen_from(topology, row, *ballot)
                 && stored_record(node, row).is_none_or(|it| it.chosen < *ballot)
-                && stored_vote(node, row).is_some_and(|it| it.0 >= *ballot)
+                // A report counts only once it is durable, and so does the node's own vote.
+                && stored_vote(node, row).is_some_and(|(voted, _)| {
+                    voted >= *ballot && !invariants.is_chosen_with(topology, row, voted, node.id)
+                })
         };
         let period = (node.life, known.moves.since);
         if self.open_votes.get(&node.id).map(|it| it.period) != Some(period) {
