@@ -206,6 +206,11 @@ impl Node {
             .extend(writes.iter().filter(affects_indexes).cloned());
     }
 
+    /// Whether the steps since the last batch have accepted a value for a row.
+    pub(in crate::sim) fn has_vote_in_open_batch(&self, row: &Row) -> bool {
+        self.driver.open.accepted.iter().any(|it| it.0 == *row)
+    }
+
     /// Adds the replica's last writes to the open batch, and returns its group on the disk.
     pub(super) fn end_batch(&mut self) -> u64 {
         let (now, mut effects) = (Now::default(), Vec::new());

@@ -346,7 +346,9 @@ impl BarrierMonitor {
             let mut votes = Vec::new();
             for row in &self.rows {
                 let is_voter = placement(known, row.shard()).voters().contains(node.id);
-                let vote = stored_vote(node, row).filter(|_| is_voter);
+                // The step that raises the barrier also handles the proposals that have overtaken the configuration.
+                let is_new = node.has_vote_in_open_batch(row);
+                let vote = stored_vote(node, row).filter(|_| is_voter && !is_new);
                 votes.extend(vote.map(|(ballot, value)| (row.clone(), ballot, value)));
             }
             if votes.iter().any(is_open) {
