@@ -181,7 +181,10 @@ test("a verification adds up the pages of each node", TIMEOUT, async (t) => {
     it.succeed({ verification, nextPageToken: Buffer.from(token) });
   const requests = script(
     [node],
-    page({ node: "east-1", rows: 2n, missing: 1n, invalidJson: 2n, invalidJsonKeys: [key], invalidJsonSorts: [sort] }, "1"),
+    page(
+      { node: "east-1", rows: 2n, missing: 1n, invalidJson: 2n, invalidJsonKeys: [key], invalidJsonSorts: [sort] },
+      "1",
+    ),
     page({ node: "east-1", rows: 1n, entries: 3n, stale: 1n, duplicates: 4n }, "2"),
     page({ node: "west-1", error: "UNREACHABLE" }, ""),
   );
