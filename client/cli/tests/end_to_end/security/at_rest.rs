@@ -79,7 +79,9 @@ fn a_store_is_encrypted_rotated_and_decrypted_while_it_serves() {
     bank.json("keys", "keys rotate profiles");
     bank.kill(US);
     bank.start(US);
-    bank.until("keys show", 0, "us\tencrypted\t2");
+    // If the rewrite had finished before the kill, this restart has already dropped the old keys of `us`.
+    bank.until("keys show", 0, "us\tencrypted");
+    bank.until("keys show", 0, "de\tencrypted\t2");
     bank.stop(US);
     bank.ends(
         "serve --config us.toml --keys off",
@@ -120,7 +122,7 @@ fn an_encrypting_node_builds_a_readable_index_only_with_consent() {
     let (code, said) = bank.run("index create letters any --order /a:string @us");
     assert!(code != 0 && said.contains("--order-unencrypted"), "{said}");
     bank.write("wider.toml", &with_notes(r#"["us", "de"]"#));
-    let (code, said) = bank.run("topology plan wider.toml @us");
+    let (code, said) = bank.run("topology apply wider.toml @us");
     assert!(code != 0 && said.contains("move to node `de`"), "{said}");
 
     // `us` misses a creation, and returns with encryption.
