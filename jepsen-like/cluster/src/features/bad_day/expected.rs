@@ -117,7 +117,7 @@ pub(super) const EXPECTED: &[Expected] = &[
         checks: &["dynamodb"],
         cases: &[(THREE, &[HeavyNeighbor])],
         is_lasting: true,
-        cause: "On overloaded nodes with several replicas per region, the replicas that recover an interrupted transaction keep preempting each other. Its rows can stay locked for minutes, and the extra load delays other requests.",
+        cause: "On overloaded nodes with several replicas per region, transactions and their recovery can miss their deadlines. Their rows then stay locked, and the extra load delays other requests.",
         ..NOTHING
     },
     Expected {
