@@ -7073,7 +7073,7 @@ pub struct BarrierProgress {
     pub settled: bool,
 }
 /// The progress of one index on a node. `Kv.Indexes` reports the same figures with names.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IndexProgress {
     /// The number of the keyspace.
     #[prost(uint32, tag = "1")]
@@ -7100,9 +7100,12 @@ pub struct IndexProgress {
     /// The number of times that the check for duplicates was started again, as far as this node knows.
     #[prost(uint32, tag = "21")]
     pub check_round: u32,
-    /// The reason why the node does not build the index, as in `IndexNode.error`. Otherwise empty.
-    #[prost(string, tag = "40")]
-    pub withheld: ::prost::alloc::string::String,
+    /// Whether the node does not build the index, because it encrypts its store and the index lacks `order_unencrypted`.
+    #[prost(bool, tag = "40")]
+    pub lacks_consent: bool,
+    /// Whether the node does not build the index, because the entries could be too long for its storage engine.
+    #[prost(bool, tag = "41")]
+    pub too_long: bool,
 }
 /// The state of a node's files, for a peer that wants to give up damaged shards and recover them from this node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::barriers::{barrier_from_wire, barrier_to_wire};
 use super::catalog::with_parts;
+use super::stores::Conflict;
 use crate::driver::BarrierReports;
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -34,7 +35,7 @@ pub(super) type ClusterProgress = BTreeMap<NodeId, Result<NodeProgress, String>>
 
 impl NodeProgress {
     fn of(report: &v1::NodeReport) -> NodeProgress {
-        let keyed = |it: &v1::IndexProgress| ((it.keyspace, it.index), it.clone());
+        let keyed = |it: &v1::IndexProgress| ((it.keyspace, it.index), *it);
         let barriers = report.barriers.iter().cloned();
         NodeProgress {
             indexes: report.indexes.iter().map(keyed).collect(),
@@ -101,8 +102,10 @@ fn node_state(
                 state.shards += known.map_or(*shards, |it| it.shards);
                 state.complete_shards += known.map_or(0, |it| it.complete_shards);
                 state.backfilled_rows += known.map_or(0, |it| it.backfilled_rows);
-                if let Some(known) = known.filter(|it| !it.withheld.is_empty()) {
-                    state.error.clone_from(&known.withheld);
+                if known.is_some_and(|it| it.lacks_consent) {
+                    "NEEDS_ORDER_UNENCRYPTED".clone_into(&mut state.error);
+                } else if known.is_some_and(|it| it.too_long) {
+                    "TOO_LONG_FOR_SLED".clone_into(&mut state.error);
                 }
             }
         }
@@ -135,6 +138,7 @@ impl Edge {
         let to_wire = |it: IndexProgress| {
             let unique = applied.catalog.uniqueness(it.id.number);
             let queued = unique.and(unchecked.get(&it.id.keyspace));
+            let conflict = self.withheld_for(&applied, it.id);
             v1::IndexProgress {
                 keyspace: it.id.keyspace.0.into(),
                 index: it.id.number,
@@ -146,7 +150,8 @@ impl Edge {
                 checked_rows: self.checked_rows(it.id),
                 unchecked_rows: queued.copied().unwrap_or(0),
                 check_round: unique.map_or(0, |it| it.round),
-                withheld: self.withheld_error(it.id).to_owned(),
+                lacks_consent: conflict == Some(Conflict::NoConsent),
+                too_long: conflict == Some(Conflict::TooLong),
             }
         };
         let indexes = all.into_iter().map(to_wire).collect();

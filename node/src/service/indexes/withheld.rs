@@ -44,7 +44,7 @@ impl Edge {
     }
 
     /// The reason why this node withholds an index, or `None` if the node builds it.
-    fn withheld_for(&self, applied: &AppliedCatalog, id: IndexId) -> Option<Conflict> {
+    pub(super) fn withheld_for(&self, applied: &AppliedCatalog, id: IndexId) -> Option<Conflict> {
         if self.inherited_indexes().contains(&id) {
             return None;
         }
@@ -84,15 +84,6 @@ impl Edge {
             is_dropped: false,
         }));
         all
-    }
-
-    /// The error that a listing shows for this node, or an empty string if the node builds the index.
-    pub(super) fn withheld_error(&self, id: IndexId) -> &'static str {
-        match self.withheld_for(&self.applied_catalog(), id) {
-            Some(Conflict::NoConsent) => "NEEDS_ORDER_UNENCRYPTED",
-            Some(Conflict::TooLong) => "TOO_LONG_FOR_SLED",
-            None => "",
-        }
     }
 
     /// A warning for each index that does not suit this node's store, in the keyspaces of which the node has shards.
