@@ -83,6 +83,10 @@ pub const FORMAT_3: u8 = 3;
 /// The stored format that version 0.3.0 introduces.
 pub const FORMAT_4: u8 = 4;
 
+/// The stored format that version 0.4.0 introduces.
+#[doc(hidden)]
+pub const FORMAT_5: u8 = 5;
+
 /// The ID under which a node's store votes on configurations. A store that may have lost a vote takes a new ID.
 pub type StoreName = u64;
 

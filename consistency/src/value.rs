@@ -163,6 +163,18 @@ impl State {
         })
     }
 
+    /// Gives this register write the expiry of the value that it replaces. If `before` has no value at this time, the write keeps its own.
+    #[must_use]
+    pub(crate) fn keeping_expiry(mut self, before: Option<&State>, at: Hlc) -> State {
+        if let (State::Register(write), Some(before)) = (&mut self, before)
+            && write.val.value.is_some()
+            && before.is_found(at)
+        {
+            write.val.expires_at = before.expires_at();
+        }
+        self
+    }
+
     /// When the row expires, or [`Hlc::ZERO`] for never.
     pub fn expires_at(&self) -> Hlc {
         match self {

@@ -92,6 +92,7 @@ pub(super) mod kept;
 mod late_batches;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod publish;
 mod ranges;
 pub(super) mod reach;
 pub(super) mod read;

@@ -1,4 +1,4 @@
-//! The replica's part in transactions (`unstable/transaction.rs`): publishing values, waiting for locks, and reporting abandoned intents.
+//! The replica's part in transactions (`unstable/transaction.rs`): waiting for locks, and reporting abandoned intents.
 //!
 //! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
 //! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
@@ -9,22 +9,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::transactions::{
     INTENT_DEFERRAL_MS_MAX, INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX, INTENT_SEARCH_MS,
     INTENT_STAGGER_MS,
 };
 use crate::mutants::Mutant;
-use crate::record::{Change, Entry};
 use crate::register::StrongValue;
 use crate::register::intent::lock_backoff;
-use crate::request::Level;
 use crate::unstable::transaction::{
     Abandoned, Intent, IntentAnswer, IntentStep, Priority, TransactionId,
 };
-use crate::unstable::{Answer, Command, Effect, Reason, Reply};
+use crate::unstable::{Answer, Command, Effect, Reason};
 use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, JobStage};
@@ -44,7 +40,7 @@ pub(crate) struct HeldIntents {
     has_timer: bool,
     /// Every value that a slot has held with intents. Only a mutant uses them.
     #[cfg(feature = "mutants")]
-    former: BTreeMap<(Row, TransactionId), Arc<StrongValue>>,
+    pub(super) former: BTreeMap<(Row, TransactionId), Arc<StrongValue>>,
 }
 
 #[derive(Clone, Debug)]
@@ -259,88 +255,6 @@ impl Replica {
         let held = self.shards.get(&shard);
         let ahead = held.map_or(0, |it| it.voters().nodes().filter(is_ahead).count());
         Duration::from_millis(INTENT_STAGGER_MS) * ahead as u32
-    }
-
-    /// Serves a publish step if this node's slot has the intent, and returns whether it did.
-    ///
-    /// Without the intent, the row may have been finished, deleted and collected, and the old value would bring it back. The step is then
-    /// proposed, and publishes the intent only if the chosen value has it.
-    pub(crate) fn publish_from_slot(
-        &mut self,
-        turn: &mut Turn<'_>,
-        job: JobId,
-        row: &Row,
-        id: TransactionId,
-        etag: Bytes,
-    ) -> bool {
-        // The proposal reports a damaged slot.
-        let value = self
-            .load_accepted(turn, row)
-            .ok()
-            .flatten()
-            .map(|it| it.value);
-        #[cfg(feature = "mutants")]
-        let value = self
-            .strong
-            .intents
-            .former
-            .get(&(row.clone(), id))
-            .cloned()
-            .or(value);
-        let may_log = self.votes_in(turn.now.monotonic, row.shard())
-            && self.region_reachable(turn.now.monotonic, row.shard());
-        let Some(value) = value.filter(|_| may_log) else {
-            return false;
-        };
-        // The slot may have an execution of the prepare that was never chosen, and whose stamp differs from the chosen one.
-        let is_chosen =
-            |it: &&Intent| it.etag() == etag || self.rules.broken(Mutant::UnchosenIntentPublished);
-        let Some(intent) = value.intent(id).filter(is_chosen) else {
-            return false;
-        };
-        let mut reply = Reply::new(
-            step_answer(&IntentStep::Publish(id, etag), &value),
-            Level::Strong,
-        );
-        reply.hlc = self.reply_hlc(turn);
-        reply.context = value.deps.clone();
-        reply.receipt.staleness = self.quorum_staleness(row.shard());
-        self.publish(turn, job, row, &value, intent, reply);
-        true
-    }
-
-    /// Appends the state of a committed intent to the local log, and replies once the entry is durable in this region.
-    pub(crate) fn publish(
-        &mut self,
-        turn: &mut Turn<'_>,
-        job: JobId,
-        row: &Row,
-        value: &StrongValue,
-        intent: &Intent,
-        reply: Reply,
-    ) {
-        let Some(state) = intent.write.clone() else {
-            return self.finish(turn, job, Ok(reply));
-        };
-        if !self.logs_strong_values(row.shard()) {
-            let why = "this node has stopped serving the key; retry";
-            return self.refuse(turn, job, Reason::NotHere, why);
-        }
-        self.begun(job);
-        let hlc = self.entry_time(turn, &state);
-        let entry = Entry {
-            hlc,
-            deps: value.deps.clone(),
-            request: None,
-            // No ballot has chosen this state yet. The next strong operation absorbs it like an eventual write.
-            changes: vec![Change {
-                row: row.clone(),
-                state,
-                chosen: Ballot::ZERO,
-            }],
-            extension: intent.owner.tag.extension(),
-        };
-        self.append_and_answer(turn, row, entry, hlc, vec![(job, Ok(reply))]);
     }
 
     /// Serves a read or write that met a lock again after a pause, or fails it if the next try might not end before its deadline. From now

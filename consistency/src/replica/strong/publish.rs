@@ -1,0 +1,100 @@
+//! Appends the values of a committed transaction (`unstable/transaction.rs`) to the local log.
+
+use bytes::Bytes;
+
+use super::intents::step_answer;
+use crate::key::Row;
+use crate::mutants::Mutant;
+use crate::record::{Change, Entry};
+use crate::register::StrongValue;
+use crate::replica::Replica;
+use crate::replica::pending::JobId;
+use crate::replica::step::Turn;
+use crate::request::Level;
+use crate::unstable::transaction::{Intent, IntentStep, TransactionId};
+use crate::unstable::{Reason, Reply};
+use crate::version::Ballot;
+
+impl Replica {
+    /// Serves a publish step if this node's slot has the intent, and returns whether it did.
+    ///
+    /// Without the intent, the row may have been finished, deleted and collected, and the old value would bring it back. The step is then
+    /// proposed, and publishes the intent only if the chosen value has it.
+    pub(crate) fn publish_from_slot(
+        &mut self,
+        turn: &mut Turn<'_>,
+        job: JobId,
+        row: &Row,
+        id: TransactionId,
+        etag: Bytes,
+    ) -> bool {
+        // The proposal reports a damaged slot.
+        let value = self
+            .load_accepted(turn, row)
+            .ok()
+            .flatten()
+            .map(|it| it.value);
+        #[cfg(feature = "mutants")]
+        let value = self
+            .strong
+            .intents
+            .former
+            .get(&(row.clone(), id))
+            .cloned()
+            .or(value);
+        let may_log = self.votes_in(turn.now.monotonic, row.shard())
+            && self.region_reachable(turn.now.monotonic, row.shard());
+        let Some(value) = value.filter(|_| may_log) else {
+            return false;
+        };
+        // The slot may have an execution of the prepare that was never chosen, and whose stamp differs from the chosen one.
+        let is_chosen =
+            |it: &&Intent| it.etag() == etag || self.rules.broken(Mutant::UnchosenIntentPublished);
+        let Some(intent) = value.intent(id).filter(is_chosen) else {
+            return false;
+        };
+        let mut reply = Reply::new(
+            step_answer(&IntentStep::Publish(id, etag), &value),
+            Level::Strong,
+        );
+        reply.hlc = self.reply_hlc(turn);
+        reply.context = value.deps.clone();
+        reply.receipt.staleness = self.quorum_staleness(row.shard());
+        self.publish(turn, job, row, &value, intent, reply);
+        true
+    }
+
+    /// Appends the state of a committed intent to the local log, and replies once the entry is durable in this region.
+    pub(crate) fn publish(
+        &mut self,
+        turn: &mut Turn<'_>,
+        job: JobId,
+        row: &Row,
+        value: &StrongValue,
+        intent: &Intent,
+        reply: Reply,
+    ) {
+        let Some(state) = intent.write.clone() else {
+            return self.finish(turn, job, Ok(reply));
+        };
+        if !self.logs_strong_values(row.shard()) {
+            let why = "this node has stopped serving the key; retry";
+            return self.refuse(turn, job, Reason::NotHere, why);
+        }
+        self.begun(job);
+        let hlc = self.entry_time(turn, &state);
+        let entry = Entry {
+            hlc,
+            deps: value.deps.clone(),
+            request: None,
+            // No ballot has chosen this state yet. The next strong operation absorbs it like an eventual write.
+            changes: vec![Change {
+                row: row.clone(),
+                state,
+                chosen: Ballot::ZERO,
+            }],
+            extension: intent.owner.tag.extension(),
+        };
+        self.append_and_answer(turn, row, entry, hlc, vec![(job, Ok(reply))]);
+    }
+}
