@@ -168,6 +168,12 @@ impl Row {
         self.0.get(HEAD..).is_some_and(|it| it.starts_with(&END))
     }
 
+    /// Whether this is an internal row whose name starts with these bytes.
+    pub(crate) fn is_internal_with_prefix(&self, prefix: &[u8]) -> bool {
+        let start = Row::internal(self.shard(), prefix).0;
+        self.0.starts_with(&start[..start.len() - END.len()])
+    }
+
     /// Wraps a storage key from a message or the store. Returns `None` if the bytes are not a valid row key.
     pub fn from_bytes(bytes: Bytes) -> Option<Row> {
         let row = Row(bytes);

@@ -876,6 +876,22 @@ rules! {
     DecisionNotFinal: Script("the_first_decision_of_a_transaction_is_final");
     /// A transaction's record is finished before its rows.
     RecordFinishedEarly: Script("rows_are_finished_after_the_decision_and_before_the_record");
+    /// Combined transactions are all evaluated on the value from before the first of them.
+    MemberSeesOldValue: Script("combined_transactions_commit_in_one_attempt");
+    /// The writes of combined transactions to one row have the same strong version.
+    MembersShareVersion: Script("combined_transactions_have_their_own_versions");
+    /// Only the last write of combined transactions to a row is logged.
+    EarlierVersionsNotPublished: Script("a_stream_has_every_write_of_combined_transactions");
+    /// A combined transaction does not write its own record.
+    MemberHasNoRecord: Script("a_retry_of_a_combined_transaction_is_replayed");
+    /// The record of a combined transaction does not name the published writes, so the session token of a replay lacks them.
+    MemberRecordLacksWrites: Script("the_replay_of_a_combined_transaction_covers_its_writes");
+    /// Rows with a narrower quorum are prepared at the same time as the record, although recovery does not inspect them.
+    NarrowRowsPreparedLate: Script("rows_with_a_narrower_quorum_are_prepared_first");
+    /// All rows are prepared at once, so recovery needs the quorum of every keyspace.
+    RecoveryNeedsNarrowRows: Script("a_dead_region_does_not_lock_shared_rows");
+    /// The rows of a slow function are not reserved for its next run.
+    FunctionNotReserved: Script("a_slow_function_keeps_its_turn");
     /// Finishing a committed intent relies on the published entry, and does not merge the value.
     FinishDoesNotMerge: Script("finishing_an_intent_restores_a_lost_published_value");
     /// A read-only transaction returns its strong reads without comparing them with its local reads.

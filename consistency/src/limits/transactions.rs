@@ -9,6 +9,22 @@ pub(crate) const TRANSACTION_TARGETS_MAX: usize = 2 * TRANSACTION_ITEMS_MAX + 2;
 /// Bytes of all keys and values in one transaction, as in DynamoDB.
 pub const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 
+/// Transactions that commit in one attempt. Each adds a version to the intents of the rows that they share.
+pub(crate) const GROUP_MEMBERS_MAX: usize = 128;
+
+/// Rows of those transactions, unless the first one alone has more. The record lists all of them.
+pub(crate) const GROUP_ROWS_MAX: usize = 512;
+
+/// Bytes that those transactions write, unless the first one alone writes more. The intents of several groups then fit on one row.
+pub(crate) const GROUP_BYTES_MAX: usize = INTENT_BYTES_MAX / 4;
+
+/// Milliseconds that each further transaction of an attempt adds to the timeout of its intents.
+pub(crate) const INTENT_MS_PER_MEMBER: u64 = 5;
+
+/// Milliseconds that a function's run can take, and still get its rows reserved for the next run. Other writers of these rows wait
+/// meanwhile, and their default deadline is five seconds.
+pub(crate) const RESERVED_RUN_MS_MAX: u64 = 2000;
+
 /// Milliseconds for which a transaction's record answers retries. It is far longer than any call.
 pub const RECORD_TTL_MS: u64 = 600_000;
 

@@ -72,6 +72,21 @@ impl TransactionNumber {
         let number = etag.get(13..).filter(|_| is_tagged)?.first_chunk()?;
         Some(TransactionNumber(u64::from_be_bytes(*number)))
     }
+
+    /// The etag of this transaction's write, given the etag of the write that its prepare made `later` versions after it. Empty if that
+    /// etag is.
+    pub(crate) fn etag_before(self, last: &Bytes, later: usize) -> Bytes {
+        let Some((version, _)) = Stamp::version_and_time(last).filter(|_| later > 0) else {
+            return last.clone();
+        };
+        // See `Stamp::ordered_bytes`.
+        let mut etag = last.to_vec();
+        etag.splice(..4, version.saturating_sub(later as u32).to_be_bytes());
+        if let Some(number) = etag.get_mut(13..21) {
+            number.copy_from_slice(&self.0.to_be_bytes());
+        }
+        etag.into()
+    }
 }
 
 impl std::fmt::Display for TransactionNumber {

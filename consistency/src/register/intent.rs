@@ -42,7 +42,8 @@ pub struct Owner {
     pub record: Row,
     /// The time after which an acceptor that still has the intent starts recovery.
     pub timeout_ms: u32,
-    /// In the record, all other rows of the attempt. Empty in those rows.
+    /// In the record, all other rows of the attempt. Empty in those rows. If the list contains the record itself, the rows after it were
+    /// prepared before the record.
     pub rows: Vec<Row>,
 }
 
@@ -55,6 +56,8 @@ pub struct Intent {
     pub found: Bytes,
     /// The complete new state, or `None` for a *check*, which only keeps the row from changing.
     pub write: Option<State>,
+    /// The states that [`Prepare::versions`] has produced, each with the tag of its transaction. The last one is `write`.
+    pub versions: Vec<(TransactionTag, State)>,
     /// In a record, whether the attempt is decided as committed. In another row of a regional keyspace, whether the row has absorbed the
     /// published value.
     pub committed: bool,
@@ -65,6 +68,26 @@ impl Intent {
     pub fn etag(&self) -> Bytes {
         self.write.as_ref().map_or_else(Bytes::new, State::etag)
     }
+
+    /// The states that a commit publishes, in order, each with the tag of its transaction.
+    pub fn states(&self) -> impl Iterator<Item = (TransactionTag, &State)> {
+        let only = self.write.iter().filter(|_| self.versions.is_empty());
+        let only = only.map(|state| (self.owner.tag, state));
+        only.chain(self.versions.iter().map(|(tag, state)| (*tag, state)))
+    }
+}
+
+/// One transaction's write in a prepare.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewVersion {
+    /// The transaction, and the number of rows that it writes in this row's keyspace.
+    pub tag: TransactionTag,
+    /// The new value, or `None` for a delete.
+    pub value: Option<Bytes>,
+    /// The value's time to live in milliseconds, or 0 for the keyspace's default.
+    pub ttl_ms: u64,
+    /// Whether the value takes the expiry of the value that it replaces, if there is one.
+    pub keeps_ttl: bool,
 }
 
 /// A request to add an intent.
@@ -78,6 +101,9 @@ pub struct Prepare {
     pub expect: Option<Bytes>,
     /// The new value, `Some(None)` for a delete, or `None` for a check.
     pub write: Option<Option<Bytes>>,
+    /// The successive writes of combined transactions, or one write that keeps its expiry. The last one has the value of `write`. Empty
+    /// for any other prepare, and always before stored format 5.
+    pub versions: Vec<NewVersion>,
 }
 
 impl Prepare {
@@ -88,7 +114,15 @@ impl Prepare {
             priority,
             expect: Some(NO_ETAG),
             write: None,
+            versions: Vec::new(),
         }
+    }
+
+    /// The values that the prepare writes, in order.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Bytes> {
+        let only = self.write.iter().filter(|_| self.versions.is_empty());
+        only.chain(self.versions.iter().map(|it| &it.value))
+            .flatten()
     }
 
     /// Whether the prepare only requests the outcome of an earlier prepare.
@@ -133,6 +167,13 @@ pub enum IntentStep {
     Claim(Priority),
     /// Makes a record reject all further attempts of this attempt's transaction, which then has an unknown outcome.
     RejectRetries(TransactionId),
+    /// Finishes a committed intent in a record that does not hold the decision.
+    Settle {
+        /// The attempt.
+        id: TransactionId,
+        /// The published writes. The session token of a replayed reply includes them.
+        published: Context,
+    },
 }
 
 impl IntentStep {
@@ -148,13 +189,19 @@ impl IntentStep {
             IntentStep::Withdraw(_) => "withdraw",
             IntentStep::Claim(_) => "claim",
             IntentStep::RejectRetries(_) => "reject_retries",
+            IntentStep::Settle { .. } => "settle",
         }
     }
 
-    /// The value that a prepare writes.
+    /// Whether the step starts an attempt that nodes of an older stored format would misread.
+    pub fn needs_format_5(&self) -> bool {
+        matches!(self, IntentStep::Prepare(it) if !it.versions.is_empty() || it.owner.rows.contains(&it.owner.record))
+    }
+
+    /// The largest value that a prepare writes.
     pub fn value(&self) -> Option<&Bytes> {
         match self {
-            IntentStep::Prepare(prepare) => prepare.write.as_ref()?.as_ref(),
+            IntentStep::Prepare(prepare) => prepare.values().max_by_key(|it| it.len()),
             _ => None,
         }
     }
@@ -170,7 +217,8 @@ impl IntentStep {
             .iter()
             .map(|it| it.as_bytes().len())
             .sum();
-        keys + self.value().map_or(0, Bytes::len)
+        let values: usize = prepare.values().map(Bytes::len).sum();
+        keys + values + prepare.versions.len() * size_of::<TransactionTag>()
     }
 }
 
@@ -244,19 +292,86 @@ impl Encode for Owner {
     }
 }
 
+/// Takes the place of the flag for a present write, and is followed by a list of versions.
+const HAS_VERSIONS: u8 = 2;
+
+/// Writes the flag and the versions, or else the flag and the single write.
+fn encode_write<W: Encode, V: Encode + Clone>(
+    out: &mut Encoder,
+    write: Option<&W>,
+    versions: &[V],
+) {
+    if versions.is_empty() {
+        return out.option(write);
+    }
+    out.u8(HAS_VERSIONS);
+    out.list(versions.iter().cloned());
+}
+
+/// Reads what [`encode_write`] has written. `write_of` derives the write from the last version.
+fn decode_write<W: Encode, V: Encode>(
+    input: &mut Decoder,
+    write_of: impl FnOnce(&V) -> W,
+) -> Decoded<(Option<W>, Vec<V>)> {
+    let what = "write";
+    match input.u8(what)? {
+        0 => Ok((None, Vec::new())),
+        1 => Ok((Some(input.get()?), Vec::new())),
+        HAS_VERSIONS => {
+            let versions: Vec<V> = input.list("versions")?;
+            let last = versions.last().ok_or(DecodeError::Malformed { what })?;
+            Ok((Some(write_of(last)), versions))
+        }
+        _ => Err(DecodeError::Malformed { what }),
+    }
+}
+
 impl Encode for Intent {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.owner);
         out.bytes(&self.found);
-        out.option(self.write.as_ref());
+        encode_write(out, self.write.as_ref(), &self.versions);
         out.bool(self.committed);
     }
     fn decode(input: &mut Decoder) -> Decoded<Intent> {
+        let (owner, found) = (input.get()?, input.bytes("etag")?);
+        let (write, versions) = decode_write(input, |it: &(TransactionTag, State)| it.1.clone())?;
         Ok(Intent {
-            owner: input.get()?,
-            found: input.bytes("etag")?,
-            write: input.option()?,
+            owner,
+            found,
+            write,
+            versions,
             committed: input.bool("decision")?,
+        })
+    }
+}
+
+/// A value, or `None` for a delete.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct NewValue(Option<Bytes>);
+
+impl Encode for NewValue {
+    fn encode(&self, out: &mut Encoder) {
+        out.option(self.0.as_ref());
+    }
+    fn decode(input: &mut Decoder) -> Decoded<NewValue> {
+        input.option().map(NewValue)
+    }
+}
+
+impl Encode for NewVersion {
+    fn encode(&self, out: &mut Encoder) {
+        out.put(&self.tag);
+        out.option(self.value.as_ref());
+        out.number(self.ttl_ms);
+        out.bool(self.keeps_ttl);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<NewVersion> {
+        Ok(NewVersion {
+            tag: input.get()?,
+            value: input.option()?,
+            ttl_ms: input.number("time to live")?,
+            keeps_ttl: input.bool("kept expiry")?,
         })
     }
 }
@@ -266,17 +381,18 @@ impl Encode for Prepare {
         out.put(&self.owner);
         out.put(&self.priority);
         out.option(self.expect.as_ref());
-        out.bool(self.write.is_some());
-        if let Some(value) = &self.write {
-            out.option(value.as_ref());
-        }
+        let write = self.write.clone().map(NewValue);
+        encode_write(out, write.as_ref(), &self.versions);
     }
     fn decode(input: &mut Decoder) -> Decoded<Prepare> {
+        let (owner, priority, expect) = (input.get()?, input.get()?, input.option()?);
+        let (write, versions) = decode_write(input, |it: &NewVersion| NewValue(it.value.clone()))?;
         Ok(Prepare {
-            owner: input.get()?,
-            priority: input.get()?,
-            expect: input.option()?,
-            write: input.bool("write")?.then(|| input.option()).transpose()?,
+            owner,
+            priority,
+            expect,
+            write: write.map(|it| it.0),
+            versions,
         })
     }
 }
@@ -326,6 +442,11 @@ impl Encode for IntentStep {
                 out.u8(8);
                 out.put(id);
             }
+            IntentStep::Settle { id, published } => {
+                out.u8(9);
+                out.put(id);
+                out.put(published);
+            }
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<IntentStep> {
@@ -348,6 +469,10 @@ impl Encode for IntentStep {
             6 => IntentStep::Withdraw(input.get()?),
             7 => IntentStep::Claim(input.get()?),
             8 => IntentStep::RejectRetries(input.get()?),
+            9 => IntentStep::Settle {
+                id: input.get()?,
+                published: input.get()?,
+            },
             _ => return Err(DecodeError::Malformed { what }),
         })
     }
@@ -404,6 +529,8 @@ crate::codec::round_trip::round_trip_tests!(
     Priority,
     Owner,
     Intent,
+    NewValue,
+    NewVersion,
     Prepare,
     IntentStep,
     IntentAnswer

@@ -6,16 +6,19 @@
 //! # Terms
 //!
 //! * A *call* is one request from a client. A client's retry is another call of the same transaction.
-//! * An *attempt* is one try of a call to lock all rows. Its lock on a row is an *intent*.
-//! * The *record* is an internal row that is named after the client's request ID. Each attempt writes the transaction's outcome to it, on
-//!   the condition that it does not exist, so at most one attempt commits. The record's intent lists the other rows.
+//! * A *group* is the calls that one coordinator serves together, because they write the same rows. Most groups have one *member*.
+//! * An *attempt* is one try of a group to lock all rows. Its lock on a row is an *intent*.
+//! * A transaction's *record* is an internal row that is named after the client's request ID. Each attempt writes the transaction's
+//!   outcome to it, on the condition that it does not exist, so at most one attempt commits.
+//! * The *deciding record* lists the attempt's other rows in its intent, and holds the decision. It is the only member's record, or
+//!   else a record of the group's own.
 //!
 //! # The protocol
 //!
-//! 1. **Read** the record and the rows locally, and evaluate the transaction.
-//! 2. **Prepare** all rows and the record in parallel. The attempt is committed as soon as every prepare has succeeded.
+//! 1. **Read** the records and the rows locally, and evaluate the members in order.
+//! 2. **Prepare** all rows and records in parallel. The attempt is committed as soon as every prepare has succeeded.
 //! 3. **Publish** the new values in the local region's logs, and reply.
-//! 4. **Decide** in the record, then **finish** the rows, and finish the record last.
+//! 4. **Decide** in the deciding record, then **finish** the rows, and finish that record last.
 //!
 //! If a prepare is rejected, the coordinator removes its other intents before it tries again, so deadlock is impossible. If it crashes,
 //! an acceptor **inspects** the rows to learn whether all of them were prepared, and completes the attempt.
@@ -25,13 +28,15 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `register/intent.rs`, `register/strong_value/locks.rs` | The steps on one row |
-//! | `coordinator.rs` | The loop of a call, and step 2 |
-//! | `coordinator/validation.rs` | Step 1, and transactions without writes |
+//! | `queue.rs` | Forming groups |
+//! | `coordinator.rs` | The loop of a group |
+//! | `coordinator/reader.rs`, `coordinator/plan.rs` | Step 1 |
 //! | `coordinator/uniqueness.rs` | The further rows that unique indexes add to a transaction |
-//! | `coordinator/etags.rs` | The etags in the reply to a retry |
-//! | `coordinator/errors.rs` | The errors of a call |
+//! | `coordinator/attempt.rs` | Step 2 |
+//! | `coordinator/validation.rs` | Transactions without writes |
+//! | `coordinator/replies.rs`, `coordinator/etags.rs`, `coordinator/errors.rs` | The replies to the members |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
-//! | `contention.rs` | Waiting for rows that other requests use |
+//! | `contention.rs` | Waiting for rows that other requests use, and keeping a turn for a function's next run |
 //! | `record.rs` | The name and the value of a record |
 //! | `steps.rs` | Sending steps, and combining their receipts |
 //! | `items.rs` | The conditions and changes of the `Transact` API |
@@ -42,9 +47,12 @@ mod contention;
 mod coordinator;
 mod items;
 mod process;
+mod queue;
 mod record;
 mod steps;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,21 +60,25 @@ use bytes::Bytes;
 use super::index::UniqueIndex;
 use super::{Reason, Refusal, Reply, Request};
 use crate::clock::Hlc;
-use crate::key::{KeyspaceId, Row};
+use crate::key::{KeyspaceId, RegionId, Row};
 use crate::mutants::Rules;
 use crate::record::RequestId;
 use crate::session::Context;
+use crate::topology::Topology;
 
 pub use crate::limits::transactions::{
     RECORD_TTL_MS, TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX,
 };
 pub use crate::record::transaction::{TransactionId, TransactionNumber, TransactionTag};
-pub use crate::register::intent::{Intent, IntentAnswer, IntentStep, Owner, Prepare, Priority};
+pub use crate::register::intent::{
+    Intent, IntentAnswer, IntentStep, NewVersion, Owner, Prepare, Priority,
+};
 pub use completion::{Abandoned, Cleanup, Recovered, recover};
 pub use contention::KeptClaims;
-pub use coordinator::transact;
+pub use coordinator::coordinate;
 pub use items::{Condition, Item, ItemChange, evaluate};
-pub use process::{Next, Process};
+pub use process::{ManualMember, ManualQueue, Next, Process};
+pub use queue::{Group, Queue, Queued, Ticket};
 
 /// The node on which a coordinator or a recovery runs.
 pub trait Host: Sync {
@@ -94,20 +106,26 @@ pub trait Host: Sync {
     }
 }
 
-/// The logic of a transaction. It can run several times, also on values that are not a snapshot, so it must have no side effects.
-pub trait Evaluator: Send {
+/// A call, the logic of its transaction, and the way to its client.
+pub trait Member: Send + Sync {
+    /// The call.
+    fn call(&self) -> &Arc<Call>;
+
     /// Computes the verdict from one value for each target. A target that is not read appears as absent. An error ends the call without
     /// a check that the values are current.
+    ///
+    /// This can run several times, also on values that are not a snapshot, so it must have no side effects. The value of an earlier
+    /// member of the group has a provisional etag and expiry.
     fn evaluate(
         &mut self,
         values: &[Observed],
     ) -> impl Future<Output = Result<Verdict, Refusal>> + Send;
-}
 
-impl<F: FnMut(&[Observed]) -> Verdict + Send> Evaluator for F {
-    async fn evaluate(&mut self, values: &[Observed]) -> Result<Verdict, Refusal> {
-        Ok(self(values))
-    }
+    /// Reports that an attempt is about to send prepares, in which the transaction has this ID.
+    fn note_attempt(&mut self, id: TransactionId);
+
+    /// Ends the call. Returns whether the client was still waiting.
+    fn reply(&mut self, result: Result<Committed, Failed>) -> bool;
 }
 
 /// A row of a transaction.
@@ -127,7 +145,7 @@ pub struct Call {
     /// 1 to `TRANSACTION_TARGETS_MAX` distinct rows.
     pub targets: Vec<Target>,
     /// The coordinator's region, if the targets are in regional keyspaces. The caller must not mix such targets with others.
-    pub region: Option<crate::key::RegionId>,
+    pub region: Option<RegionId>,
     /// The unique indexes of the targets' keyspaces.
     pub unique: Vec<UniqueIndex>,
     /// The configuration version from which `unique` comes.
@@ -149,6 +167,14 @@ pub struct Call {
     pub deadline: Duration,
     /// The node's kept claims, if the client will probably run the transaction again after a failed condition.
     pub kept_claims: Option<KeptClaims>,
+    /// The run of an SDK's function that this call commits.
+    pub function: Option<FunctionRun>,
+    /// The keyspaces of the targets, which [`Call::describe`] sets.
+    pub keyspaces: BTreeMap<KeyspaceId, KeyspaceFacts>,
+    /// Whether the cluster writes stored format 5, which groups and separate deciding records need.
+    pub has_format_5: bool,
+    /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
+    pub is_restricted: bool,
     /// How long the node's recent cleanups took. Intents time out later than that, or recoveries would add to an overload.
     pub cleanup_time: Duration,
     /// The limit on the total size of the values that the call reads, which the node enforces.
@@ -173,11 +199,55 @@ impl Call {
             needs_etags: false,
             deadline,
             kept_claims: None,
+            function: None,
+            keyspaces: BTreeMap::new(),
+            has_format_5: false,
+            is_restricted: false,
             cleanup_time: Duration::ZERO,
             read_bytes_max: TRANSACTION_BYTES_MAX,
             record_ttl: Duration::from_millis(RECORD_TTL_MS),
         }
     }
+
+    /// Adds what the coordinator must know about the cluster. Without it, the call is served as in stored format 4.
+    pub fn describe(&mut self, topology: &Topology, has_format_5: bool) {
+        self.has_format_5 = has_format_5;
+        self.keyspaces.clear();
+        for id in self.targets.iter().map(|it| it.row.shard().keyspace) {
+            self.keyspaces.entry(id).or_insert_with(|| KeyspaceFacts {
+                voters: topology.voting_regions(id).collect(),
+                default_ttl: topology.keyspace(id).and_then(|it| it.ttl),
+            });
+        }
+    }
+
+    fn may_write(&self) -> bool {
+        self.targets.iter().any(|it| it.writes)
+    }
+
+    /// The ID under which the transaction is recorded. A transaction that cannot write is simply run again by a retry, which then also
+    /// gets the values.
+    fn recorded_id(&self) -> Option<RequestId> {
+        self.request_id.filter(|_| self.may_write())
+    }
+}
+
+/// The settings of a keyspace that a coordinator uses. Only availability and the expiry in a reply depend on them being current.
+#[derive(Clone, Debug)]
+pub struct KeyspaceFacts {
+    voters: BTreeSet<RegionId>,
+    default_ttl: Option<Duration>,
+}
+
+/// One run of a function, whose client runs it again if a condition fails.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FunctionRun {
+    /// A random number that all runs of the function share.
+    pub id: u64,
+    /// The number of earlier runs.
+    pub earlier_runs: u32,
+    /// The time from the start of this run to its commit.
+    pub time: Duration,
 }
 
 /// The source of the IDs of a coordinator's attempts. A node reuses it for later calls, because each new one takes an entry in the
@@ -229,6 +299,20 @@ pub struct Write {
     pub value: Option<Bytes>,
     /// The value's time to live, or `None` for the keyspace's default.
     pub ttl: Option<Duration>,
+    /// Whether the value takes the expiry of the value that it replaces. `ttl` then applies only if the row is absent. The target must
+    /// be read, and the cluster must write stored format 5.
+    pub keeps_ttl: bool,
+}
+
+impl Write {
+    /// A write that gives its value this time to live.
+    pub fn new(value: Option<Bytes>, ttl: Option<Duration>) -> Write {
+        Write {
+            value,
+            ttl,
+            keeps_ttl: false,
+        }
+    }
 }
 
 /// The result of evaluating a transaction.
@@ -296,13 +380,11 @@ pub struct FailedItem {
     pub current: Option<Observed>,
 }
 
-/// The end of a call.
+/// The end of a group, whose members have their replies.
 #[derive(Debug)]
-pub struct Ended {
-    /// The reply to the client.
-    pub result: Result<Committed, Failed>,
-    /// The number of attempts that sent prepares.
-    pub attempts: u32,
-    /// The work that must follow the reply.
+pub struct Ended<M> {
+    /// The members. The caller keeps them until the cleanup has ended.
+    pub members: Vec<M>,
+    /// The work that must follow the replies.
     pub cleanup: Cleanup,
 }

@@ -10,6 +10,8 @@
 //! A *claim* is the place of a waiting request in the queue for the row. It blocks younger writes and prepares. Only fairness depends on
 //! claims.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::request_ids::Remembered;
@@ -19,7 +21,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::limits::indexes::OWNER_MARGIN_MS;
 use crate::limits::transactions::{CLAIM_MS, CLAIMS_MAX, INTENT_BYTES_MAX, INTENTS_MAX};
 use crate::mutants::{Mutant, Rules};
-use crate::record::transaction::TransactionId;
+use crate::record::transaction::{TransactionId, TransactionTag};
 use crate::register::intent::{Intent, IntentAnswer, IntentStep, Prepare, Priority};
 use crate::register::operation::{Action, Operation, Outcome};
 use crate::value::State;
@@ -89,8 +91,8 @@ impl Locks {
     }
 
     fn has_capacity(&self, bytes: usize) -> bool {
-        let writes = self.intents.iter().filter_map(|it| it.write.as_ref());
-        let held: usize = writes.map(State::size).sum();
+        let states = self.intents.iter().flat_map(Intent::states);
+        let held: usize = states.map(|it| it.1.size()).sum();
         self.intents.len() < INTENTS_MAX && held + bytes <= INTENT_BYTES_MAX
     }
 
@@ -248,6 +250,12 @@ impl StrongValue {
                 self.decide(*id, *commit, place.rules);
             }
             IntentStep::Finish { id, commit, claim } => self.finish(*id, *commit, *claim, place),
+            IntentStep::Settle { id, published } => {
+                if !place.rules.broken(Mutant::MemberRecordLacksWrites) {
+                    self.deps.join(published);
+                }
+                self.finish(*id, true, None, place);
+            }
             IntentStep::Withdraw(priority) => self.locks.withdraw(*priority),
             // An attempt does not start before its client's request ID was issued.
             IntentStep::RejectRetries(id) => {
@@ -267,7 +275,7 @@ impl StrongValue {
         index: u16,
         place: Place,
     ) -> Outcome {
-        let bytes = prepare.write.iter().flatten().map(Bytes::len).sum();
+        let bytes = prepare.values().map(Bytes::len).sum();
         if self.locks.ahead_of(Some(prepare.priority)).next().is_some()
             || self.is_locked(prepare.write.is_some(), place.hlc, place.rules)
             || !self.locks.has_capacity(bytes)
@@ -276,30 +284,76 @@ impl StrongValue {
         }
         let found = self.etag_at(place.hlc);
         // An owner row of a unique index outlives its row only if their prepares are less than this margin apart.
-        let is_late = operation.ttl.is_some()
+        let expires = operation.ttl.is_some() || prepare.versions.iter().any(|it| it.ttl_ms > 0);
+        let is_late = expires
             && place.hlc > prepare.owner.tag.id.started.plus_ms(OWNER_MARGIN_MS)
             && !place.rules.broken(Mutant::LatePrepareOutlivesOwner);
         if is_late || prepare.expect.as_ref().is_some_and(|it| *it != found) {
             return Outcome::ConditionFailed { etag: found };
         }
-        let write = prepare.write.clone().map(|value| {
-            // Reserving the next version puts the stamp above all eventual writes that have not seen the committed value.
-            self.strong_version = match place.rules.broken(Mutant::VersionNotReserved) {
-                true => self.latest_version(),
-                false => self.next_version(index, place),
-            };
+        if prepare.write.is_some() {
             self.deps.join(&operation.deps);
-            let tag = prepare.owner.tag.id.number().stamp_tag(place.ballot.origin);
-            self.register_write(value, operation.ttl, self.strong_version, tag, place)
-        });
+        }
+        let versions = self.successive_states(prepare, operation, index, place);
+        let write = match versions.last() {
+            Some((_, state)) => Some(state.clone()),
+            None => prepare.write.clone().map(|value| {
+                self.reserve_state(prepare.owner.tag, value, operation.ttl, index, place)
+            }),
+        };
         let etag = write.as_ref().map_or_else(Bytes::new, State::etag);
         self.locks.intents.push(Intent {
             owner: prepare.owner.clone(),
             found,
             write,
+            versions,
             committed: false,
         });
         Outcome::Done { etag, total: 0 }
+    }
+
+    /// The state of a transaction's write.
+    fn reserve_state(
+        &mut self,
+        tag: TransactionTag,
+        value: Option<Bytes>,
+        ttl: Option<Duration>,
+        index: u16,
+        place: Place,
+    ) -> State {
+        // Reserving the next version puts the stamp above all eventual writes that have not seen the committed value.
+        self.strong_version = match place.rules.broken(Mutant::VersionNotReserved) {
+            true => self.latest_version(),
+            false => self.next_version(index, place),
+        };
+        let tag = tag.id.number().stamp_tag(place.ballot.origin);
+        self.register_write(value, ttl, self.strong_version, tag, place)
+    }
+
+    /// The states of a prepare's versions. Their stamps differ only in the strong version and the transaction, so the coordinator derives
+    /// all etags from the last one.
+    fn successive_states(
+        &mut self,
+        prepare: &Prepare,
+        operation: &Operation,
+        index: u16,
+        place: Place,
+    ) -> Vec<(TransactionTag, State)> {
+        let mut states: Vec<(TransactionTag, State)> = Vec::new();
+        for version in &prepare.versions {
+            if !states.is_empty() && place.rules.broken(Mutant::MembersShareVersion) {
+                self.strong_version -= 1;
+            }
+            let ttl = Some(Duration::from_millis(version.ttl_ms)).filter(|it| !it.is_zero());
+            let (tag, value) = (version.tag, version.value.clone());
+            let mut state = self.reserve_state(tag, value, ttl.or(operation.ttl), index, place);
+            if version.keeps_ttl {
+                let before = states.last().map(|it| &it.1).or(self.state.as_ref());
+                state = state.keeping_expiry(before, place.hlc);
+            }
+            states.push((tag, state));
+        }
+        states
     }
 
     /// Records the request ID that follows the attempt's ID, which makes the attempt's prepare too old to be applied. A prepare that is already

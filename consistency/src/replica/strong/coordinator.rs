@@ -77,9 +77,10 @@ impl Replica {
             return;
         }
         match &job.request.command {
-            Command::Intent(_, IntentStep::Decide { published, .. }) => {
-                seen = seen.max(published.newest())
-            }
+            Command::Intent(
+                _,
+                IntentStep::Decide { published, .. } | IntentStep::Settle { published, .. },
+            ) => seen = seen.max(published.newest()),
             Command::Intent(_, IntentStep::Publish(attempt, etag)) => {
                 let is_served = self.publish_from_slot(turn, id, &row, *attempt, etag.clone());
                 if is_served {

@@ -324,6 +324,7 @@ pub(super) fn step_answer(step: &IntentStep, value: &StrongValue) -> Answer {
         IntentStep::Read
         | IntentStep::Prepare(_)
         | IntentStep::Finish { .. }
+        | IntentStep::Settle { .. }
         | IntentStep::Withdraw(_)
         | IntentStep::RejectRetries(_)
         | IntentStep::Claim(_) => None,

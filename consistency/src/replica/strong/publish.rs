@@ -11,8 +11,9 @@ use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
 use crate::request::Level;
-use crate::unstable::transaction::{Intent, IntentStep, TransactionId};
+use crate::unstable::transaction::{Intent, IntentStep, TransactionId, TransactionTag};
 use crate::unstable::{Reason, Reply};
+use crate::value::State;
 use crate::version::Ballot;
 
 impl Replica {
@@ -64,7 +65,7 @@ impl Replica {
         true
     }
 
-    /// Appends the state of a committed intent to the local log, and replies once the entry is durable in this region.
+    /// Appends the states of a committed intent to the local log, and replies once the entries are durable in this region.
     pub(crate) fn publish(
         &mut self,
         turn: &mut Turn<'_>,
@@ -74,7 +75,8 @@ impl Replica {
         intent: &Intent,
         reply: Reply,
     ) {
-        let Some(state) = intent.write.clone() else {
+        let mut states: Vec<_> = intent.states().collect();
+        let Some((tag, state)) = states.pop() else {
             return self.finish(turn, job, Ok(reply));
         };
         if !self.logs_strong_values(row.shard()) {
@@ -82,19 +84,38 @@ impl Replica {
             return self.refuse(turn, job, Reason::NotHere, why);
         }
         self.begun(job);
-        let hlc = self.entry_time(turn, &state);
-        let entry = Entry {
-            hlc,
+        if self.rules.broken(Mutant::EarlierVersionsNotPublished) {
+            states.clear();
+        }
+        // A log commits its entries in order, so the reply waits only for the last one.
+        for (tag, state) in states {
+            let entry = self.published_entry(turn, row, value, tag, state);
+            self.append(turn, row.shard(), entry, Vec::new());
+        }
+        let entry = self.published_entry(turn, row, value, tag, state);
+        let hlc = entry.hlc;
+        self.append_and_answer(turn, row, entry, hlc, vec![(job, Ok(reply))]);
+    }
+
+    fn published_entry(
+        &mut self,
+        turn: &Turn<'_>,
+        row: &Row,
+        value: &StrongValue,
+        tag: TransactionTag,
+        state: &State,
+    ) -> Entry {
+        Entry {
+            hlc: self.entry_time(turn, state),
             deps: value.deps.clone(),
             request: None,
             // No ballot has chosen this state yet. The next strong operation absorbs it like an eventual write.
             changes: vec![Change {
                 row: row.clone(),
-                state,
+                state: state.clone(),
                 chosen: Ballot::ZERO,
             }],
-            extension: intent.owner.tag.extension(),
-        };
-        self.append_and_answer(turn, row, entry, hlc, vec![(job, Ok(reply))]);
+            extension: tag.extension(),
+        }
     }
 }

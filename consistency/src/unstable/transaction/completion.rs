@@ -3,11 +3,15 @@
 //! The coordinator does this after its prepares. Any other node can do it at any time, also while the coordinator is alive, because every
 //! node reaches the same decision: an attempt commits exactly if all of its prepares succeed, and an inspection makes the result of a
 //! prepare final.
+//!
+//! Rows with a narrower quorum were prepared before the deciding record, so recovery decides without them. It frees the other rows before
+//! it sends a step to such a row.
 
 use std::slice::from_ref;
 use std::time::Duration;
 
-use super::contention::{Claims, Offer, RERUN_WITHIN};
+use super::contention::{Claims, Offer};
+use super::record::is_record;
 use super::steps::Steps;
 use super::{Host, IntentAnswer, IntentStep, TransactionId};
 use crate::key::Row;
@@ -25,7 +29,7 @@ const SLOW_TIMEOUT: Duration = Duration::from_millis(INTENT_TIMEOUT_MS * 3 / 2);
 pub struct Abandoned {
     /// The attempt.
     pub id: TransactionId,
-    /// The row of its record.
+    /// The row of its deciding record.
     pub record: Row,
     /// Rows that may have its intents. The list need not be complete.
     pub rows: Vec<Row>,
@@ -80,12 +84,18 @@ impl<H: Host> Steps<'_, H> {
             .await?
             .pop();
         let Some(IntentAnswer::Held {
-            committed, rows, ..
+            committed,
+            mut rows,
+            ..
         }) = record
         else {
             // A committed attempt finishes its record last, so any intent that remains belongs to an aborted attempt.
             self.each(&attempt.rows, attempt.finish(false)).await?;
             return Ok(Recovered::Released);
+        };
+        let narrow = match rows.iter().position(|it| *it == attempt.record) {
+            Some(at) => rows.drain(at..).skip(1).collect(),
+            None => Vec::new(),
         };
         let found = match committed {
             true => Vec::new(),
@@ -106,30 +116,74 @@ impl<H: Host> Steps<'_, H> {
         let commit = committed || is_prepared;
         // Publish even after a decision, because the coordinator's entries may have been lost with its disk.
         if commit && !self.broken(Mutant::RecoveryDoesNotPublish) {
-            let etags: Vec<_> = found.iter().map(IntentAnswer::etag).collect();
-            self.recovered = self.publish(attempt.id, &rows, &etags).await?;
+            self.publish_recovered(attempt.id, &rows, &found).await?;
         }
         let whole = Abandoned {
             rows,
             ..attempt.clone()
         };
-        self.conclude(&whole, commit).await
+        self.conclude(&whole, &narrow, commit).await
     }
 
-    /// Stores the decision in the record, removes the intents from all rows, and finally removes the record's own intent.
-    async fn conclude(&mut self, attempt: &Abandoned, commit: bool) -> Result<Recovered, Refusal> {
-        let record = from_ref(&attempt.record);
-        if commit && self.broken(Mutant::FinishBeforeDecide) {
-            self.each(&attempt.rows, attempt.finish(true)).await?;
-        }
+    /// Publishes the rows that are not records. `found` has the answers to their inspections, or is empty.
+    async fn publish_recovered(
+        &mut self,
+        id: TransactionId,
+        rows: &[Row],
+        found: &[IntentAnswer],
+    ) -> Result<(), Refusal> {
+        let etag = |at: usize| found.get(at).map(IntentAnswer::etag).unwrap_or_default();
+        let data = rows.iter().enumerate().filter(|it| !is_record(it.1));
+        let (rows, etags): (Vec<_>, Vec<_>) = data.map(|(at, it)| (it.clone(), etag(at))).unzip();
+        let answers = self.publish(id, &rows, &etags).await?;
+        let etags = answers.iter().map(IntentAnswer::etag);
+        self.recovered.extend(rows.into_iter().zip(etags));
+        Ok(())
+    }
+
+    /// The context that covers all writes that were published so far.
+    fn published(&self) -> Context {
         // A stored context has neither a stage nor a loss mark.
         let mut published = self.summary.context.clone();
         published.set_stage(0);
         published.set_loss_mark(None);
+        published
+    }
+
+    /// Removes the intents of a decided attempt. A member's record shows its outcome from then on, so all writes must be published.
+    async fn finish(
+        &mut self,
+        attempt: &Abandoned,
+        rows: &[Row],
+        commit: bool,
+    ) -> Result<(), Refusal> {
+        let (id, published) = (attempt.id, self.published());
+        let step = |at: usize| match commit && is_record(&rows[at]) {
+            true => IntentStep::Settle {
+                id,
+                published: published.clone(),
+            },
+            false => attempt.finish(commit),
+        };
+        self.each_with(rows, step).await.map(drop)
+    }
+
+    /// Stores the decision in the deciding record, removes the intents from all rows, and finally removes that record's own intent.
+    /// `narrow` has further rows, which are not published yet and may be unavailable.
+    async fn conclude(
+        &mut self,
+        attempt: &Abandoned,
+        narrow: &[Row],
+        commit: bool,
+    ) -> Result<Recovered, Refusal> {
+        let record = from_ref(&attempt.record);
+        if commit && self.broken(Mutant::FinishBeforeDecide) {
+            self.each(&attempt.rows, attempt.finish(true)).await?;
+        }
         let decide = IntentStep::Decide {
             id: attempt.id,
             commit,
-            published,
+            published: self.published(),
         };
         let decided = self.each(record, decide).await?.pop();
         let has_published = commit;
@@ -142,21 +196,33 @@ impl<H: Host> Steps<'_, H> {
         );
         if commit && !has_published && !self.broken(Mutant::RecoveryDoesNotPublish) {
             // Another node has committed the attempt since the inspection, and may lose its entries.
-            self.publish(attempt.id, &attempt.rows, &[]).await?;
+            self.publish_recovered(attempt.id, &attempt.rows, &[])
+                .await?;
         }
         if self.broken(Mutant::RecordFinishedEarly) {
             self.each(record, attempt.finish(commit)).await?;
         }
-        self.each(&attempt.rows, attempt.finish(commit)).await?;
+        let waits = |row: &Row| commit && !narrow.is_empty() && is_record(row);
+        let (mut last, first): (Vec<Row>, Vec<Row>) = attempt.rows.iter().cloned().partition(waits);
+        self.finish(attempt, &first, commit).await?;
+        if commit {
+            self.publish_recovered(attempt.id, narrow, &[]).await?;
+        }
+        last.extend_from_slice(narrow);
+        self.finish(attempt, &last, commit).await?;
         if !commit {
             return Ok(Recovered::Released);
         }
-        self.each(record, attempt.finish(true)).await?;
+        match narrow.is_empty() {
+            true => self.each(record, attempt.finish(true)).await.map(drop)?,
+            // The decision did not name the writes of the narrow rows.
+            false => self.finish(attempt, record, true).await?,
+        }
         Ok(Recovered::Committed)
     }
 }
 
-/// The state of a call's last attempt, whose intents remain.
+/// The state of a group's last attempt, whose intents remain.
 #[derive(Debug)]
 pub(super) enum Unfinished {
     /// The attempt is committed, and this context covers its published values.
@@ -167,7 +233,7 @@ pub(super) enum Unfinished {
     InDoubt,
 }
 
-/// The removal of the intents and claims that a call has left. If it does not run, they block other requests until they time out.
+/// The removal of the intents and claims that a group has left. If it does not run, they block other requests until they time out.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct Cleanup {
@@ -183,6 +249,11 @@ impl Cleanup {
         self.attempt.is_none() && self.claims.is_none()
     }
 
+    /// Whether the cleanup only completes a committed attempt. Its duration then shows how long intents stay.
+    pub fn follows_commit(&self) -> bool {
+        matches!(self.attempt, Some((_, Unfinished::Published(_)))) && self.offer.is_none()
+    }
+
     /// Removes the intents and claims.
     ///
     /// # Errors
@@ -196,7 +267,7 @@ impl Cleanup {
         match self.attempt {
             Some((attempt, Unfinished::Published(context))) => {
                 steps.summary.context = context;
-                steps.conclude(&attempt, true).await?;
+                steps.conclude(&attempt, &[], true).await?;
             }
             Some((attempt, Unfinished::Aborted)) => {
                 steps.each(&attempt.rows, attempt.finish(false)).await?;
@@ -206,11 +277,10 @@ impl Cleanup {
             }
             None => {}
         }
-        if let Some(offer) = self.offer {
-            host.sleep(RERUN_WITHIN).await;
-            if !offer.revoke() {
-                return Ok(());
-            }
+        if let Some(offer) = self.offer
+            && steps.await_rerun(offer).await
+        {
+            return Ok(());
         }
         if let Some(Claims { priority, rows }) = self.claims {
             steps.each(&rows, IntentStep::Withdraw(priority)).await?;

@@ -1,24 +1,34 @@
 //! Waiting for contended rows. Only speed and fairness depend on this file.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use super::steps::Steps;
-use super::{Host, Priority, Target};
+use super::{Call, Host, IntentStep, Priority, Target};
 use crate::key::Row;
-use crate::limits::transactions::CLAIM_MS;
+use crate::limits::transactions::{CLAIM_MS, RESERVED_RUN_MS_MAX};
 use crate::request::Level;
 use crate::unstable::{Answer, Command, Reply, Request};
 use crate::version::Stamp;
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
-pub(super) const RERUN_WITHIN: Duration = Duration::from_millis(250);
+const RERUN_WITHIN: Duration = Duration::from_millis(250);
 
 /// The time after which a waiting transaction renews its claims.
 pub(super) const CLAIM_RENEWAL: Duration = Duration::from_millis(CLAIM_MS / 2);
 
-/// The claims that a call has left on its rows.
+/// A run that takes this long would miss [`RERUN_WITHIN`], so its function reserves its rows at its first failure.
+const SLOW_RUN: Duration = Duration::from_millis(100);
+
+/// The failed runs after which a fast function reserves its rows too.
+const RUNS_UNRESERVED: u32 = 2;
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The claims that a group has left on its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Claims {
     pub(super) priority: Priority,
@@ -29,58 +39,157 @@ pub(super) struct Claims {
 ///
 /// A transaction with etag conditions usually fails when its turn comes, because the transactions before it have changed its rows. Its
 /// client then computes it again. The node's next call on the failed row inherits the claims, or the client would return to the end of
-/// the queue each time and starve.
+/// the queue each time and starve. The claims of a function with a [`Reservation`] go only to that function's next run.
 #[derive(Clone, Debug, Default)]
-pub struct KeptClaims(Arc<Mutex<BTreeMap<Row, Arc<Claims>>>>);
+pub struct KeptClaims {
+    kept: Arc<Mutex<BTreeMap<Heir, Arc<Kept>>>>,
+    reserved: Arc<Mutex<BTreeSet<Row>>>,
+}
+
+/// The call that may inherit claims.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Heir {
+    /// Any call with this row.
+    Row(Row),
+    /// The next run of the function with this ID.
+    Function(u64),
+}
+
+#[derive(Debug)]
+struct Kept {
+    claims: Claims,
+    reservation: Option<Arc<Reservation>>,
+}
+
+/// The right of one function to keep other writers waiting while it runs again. A node grants one for each row, so that other writers
+/// wait for at most one function of each node.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    function: u64,
+    rows: Vec<Row>,
+    all: Arc<Mutex<BTreeSet<Row>>>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut all = lock(&self.all);
+        for row in &self.rows {
+            all.remove(row);
+        }
+    }
+}
 
 impl KeptClaims {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Row, Arc<Claims>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Keeps claims for the next call on a row, unless other claims are already kept for it.
-    pub(super) fn offer(&self, row: &Row, claims: &Claims) -> Option<Offer> {
-        let claims = Arc::new(claims.clone());
-        let is_kept = Arc::ptr_eq(
-            self.lock().entry(row.clone()).or_insert(claims.clone()),
-            &claims,
-        );
-        is_kept.then(|| Offer {
-            kept: self.clone(),
-            row: row.clone(),
+    /// Keeps claims for the next run of a call whose condition on `row` has failed, unless other claims are already kept for it.
+    pub(super) fn offer(
+        &self,
+        call: &Call,
+        row: &Row,
+        claims: &Claims,
+        reservation: Option<Arc<Reservation>>,
+    ) -> Option<Offer> {
+        let run_time = call.function.map_or(Duration::ZERO, |it| it.time);
+        let (heir, within) = match &reservation {
+            Some(it) => (Heir::Function(it.function), RERUN_WITHIN + run_time * 3 / 2),
+            None => (Heir::Row(row.clone()), RERUN_WITHIN),
+        };
+        let claims = claims.clone();
+        let kept = Arc::new(Kept {
+            claims: claims.clone(),
+            reservation,
+        });
+        let offer = Offer {
+            all: self.clone(),
+            heir: heir.clone(),
+            kept: Arc::downgrade(&kept),
             claims,
-        })
+            within,
+        };
+        lock(&self.kept).entry(heir).or_insert(kept);
+        offer.is_open().then_some(offer)
     }
 
     pub(super) fn inherit(&self, targets: &[Target]) -> Option<Claims> {
-        let mut kept = self.lock();
-        targets
-            .iter()
-            .find_map(|it| kept.remove(&it.row))
-            .map(Arc::unwrap_or_clone)
+        let mut kept = lock(&self.kept);
+        let mut heirs = targets.iter().map(|it| Heir::Row(it.row.clone()));
+        Some(heirs.find_map(|it| kept.remove(&it))?.claims.clone())
+    }
+
+    /// Returns the reservation of a function that has or needs one, and the claims of its previous run.
+    pub(super) fn reserve(&self, call: &Call) -> Option<(Arc<Reservation>, Option<Claims>)> {
+        let run = call.function?;
+        if let Some(kept) = lock(&self.kept).remove(&Heir::Function(run.id)) {
+            return Some((kept.reservation.clone()?, Some(kept.claims.clone())));
+        }
+        let is_needed = call.may_write()
+            && (run.time >= SLOW_RUN || run.earlier_runs >= RUNS_UNRESERVED)
+            && run.time <= Duration::from_millis(RESERVED_RUN_MS_MAX);
+        let read = call.targets.iter().filter(|it| it.reads);
+        let mut all = lock(&self.reserved);
+        if !is_needed || read.clone().any(|it| all.contains(&it.row)) {
+            return None;
+        }
+        let rows: Vec<Row> = read.map(|it| it.row.clone()).collect();
+        all.extend(rows.iter().cloned());
+        let reservation = Reservation {
+            function: run.id,
+            rows,
+            all: Arc::clone(&self.reserved),
+        };
+        Some((Arc::new(reservation), None))
     }
 }
 
-/// An entry of [`KeptClaims`].
+/// An entry of [`KeptClaims`], which is removed when the offer is dropped.
 #[derive(Debug)]
 pub(super) struct Offer {
-    kept: KeptClaims,
-    row: Row,
-    claims: Arc<Claims>,
+    all: KeptClaims,
+    heir: Heir,
+    kept: Weak<Kept>,
+    claims: Claims,
+    within: Duration,
 }
 
 impl Offer {
+    /// Whether no call has inherited the claims.
+    fn is_open(&self) -> bool {
+        self.kept.strong_count() > 0
+    }
+
     /// Removes the entry. Returns `false` if another call has inherited the claims.
-    pub(super) fn revoke(self) -> bool {
-        let mut kept = self.kept.lock();
-        let is_open = kept
-            .get(&self.row)
-            .is_some_and(|it| Arc::ptr_eq(it, &self.claims));
-        is_open && kept.remove(&self.row).is_some()
+    fn revoke(&self) -> bool {
+        let mut all = lock(&self.all.kept);
+        let is_own = |it: &Arc<Kept>| Arc::as_ptr(it) == self.kept.as_ptr();
+        all.get(&self.heir).is_some_and(is_own) && all.remove(&self.heir).is_some()
+    }
+}
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        self.revoke();
     }
 }
 
 impl<H: Host> Steps<'_, H> {
+    /// Keeps the offered claims for as long as a rerun may take, and returns whether one has inherited them.
+    pub(super) async fn await_rerun(&mut self, offer: Offer) -> bool {
+        let until = self.host.now() + offer.within;
+        // The claims are already a few round trips old.
+        let mut renew_at = self.host.now() + CLAIM_RENEWAL / 2;
+        while renew_at < until && offer.is_open() {
+            self.host
+                .sleep(renew_at.saturating_sub(self.host.now()))
+                .await;
+            renew_at = self.host.now() + CLAIM_RENEWAL;
+            let Claims { priority, rows } = &offer.claims;
+            if offer.is_open() && self.each(rows, IntentStep::Claim(*priority)).await.is_err() {
+                return !offer.revoke();
+            }
+        }
+        self.host.sleep(until.saturating_sub(self.host.now())).await;
+        !offer.revoke()
+    }
+
     /// Waits until the nearest replica shows the strong version after which this transaction has its turn. An earlier prepare would only
     /// compete with the ballots of the requests that go first. Those requests may abort, so the wait has a limit.
     pub(super) async fn wait_for_turn(&self, row: &Row, turn: u32) {

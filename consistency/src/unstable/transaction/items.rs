@@ -44,6 +44,8 @@ pub struct Item {
     pub change: Option<ItemChange>,
     /// The time to live of the new value, or `None` for the keyspace's default.
     pub ttl: Option<Duration>,
+    /// Whether the new value takes the expiry of the current value. `ttl` then applies only if the row is absent.
+    pub keeps_ttl: bool,
     /// Whether the client wants the row's value.
     pub read: bool,
 }
@@ -54,7 +56,7 @@ impl Item {
         let adds = matches!(self.change, Some(ItemChange::Add(_)));
         Target {
             row: self.row.clone(),
-            reads: self.read || self.condition.is_some() || adds,
+            reads: self.read || self.condition.is_some() || adds || self.keeps_ttl,
             writes: self.change.is_some(),
         }
     }
@@ -107,6 +109,7 @@ impl Item {
         Ok(Some(Write {
             value,
             ttl: self.ttl,
+            keeps_ttl: self.keeps_ttl,
         }))
     }
 }

@@ -1,19 +1,25 @@
 //! Runs a coordinator or a recovery one request round at a time, for the simulator and for tests.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Abandoned, AttemptIds, Call, Committed, Evaluator, Failed, Host, recover, transact};
+use super::contention::lock;
+use super::{
+    Abandoned, AttemptIds, Call, Committed, Failed, Group, Host, Member, Observed, Queue, Queued,
+    TransactionId, Verdict, coordinate, recover,
+};
 use crate::key::KeyspaceId;
 use crate::mutants::Rules;
 use crate::unstable::{Refusal, Reply, Request};
 
 type Results = Vec<Result<Reply, Refusal>>;
+type Logic = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;
 
 /// The action that the caller must take before it resumes a [`Process`].
 #[derive(Debug)]
@@ -22,10 +28,114 @@ pub enum Next {
     Send(Vec<Request>),
     /// Resume after this time.
     Sleep(Duration),
-    /// Reply to the client, and resume for the cleanup. The IDs are free for another call.
-    Reply(Box<Result<Committed, Failed>>, AttemptIds),
+    /// The next prepares belong to an attempt in which the member with this number has this ID. Resume at once.
+    Attempt(u64, TransactionId),
+    /// Reply to the client of the member with this number, and resume at once.
+    Reply(u64, Box<Result<Committed, Failed>>),
+    /// The group has ended, and the IDs are free for another one. Call [`Queue::start`], and resume for the cleanup.
+    Released(AttemptIds),
     /// The process has ended.
     Done,
+}
+
+/// A call whose process reports its reply.
+pub struct ManualMember {
+    number: u64,
+    call: Arc<Call>,
+    /// The mutex only makes the type `Sync`.
+    logic: Mutex<Logic>,
+    /// Shared by all members of a queue. Only one process runs at a time, and it takes the reports before it returns.
+    reports: Reports,
+}
+
+/// The reports of members that their process has not returned yet.
+type Reports = Arc<Mutex<VecDeque<Next>>>;
+
+/// The queue of a node whose coordinators are processes.
+#[derive(Clone, Debug)]
+pub struct ManualQueue {
+    queue: Queue<ManualMember>,
+    reports: Reports,
+    rules: Rules,
+}
+
+impl ManualQueue {
+    /// Creates an empty queue.
+    pub fn new(rules: Rules) -> ManualQueue {
+        ManualQueue {
+            queue: Queue::new(rules),
+            reports: Reports::default(),
+            rules,
+        }
+    }
+
+    /// Adds a call under a number of the caller's choice. Returns its group, unless the call must wait.
+    pub fn push(
+        &self,
+        number: u64,
+        call: Call,
+        logic: impl FnMut(&[Observed]) -> Verdict + Send + 'static,
+    ) -> Option<Group<ManualMember>> {
+        let member = ManualMember {
+            number,
+            call: Arc::new(call),
+            logic: Mutex::new(Box::new(logic)),
+            reports: Arc::clone(&self.reports),
+        };
+        match self.queue.push(member) {
+            Queued::Started(group) => Some(group),
+            Queued::Waiting(_) => None,
+        }
+    }
+
+    /// Returns the groups that can start, after a process has released its rows or was dropped.
+    pub fn start(&self) -> Vec<Group<ManualMember>> {
+        self.queue.start()
+    }
+
+    /// Prepares to coordinate a group of this queue. The seed must differ from those of all other processes.
+    pub fn coordinate(
+        &self,
+        group: Group<ManualMember>,
+        mut ids: AttemptIds,
+        seed: u64,
+    ) -> Process {
+        let mut process = Process::new(seed, self.rules, |host| async move {
+            let ended = coordinate(&host, group, &mut ids).await;
+            host.suspend(Next::Released(ids)).await;
+            // After an error, the acceptors recover the attempt.
+            let _ = ended.cleanup.run(&host).await;
+        });
+        process.reports = Arc::clone(&self.reports);
+        process
+    }
+}
+
+impl Member for ManualMember {
+    fn call(&self) -> &Arc<Call> {
+        &self.call
+    }
+
+    async fn evaluate(&mut self, values: &[Observed]) -> Result<Verdict, Refusal> {
+        Ok(lock(&self.logic)(values))
+    }
+
+    fn note_attempt(&mut self, id: TransactionId) {
+        lock(&self.reports).push_back(Next::Attempt(self.number, id));
+    }
+
+    fn reply(&mut self, result: Result<Committed, Failed>) -> bool {
+        lock(&self.reports).push_back(Next::Reply(self.number, Box::new(result)));
+        true
+    }
+}
+
+impl std::fmt::Debug for ManualMember {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ManualMember")
+            .field("number", &self.number)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A coordinator or a recovery. Dropping it is like a crash of its node.
@@ -33,23 +143,25 @@ pub struct Process {
     host: ManualHost,
     /// `None` after the end. The mutex only makes the type `Sync`.
     future: Option<Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>>,
+    reports: Reports,
+    /// The actions of the last run that the caller has not taken yet.
+    pending: VecDeque<Next>,
 }
 
 impl Process {
-    /// Prepares to serve a call. The seed must differ from those of all other processes.
+    /// Prepares to serve a call that has the number 0 and a queue of its own. The seed must differ from those of all other processes.
     pub fn transact(
         call: Call,
-        mut ids: AttemptIds,
-        mut evaluator: impl Evaluator + 'static,
+        ids: AttemptIds,
+        logic: impl FnMut(&[Observed]) -> Verdict + Send + 'static,
         seed: u64,
         rules: Rules,
     ) -> Process {
-        Process::new(seed, rules, |host| async move {
-            let ended = transact(&host, &call, &mut ids, &mut evaluator).await;
-            host.suspend(Next::Reply(Box::new(ended.result), ids)).await;
-            // After an error, the acceptors recover the attempt.
-            let _ = ended.cleanup.run(&host).await;
-        })
+        let queue = ManualQueue::new(rules);
+        match queue.push(0, call, logic) {
+            Some(group) => queue.coordinate(group, ids, seed),
+            None => unreachable!("the first call of a queue does not wait"),
+        }
     }
 
     /// Prepares to recover an attempt.
@@ -74,11 +186,16 @@ impl Process {
         Process {
             future: Some(Mutex::new(Box::pin(start(host.clone())))),
             host,
+            reports: Reports::default(),
+            pending: VecDeque::new(),
         }
     }
 
     /// Starts or continues the process at this time on the replica's monotonic clock. `results` is empty except after [`Next::Send`].
     pub fn resume(&mut self, now: Duration, results: Vec<Result<Reply, Refusal>>) -> Next {
+        if let Some(next) = self.pending.pop_front() {
+            return next;
+        }
         let Some(Ok(future)) = self.future.as_mut().map(Mutex::get_mut) else {
             return Next::Done;
         };
@@ -91,7 +208,9 @@ impl Process {
         {
             self.future = None;
         }
-        self.host.lock().next.take().unwrap_or(Next::Done)
+        self.pending.append(&mut lock(&self.reports));
+        self.pending.extend(self.host.lock().next.take());
+        self.pending.pop_front().unwrap_or(Next::Done)
     }
 }
 
@@ -115,7 +234,7 @@ struct ManualHost(Arc<Mutex<Shared>>);
 
 impl ManualHost {
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Makes [`Process::resume`] return `next`, and returns the results with which it is called again.

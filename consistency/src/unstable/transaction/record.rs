@@ -7,12 +7,25 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Call, TransactionId, Verdict};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::key::Row;
+use crate::key::{Row, ShardId};
 use crate::limits::transactions::TRANSACTION_TARGETS_MAX;
 use crate::unstable::{Reason, Refusal};
 
-/// The record of one transaction.
-#[derive(Debug)]
+/// The start of every record's name.
+const NAME_PREFIX: &[u8] = b"\0transaction";
+
+/// Whether a row is a record.
+pub(super) fn is_record(row: &Row) -> bool {
+    row.is_internal_with_prefix(NAME_PREFIX)
+}
+
+fn record_row(shard: ShardId, session: u64, seq: u32) -> Row {
+    let name = [NAME_PREFIX, &session.to_be_bytes(), &seq.to_be_bytes()];
+    Row::internal(shard, &name.concat())
+}
+
+/// The record of one transaction, or of a group.
+#[derive(Clone, Debug)]
 pub(super) struct TransactionRecord {
     /// An internal row in the shard of the transaction's lowest row.
     pub(super) row: Row,
@@ -24,7 +37,7 @@ pub(super) struct TransactionRecord {
 /// The value of a record.
 #[derive(Debug)]
 struct RecordValue {
-    /// The attempt that committed.
+    /// The ID under which the transaction has committed.
     id: TransactionId,
     /// A digest of the rows and of [`Call::digest`], which reveals a reused request ID.
     digest: u64,
@@ -44,19 +57,22 @@ impl TransactionRecord {
             );
             return Err(Refusal::not_applied(Reason::Invalid, message));
         };
-        let name = [
-            &b"\0transaction"[..],
-            &session.to_be_bytes(),
-            &seq.to_be_bytes(),
-        ]
-        .concat();
         Ok(TransactionRecord {
-            row: Row::internal(lowest.shard(), &name),
+            row: record_row(lowest.shard(), session, seq),
             digest: rows.keys().fold(call.digest, |seed, row| {
                 xxh3_64_with_seed(row.as_bytes(), seed)
             }),
             sorted: rows.into_values().collect(),
         })
+    }
+
+    /// A deciding record that belongs to no transaction.
+    pub(super) fn of_group(shard: ShardId, session: u64, seq: u32) -> TransactionRecord {
+        TransactionRecord {
+            row: record_row(shard, session, seq),
+            sorted: Vec::new(),
+            digest: 0,
+        }
     }
 
     /// The value that an attempt writes.

@@ -1,5 +1,6 @@
 //! Sends the requests of a coordinator or a recovery in *rounds* of concurrent requests, and combines their receipts.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,8 +31,8 @@ pub(super) struct Steps<'a, H> {
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
     /// would wait for.
     pub(super) summary: Reply,
-    /// For each row of the attempt that a recovery has published last, the answer to that step.
-    pub(super) recovered: Vec<IntentAnswer>,
+    /// The etags of the intents that a recovery has published.
+    pub(super) recovered: BTreeMap<Row, Bytes>,
 }
 
 impl<'a, H: Host> Steps<'a, H> {
@@ -46,7 +47,7 @@ impl<'a, H: Host> Steps<'a, H> {
             window: usize::MAX,
             round_time: Duration::ZERO,
             summary,
-            recovered: Vec::new(),
+            recovered: BTreeMap::new(),
         }
     }
 
@@ -103,7 +104,8 @@ impl<'a, H: Host> Steps<'a, H> {
         self.each_with(rows, step).await
     }
 
-    async fn each_with(
+    /// Like [`Self::each`], with a step for each position.
+    pub(super) async fn each_with(
         &mut self,
         rows: &[Row],
         step: impl Fn(usize) -> IntentStep,
@@ -146,9 +148,14 @@ impl<'a, H: Host> Steps<'a, H> {
 
     /// Whether a pause and this many further rounds are likely to end before the deadline.
     pub(super) fn has_time_for(&self, rounds: u32) -> bool {
+        self.time_after(rounds) < self.deadline
+    }
+
+    /// The time at which a pause and this many further rounds are likely to end.
+    pub(super) fn time_after(&self, rounds: u32) -> Duration {
         // A round that waited for a failed node says little about the next one.
         let round = self.round_time.min(Duration::from_millis(500));
-        self.host.now() + self.backoff() * 2 + round * rounds < self.deadline
+        self.host.now() + self.backoff() * 2 + round * rounds
     }
 
     /// Waits for a random time, so that competing transactions do not collide again.

@@ -1,26 +1,28 @@
 //! The errors of a call, and whether they leave its outcome unknown.
 
-use super::Coordinator;
+use std::collections::BTreeSet;
+
+use super::Participant;
+use crate::key::Row;
 use crate::request::Applied;
-use crate::unstable::transaction::{Call, Failed, FailedItem, Host};
+use crate::unstable::transaction::{Call, Failed, FailedItem};
 use crate::unstable::{Reason, Refusal};
 
 /// Failed items that an error message names. The message must fit into the trailers of a gRPC call.
 const NAMED_ITEMS_MAX: usize = 5;
 
-impl<H: Host> Coordinator<'_, H> {
-    /// Gives up while the outcome is still known, unless there is time for this many rounds.
-    pub(super) fn check_time_for(&self, rounds: u32) -> Result<(), Refusal> {
-        let message = "other requests kept changing or locking rows of the transaction until too little time was left; retry, allow more time, \
-                       or spread the writes over more keys";
-        match self.steps.has_time_for(rounds) {
-            true => Ok(()),
-            false => Err(Refusal::not_applied(Reason::Contended, message)),
-        }
-    }
+const DEADLINE_PASSED: &str = "the deadline passed before the transaction completed";
 
-    /// The reply for a call that ends without an outcome.
-    pub(super) fn failure(&self, mut refusal: Refusal) -> Failed {
+/// The error of a call that gives up while its outcome is still known.
+pub(super) fn out_of_time() -> Refusal {
+    let message = "other requests kept changing or locking rows of the transaction until too little time was left; retry, allow more time, \
+                   or spread the writes over more keys";
+    Refusal::not_applied(Reason::Contended, message)
+}
+
+impl<M> Participant<M> {
+    /// The reply for a call that ends without an outcome. `contended` has the rows that stopped the last round.
+    pub(super) fn failure(&self, mut refusal: Refusal, contended: &BTreeSet<Row>) -> Failed {
         if refusal.reason == Reason::QuorumUnreachable {
             // The replica's message recommends a weaker level, which a transaction does not have.
             refusal.message = "this node cannot reach a majority of the replicas of every row in the transaction; try another \
@@ -28,15 +30,13 @@ impl<H: Host> Coordinator<'_, H> {
                 .to_owned();
         } else if refusal.reason == Reason::DeadlineExceeded {
             // The replica's advice about retries applies to one step, and not to the transaction.
-            refusal.message = "the deadline passed before the transaction completed".to_owned();
+            refusal.message = DEADLINE_PASSED.to_owned();
         }
-        let refusal = self.call.error(refusal, self.doubts > 0, self.is_retry);
-        let reason = refusal.reason;
-        let is_reported =
-            |at: &&usize| reason == Reason::Contended && **at < self.call.targets.len();
-        let contended = self.contended.iter().filter(is_reported);
-        let items = contended
-            .map(|&index| FailedItem {
+        let refusal = self.call.error(refusal, self.is_in_doubt, self.is_retry());
+        let (reason, targets) = (refusal.reason, self.call.targets.iter().enumerate());
+        let items = targets
+            .filter(|it| reason == Reason::Contended && contended.contains(&it.1.row))
+            .map(|(index, _)| FailedItem {
                 index,
                 reason,
                 current: None,
@@ -59,6 +59,12 @@ impl Call {
         );
         let refusal = Refusal::not_applied(Reason::Contended, message);
         self.error(refusal, false, self.may_be_retry)
+    }
+
+    /// The error for a call whose group is still running at the call's deadline.
+    pub fn timed_out(&self) -> Refusal {
+        let refusal = Refusal::not_applied(Reason::DeadlineExceeded, DEADLINE_PASSED);
+        self.error(refusal, true, self.may_be_retry)
     }
 
     /// The error for a verdict with these failed targets. A failed condition takes precedence, because it may guard the other items.
@@ -108,7 +114,7 @@ impl Call {
     /// Sets whether the transaction may have committed. Like the error of any other write, the result describes only this call, so that the
     /// client can try another node. However, the locks that stopped a retry may be those of its earlier call.
     fn error(&self, mut refusal: Refusal, has_doubts: bool, is_retry: bool) -> Refusal {
-        if self.targets.iter().all(|it| !it.writes) {
+        if !self.may_write() {
             refusal.applied = Applied::No;
         } else if has_doubts || (is_retry && refusal.reason == Reason::Contended) {
             refusal.applied = Applied::Maybe;

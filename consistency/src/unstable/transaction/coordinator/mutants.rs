@@ -2,20 +2,36 @@
 //!
 //! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
-use super::{Coordinator, Evaluation};
+use super::Coordinator;
+use super::plan::Plan;
 use crate::mutants::Mutant;
-use crate::unstable::transaction::Host;
+use crate::unstable::transaction::{Host, Observed};
 
-impl<H: Host> Coordinator<'_, H> {
-    /// Whether a mutant omits the etag condition of the target at this position.
-    pub(super) fn skips_check(&self, at: usize, evaluation: &Evaluation) -> bool {
-        self.steps.broken(match self.call.targets.get(at) {
-            Some(target) if target.reads || evaluation.values.len() > self.call.targets.len() => {
-                return false;
-            }
+impl<H: Host, M> Coordinator<'_, H, M> {
+    /// Whether a mutant omits the etag condition of the row at this position.
+    pub(super) fn skips_check(&self, plan: &Plan, at: usize) -> bool {
+        let (planned, member) = (&plan.rows[at], plan.rows[at].users[0]);
+        let targets = &self.members[member].call.targets;
+        let has_added_rows = plan.evaluations[member].values.len() > targets.len();
+        let mutant = match targets.iter().find(|it| it.row == planned.row) {
+            Some(target) if target.reads || has_added_rows => return false,
             Some(_) => Mutant::KeptValueNotChecked,
-            None if self.row(at).is_internal() => Mutant::OwnerNotChecked,
+            None if planned.row.is_internal() => Mutant::OwnerNotChecked,
             None => Mutant::FormerOwnerNotChecked,
-        })
+        };
+        self.reader.steps.broken(mutant)
+    }
+}
+
+impl Plan {
+    /// Makes all members appear to have read this value of the row at this position.
+    pub(super) fn replace_value(&mut self, at: usize, value: &Observed) {
+        self.rows[at].read = Some(value.clone());
+        for evaluation in &mut self.evaluations {
+            let values = evaluation.uses.iter().zip(&mut evaluation.values);
+            for (_, seen) in values.filter(|it| it.0.at == at) {
+                seen.clone_from(value);
+            }
+        }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Coordinator, Evaluation};
+use super::plan::{Evaluation, Evaluator};
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::limits::indexes::{JSON_DEPTH_MAX, OWNER_CHANGES_MAX};
@@ -48,17 +48,17 @@ struct Taken<'a> {
 type OwnerChanges<'a> = BTreeMap<Row, OwnerChange<'a>>;
 
 impl Call {
-    /// Makes a target read its row if a unique index covers the row, because the old value determines the owner rows.
-    pub(super) fn with_unique_read(&self, target: &Target) -> Target {
-        let is_covered = self.unique.iter().any(|it| it.covers(&target.row));
-        Target {
-            reads: target.reads || is_covered,
+    /// The targets. A target also reads its row if a unique index covers the row, because the old value determines the owner rows.
+    pub(super) fn planned_targets(&self) -> Vec<Target> {
+        let planned = |target: &Target| Target {
+            reads: target.reads || self.unique.iter().any(|it| it.covers(&target.row)),
             ..target.clone()
-        }
+        };
+        self.targets.iter().map(planned).collect()
     }
 }
 
-impl<'a, H: Host> Coordinator<'a, H> {
+impl<'a, H: Host> Evaluator<'a, '_, H> {
     /// Extends a successful evaluation by its owner rows, or replaces its verdict with a failure.
     pub(super) async fn check_uniqueness(
         &mut self,
@@ -179,7 +179,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
         writes: &[Option<Write>],
     ) -> Option<IndexQuery> {
         let (index, row) = (taken.index, self.row(taken.taker));
-        if !index.has_duplicates || self.steps.broken(Mutant::DuplicateValueReleased) {
+        if !index.has_duplicates || self.reader.steps.broken(Mutant::DuplicateValueReleased) {
             return None;
         }
         let value = writes.get(taken.taker)?.as_ref()?.value.as_ref()?;
@@ -198,7 +198,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
             Request::new(command, Level::Strong, self.call.deadline)
         };
         let requests = searches.iter().map(request).collect();
-        let (results, mut rivals) = (self.steps.send(requests).await, Vec::new());
+        let (results, mut rivals) = (self.reader.steps.send(requests).await, Vec::new());
         for ((taken, mut query), result) in std::mem::take(searches).into_iter().zip(results) {
             let Answer::IndexPage(page) = result?.answer else {
                 return Err(unexpected_answer());
@@ -225,6 +225,11 @@ impl<'a, H: Host> Coordinator<'a, H> {
             for index in call.unique.iter().filter(|it| it.covers(row)) {
                 let old = index.owner_of(row, current.value.as_ref());
                 let (new, ttl) = match write {
+                    Some(write) if write.keeps_ttl && current.value.is_some() => {
+                        let now = self.reader.steps.summary.hlc;
+                        let new = index.owner_of(row, write.value.as_ref());
+                        (new, time_to_live(current.expires_at, now))
+                    }
                     Some(write) => {
                         // Apply the default here, so that the row cannot get another one than its owner rows.
                         let default = index.default_ttl.filter(|_| write.value.is_some());
@@ -232,13 +237,13 @@ impl<'a, H: Host> Coordinator<'a, H> {
                         (index.owner_of(row, write.value.as_ref()), write.ttl)
                     }
                     None if call.registers_owners => {
-                        let now = self.steps.summary.hlc;
+                        let now = self.reader.steps.summary.hlc;
                         (old.clone(), time_to_live(current.expires_at, now))
                     }
                     None => continue,
                 };
                 let expires = ttl.is_some() || current.expires_at != Hlc::ZERO;
-                let renews = expires && !self.steps.broken(Mutant::OwnerNotRenewed);
+                let renews = expires && !self.reader.steps.broken(Mutant::OwnerNotRenewed);
                 if write.is_some() && old == new && !renews {
                     continue;
                 }
@@ -272,14 +277,13 @@ impl<'a, H: Host> Coordinator<'a, H> {
         let Some((taker, ttl)) = change.taker else {
             // A duplicate from before the index can give up a value that another row owns.
             let is_released = change.releasers.contains(owner?)
-                || self.steps.broken(Mutant::ForeignOwnerReleased);
-            let (value, ttl) = (None, None);
-            return is_released.then_some(Write { value, ttl });
+                || self.reader.steps.broken(Mutant::ForeignOwnerReleased);
+            return is_released.then_some(Write::new(None, None));
         };
         let row = self.row(taker);
         let is_current = owner == Some(row) && ttl.is_none() && current.expires_at == Hlc::ZERO;
         let value = Some(row.as_bytes().clone());
-        (!is_current).then_some(Write { value, ttl })
+        (!is_current).then_some(Write::new(value, ttl))
     }
 
     /// Makes distinct rows targets and reads them, unless they already are targets.

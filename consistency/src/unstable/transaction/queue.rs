@@ -1,0 +1,321 @@
+//! Queues a node's calls for the rows that they write, and forms their groups.
+//!
+//! A row belongs to at most one group of the node, so only one coordinator competes with other nodes for it. A call that needs such a row
+//! waits until that group admits it or ends. No call overtakes an earlier call that waits for the same row.
+//!
+//! Only speed and fairness depend on who waits. Safety depends on the rules in [`Call::may_join`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use super::contention::{Claims, Reservation, lock};
+use super::{Call, Member};
+use crate::key::Row;
+use crate::limits::transactions::{GROUP_MEMBERS_MAX, GROUP_ROWS_MAX};
+use crate::mutants::{Mutant, Rules};
+use crate::record::RequestId;
+
+/// The waiting calls of one node. Clones share them.
+pub struct Queue<M>(Arc<Mutex<State<M>>>);
+
+/// The place of a call in the order of arrival. A group has the ticket of its first member.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Ticket(u64);
+
+struct State<M> {
+    rules: Rules,
+    tickets: u64,
+    waiting: BTreeMap<Ticket, Waiting<M>>,
+    /// For each row, the number of waiting calls that write it.
+    wanted: BTreeMap<Row, usize>,
+    /// The group of each row.
+    held: BTreeMap<Row, Ticket>,
+    /// The wanted rows for which their last group had to wait for another node.
+    contended: BTreeSet<Row>,
+    /// Whether a waiting call may have become free to start.
+    has_changed: bool,
+}
+
+struct Waiting<M> {
+    member: M,
+    call: Arc<Call>,
+}
+
+/// The result of adding a call to a queue.
+#[derive(Debug)]
+#[must_use]
+pub enum Queued<M> {
+    /// The caller must [coordinate](super::coordinate) this group.
+    Started(Group<M>),
+    /// The call waits for other groups.
+    Waiting(Ticket),
+}
+
+/// The calls that one coordinator starts with, and its access to further calls. Dropping it frees its rows, after which the caller must
+/// call [`Queue::start`].
+pub struct Group<M> {
+    queue: Queue<M>,
+    id: Ticket,
+    /// The call with which all members must be compatible.
+    first: Arc<Call>,
+    /// The members that the coordinator has not taken yet.
+    arrived: Vec<(Ticket, M)>,
+    held: Vec<Row>,
+    /// The request IDs of the members. Two calls of one transaction would write the same record.
+    request_ids: BTreeSet<(u64, u32)>,
+    members: usize,
+    rows: usize,
+    /// The held rows for which this group or the previous one had to wait for another node.
+    pub(super) contended: BTreeSet<Row>,
+    /// Present if the only member is a function that competes by claims, instead of waiting in the queue.
+    pub(super) reservation: Option<Arc<Reservation>>,
+    /// The claims of that function's previous run.
+    pub(super) inherited: Option<Claims>,
+}
+
+impl Call {
+    fn written_rows(&self) -> impl Iterator<Item = &Row> + Clone {
+        self.targets.iter().filter(|it| it.writes).map(|it| &it.row)
+    }
+
+    /// Whether this call can commit in one attempt with the first call of a group.
+    fn may_join(&self, first: &Call) -> bool {
+        // The stamps of a regional keyspace have no strong versions, which order the writes of one prepare.
+        let is_combinable = |it: &Call| it.has_format_5 && it.region.is_none();
+        let is_restricted = self.is_restricted || first.is_restricted;
+        is_combinable(self)
+            && is_combinable(first)
+            && self.catalog == first.catalog
+            && (!is_restricted || self.keyspaces.keys().eq(first.keyspaces.keys()))
+    }
+}
+
+impl<M> Queue<M> {
+    /// Creates an empty queue.
+    pub fn new(rules: Rules) -> Queue<M> {
+        Queue(Arc::new(Mutex::new(State {
+            rules,
+            tickets: 0,
+            waiting: BTreeMap::new(),
+            wanted: BTreeMap::new(),
+            held: BTreeMap::new(),
+            contended: BTreeSet::new(),
+            has_changed: false,
+        })))
+    }
+
+    /// Removes a call that is still waiting, and returns it with the position of a target that it waited for. The caller must then call
+    /// [`Queue::start`].
+    pub fn cancel(&self, ticket: Ticket) -> Option<(M, usize)> {
+        let mut state = lock(&self.0);
+        let Waiting { member, call } = state.remove(ticket)?;
+        state.has_changed |= call.written_rows().any(|it| !state.held.contains_key(it));
+        let busy = call
+            .targets
+            .iter()
+            .position(|it| it.writes && state.is_busy(&it.row));
+        Some((member, busy.unwrap_or(0)))
+    }
+
+    /// Starts a group for each waiting call whose rows have become free.
+    #[must_use]
+    pub fn start(&self) -> Vec<Group<M>> {
+        let state = &mut *lock(&self.0);
+        if !std::mem::take(&mut state.has_changed) {
+            return Vec::new();
+        }
+        let (mut groups, mut passed) = (Vec::new(), BTreeSet::new());
+        for (ticket, call) in state.calls() {
+            let is_free = |it: &Row| !state.held.contains_key(it) && !passed.contains(it);
+            if !state.waiting.contains_key(&ticket) {
+                continue;
+            } else if call.written_rows().all(is_free) {
+                let mut group = self.group(ticket, call);
+                group.take(state, ticket);
+                group.take_joining(state);
+                groups.push(group);
+            } else {
+                passed.extend(call.written_rows().cloned());
+            }
+        }
+        groups
+    }
+
+    fn group(&self, id: Ticket, first: Arc<Call>) -> Group<M> {
+        Group {
+            queue: self.clone(),
+            id,
+            first,
+            arrived: Vec::new(),
+            held: Vec::new(),
+            request_ids: BTreeSet::new(),
+            members: 0,
+            rows: 0,
+            contended: BTreeSet::new(),
+            reservation: None,
+            inherited: None,
+        }
+    }
+}
+
+impl<M: Member> Queue<M> {
+    /// Adds a call.
+    pub fn push(&self, member: M) -> Queued<M> {
+        let (state, call) = (&mut *lock(&self.0), Arc::clone(member.call()));
+        state.tickets += 1;
+        let ticket = Ticket(state.tickets);
+        let kept = call.kept_claims.as_ref();
+        let kept = kept.filter(|_| !state.rules.broken(Mutant::FunctionNotReserved));
+        if let Some((reservation, inherited)) = kept.and_then(|it| it.reserve(&call)) {
+            let mut group = self.group(ticket, call);
+            group.arrived.push((ticket, member));
+            (group.reservation, group.inherited) = (Some(reservation), inherited);
+            return Queued::Started(group);
+        }
+        if call.written_rows().any(|it| state.is_busy(it)) {
+            state.insert(ticket, Waiting { member, call });
+            return Queued::Waiting(ticket);
+        }
+        let mut group = self.group(ticket, Arc::clone(&call));
+        group.add(state, ticket, Waiting { member, call });
+        Queued::Started(group)
+    }
+}
+
+impl<M> State<M> {
+    fn is_busy(&self, row: &Row) -> bool {
+        self.held.contains_key(row) || self.wanted.contains_key(row)
+    }
+
+    /// The waiting calls in the order of their arrival.
+    fn calls(&self) -> Vec<(Ticket, Arc<Call>)> {
+        let waiting = self.waiting.iter();
+        waiting
+            .map(|(ticket, it)| (*ticket, Arc::clone(&it.call)))
+            .collect()
+    }
+
+    fn insert(&mut self, ticket: Ticket, waiting: Waiting<M>) {
+        for row in waiting.call.written_rows() {
+            *self.wanted.entry(row.clone()).or_default() += 1;
+        }
+        self.waiting.insert(ticket, waiting);
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Option<Waiting<M>> {
+        let waiting = self.waiting.remove(&ticket)?;
+        for row in waiting.call.written_rows() {
+            match self.wanted.get_mut(row) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => {
+                    self.wanted.remove(row);
+                    self.contended.remove(row);
+                }
+            }
+        }
+        Some(waiting)
+    }
+}
+
+impl<M> Group<M> {
+    /// Returns the members that have not been returned before. `may_grow` admits further waiting calls.
+    pub(super) fn arrivals(&mut self, may_grow: bool) -> Vec<(Ticket, M)> {
+        if may_grow {
+            let queue = self.queue.clone();
+            self.take_joining(&mut lock(&queue.0));
+        }
+        std::mem::take(&mut self.arrived)
+    }
+
+    /// Returns a member to its place in the queue, because the group is full.
+    pub(super) fn give_back(&mut self, ticket: Ticket, member: M, call: Arc<Call>) {
+        self.members = GROUP_MEMBERS_MAX;
+        lock(&self.queue.0).insert(ticket, Waiting { member, call });
+    }
+
+    /// Admits the waiting calls that write a row of this group, and that need no row of another group or of an earlier call.
+    fn take_joining(&mut self, state: &mut State<M>) {
+        if !self.held.iter().any(|it| state.wanted.contains_key(it)) {
+            return;
+        }
+        let mut passed = BTreeSet::new();
+        for (ticket, call) in state.calls() {
+            if self.members >= GROUP_MEMBERS_MAX {
+                return;
+            }
+            let is_own = |it: &Row| state.held.get(it) == Some(&self.id);
+            let is_free =
+                |it: &Row| !passed.contains(it) && (is_own(it) || !state.held.contains_key(it));
+            let is_twin = |it: RequestId| self.request_ids.contains(&(it.session, it.seq));
+            let joins = call.written_rows().any(is_own)
+                && call.written_rows().all(is_free)
+                && call.may_join(&self.first)
+                && !call.request_id.is_some_and(is_twin)
+                && self.rows + call.targets.len() < GROUP_ROWS_MAX;
+            match joins {
+                true => self.take(state, ticket),
+                false => passed.extend(call.written_rows().cloned()),
+            }
+        }
+    }
+
+    fn take(&mut self, state: &mut State<M>, ticket: Ticket) {
+        if let Some(waiting) = state.waiting.get(&ticket) {
+            let rows = waiting.call.written_rows();
+            let contended = rows.filter(|it| state.contended.contains(it));
+            self.contended.extend(contended.cloned());
+        }
+        if let Some(waiting) = state.remove(ticket) {
+            self.add(state, ticket, waiting);
+        }
+    }
+
+    fn add(&mut self, state: &mut State<M>, ticket: Ticket, Waiting { member, call }: Waiting<M>) {
+        for row in call.written_rows() {
+            if state.held.insert(row.clone(), self.id).is_none() {
+                self.held.push(row.clone());
+            }
+        }
+        let request_id = call.request_id.map(|it| (it.session, it.seq));
+        self.request_ids.extend(request_id);
+        self.members += 1;
+        self.rows += call.targets.len() + 1;
+        self.arrived.push((ticket, member));
+    }
+}
+
+impl<M> Drop for Group<M> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.queue.0);
+        for row in self.held.drain(..) {
+            state.held.remove(&row);
+            if state.wanted.contains_key(&row) {
+                state.has_changed = true;
+                match self.contended.contains(&row) {
+                    true => state.contended.insert(row),
+                    false => state.contended.remove(&row),
+                };
+            }
+        }
+    }
+}
+
+impl<M> Clone for Queue<M> {
+    fn clone(&self) -> Queue<M> {
+        Queue(Arc::clone(&self.0))
+    }
+}
+
+impl<M> std::fmt::Debug for Queue<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Queue").finish_non_exhaustive()
+    }
+}
+
+impl<M> std::fmt::Debug for Group<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Group")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
