@@ -114,6 +114,16 @@ impl Replica {
                  and remove the setting `format_max`",
             ));
         }
+        // The error is temporary, because the coordinator's node can learn of the switch before this node does.
+        if matches!(&request.command, Command::Intent(_, step) if step.needs_format_5())
+            && !self.writes_format_5()
+        {
+            return Err(Refusal::not_applied(
+                Reason::NotHere,
+                "the transaction requires stored format 5, which one of its replicas does not write yet; retry, or try another \
+                 node. If the error persists, upgrade and start every node of this cluster, and remove the setting `format_max`",
+            ));
+        }
         let is_strong_scan =
             request.level == Level::Strong && matches!(request.command, Command::Scan(_));
         if is_strong_scan && !self.writes_format_4() {

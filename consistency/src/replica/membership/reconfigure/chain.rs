@@ -287,6 +287,11 @@ impl Replica {
         self.membership.format >= u64::from(crate::configuration::FORMAT_4)
     }
 
+    /// Whether all nodes read stored format 5.
+    pub(crate) fn writes_format_5(&self) -> bool {
+        self.membership.format >= u64::from(crate::configuration::FORMAT_5)
+    }
+
     /// The deciders that are unreachable or not voting, if the remaining ones are too few to decide the next version.
     pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
         let votes = |node| match self.peers.get(&node) {
