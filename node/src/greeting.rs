@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
-use hansa_consistency::configuration::{FORMAT_3, FORMAT_4, FORMAT_CONFIGURED};
+use hansa_consistency::configuration::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_CONFIGURED};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
@@ -129,6 +129,11 @@ impl Greeting {
     /// Whether all nodes have agreed on format 4 or a newer one. Once true, it stays true.
     pub(crate) fn writes_format_4(&self) -> bool {
         self.formats.written() >= FORMAT_4
+    }
+
+    /// Whether all nodes have agreed on format 5 or a newer one, and the core has been notified. Once true, it stays true. Takes no lock.
+    pub(crate) fn writes_format_5(&self) -> bool {
+        self.formats.agreed.load(Ordering::Acquire) >= FORMAT_5
     }
 
     /// Whether the cluster writes this format or a newer one, according to the handshakes so far. `None` if they do not show that. The
@@ -398,6 +403,36 @@ mod tests {
             let known = greeting.cluster_writes(FORMAT_4);
             assert_eq!(known, expected, "{stored:?} {most:?} {peer:?}");
         }
+    }
+
+    #[test]
+    fn format_5_replaces_format_4_when_no_node_holds_it_back() {
+        let opened = Opened {
+            incarnation: 1,
+            start: 1,
+            lost: false,
+        };
+        // `format_max`, the newest format that the last peer reads, and the format that this node then writes.
+        for (most, last, expected) in [(None, 4, 4), (Some(4), 5, 4), (None, 5, 5)] {
+            let names = names();
+            let greeting = Greeting::new(&names, NodeId(0), opened, started(Some(4), 2, most));
+            for ((node, _), newest_format) in names.members().skip(1).zip([5, last]) {
+                assert!(!greeting.writes_format_5());
+                let hello = PeerHello {
+                    format_version: 4,
+                    newest_format,
+                    ..PeerHello::default()
+                };
+                greeting.heard(node, &hello);
+            }
+            let hello = greeting.hello();
+            assert_eq!(hello.format_version, expected, "{most:?} {last}");
+            assert_eq!(hello.newest_format, u32::from(most.unwrap_or(FORMAT_5)));
+            assert_eq!(greeting.writes_format_5(), expected == 5);
+            assert_eq!(greeting.cluster_writes(FORMAT_5), Some(expected == 5));
+            assert_eq!(greeting.cluster_writes(FORMAT_4), Some(true));
+        }
+        assert_eq!(started(Some(5), 2, Some(4)).written(), 5);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use hansa_proto::v1::{self, kv_client::KvClient};
@@ -216,7 +215,7 @@ async fn conformance_suite_passes_over_grpc() {
 #[tokio::test]
 async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
     let node = run(TOPOLOGY).await;
-    node.edge.driver.format(FORMAT_4);
+    node.edge.driver.format(crate::format::CURRENT);
     let address = serve(&node).await;
     for (path, body, expected, reason) in [
         (
@@ -289,7 +288,7 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
 #[tokio::test]
 async fn errors_in_the_json_of_a_transaction_name_the_item_and_the_member() {
     let node = run(TOPOLOGY).await;
-    node.edge.driver.format(FORMAT_4);
+    node.edge.driver.format(crate::format::CURRENT);
     let address = serve(&node).await;
     let hex_etag = format!(r#""etag":"{}""#, "0a".repeat(28));
     for (members, expected) in [

@@ -1,7 +1,6 @@
 //! Tests of index queries with parts, grants and erased subjects. `http/tests/conformance.txt` covers their conditions and pages, and
 //! `fields.rs` covers hidden fields.
 
-use hansa_consistency::configuration::FORMAT_4;
 use serde_json::{Value, json};
 
 use super::*;
@@ -26,10 +25,10 @@ encrypted_by = "people"
 "#;
 
 impl Running {
-    /// Switches to stored format 4, and from now on applies each configuration and maintains unique indexes, as a whole node does.
+    /// Switches to the newest stored format, and from now on applies each configuration and maintains unique indexes, as a whole node does.
     pub(crate) async fn allow_indexes(&self) {
         let (edge, mut driver) = (Arc::clone(&self.edge), self.edge.driver.clone());
-        driver.format(FORMAT_4);
+        driver.format(crate::format::CURRENT);
         while !driver.status().may_configure && driver.next_status().await {}
         tokio::spawn(async move {
             while driver.next_status().await {

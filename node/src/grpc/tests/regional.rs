@@ -1,6 +1,5 @@
 //! Tests that the levels `strong` and `regional` never replace each other.
 
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_proto::v1::pipe_request::Body;
 use serde_json::{Value, json};
 
@@ -51,7 +50,7 @@ fn requests(keyspace: &str, level: &str) -> Vec<Body> {
 #[tokio::test]
 async fn a_keyspace_serves_only_its_own_quorum_level_and_names_it() {
     let node = run(&format!("{ALONE}\n{REGIONAL}")).await;
-    node.edge.driver.format(FORMAT_4);
+    node.edge.driver.format(crate::format::CURRENT);
     let shown = anybody();
     let send = |body| node.edge.serve(body, RequestContext::alone(&shown, None));
     let mixed = ["strong", "regional"].map(|level| {

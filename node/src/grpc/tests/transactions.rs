@@ -1,7 +1,6 @@
 //! Tests of `Kv.Transact` on one node. `http/tests/conformance.txt` covers the ordinary results and invalid requests.
 
 use futures_util::future::join_all;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::request::Level::Strong;
@@ -34,7 +33,7 @@ encrypted_by = "people"
 
 async fn start() -> Running {
     let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
-    node.edge.driver.format(FORMAT_4);
+    node.edge.driver.format(crate::format::CURRENT);
     node
 }
 

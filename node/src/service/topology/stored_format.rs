@@ -18,6 +18,13 @@ const UNKNOWN: &str = "this node cannot confirm that the cluster writes the stor
     nodes are running";
 
 impl Edge {
+    /// Whether this node knows that the cluster writes format 5 or a newer one. If so, a request that is submitted afterward finds this
+    /// node's core in that format. Use it to choose an encoding. To reject a request, use [`Edge::await_format`], because `false` can also
+    /// mean that this node does not know the format.
+    pub(crate) fn writes_format_5(&self) -> bool {
+        self.greeting().is_some_and(|it| it.writes_format_5())
+    }
+
     /// Whether the cluster writes this format or a newer one. Fails with a temporary error if this node does not know.
     pub(in crate::service) fn writes_format(&self, format: u8) -> Result<bool, Failure> {
         // A node that serves no peer port cannot switch formats.
