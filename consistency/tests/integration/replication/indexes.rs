@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::{KeyRange, Order};
 use hansa_consistency::port::{Prefetched, Prefetcher, ScanRange};
 use hansa_consistency::register::acceptor::Accepted;
@@ -47,7 +47,7 @@ fn only_row() -> Row {
 impl Fixture {
     fn with_one_row() -> Fixture {
         let mut bench = Fixture::new(1, 1, 1);
-        bench.feed(Event::Format(FORMAT_4));
+        bench.feed(Event::Format(FORMAT_5));
         bench.greet();
         bench.put(&only_row(), 10);
         bench

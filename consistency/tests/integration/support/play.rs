@@ -13,7 +13,7 @@
 //! cluster deleted=1s                       the age at which tombstones are collected
 //! cluster ttl=10s                          the time to live of `counters`, `sets` and `maps`
 //! cluster history=60m history_bytes=400    the age limit and size limit of the change history
-//! cluster format=1, upgrade                limits the cluster to that stored format; switches all nodes to the newest format
+//! cluster format=4, upgrade                limits the cluster to that stored format; switches all nodes to the newest format
 //! NODE get|delete KEY                      sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
 //!                                          incr KEY N, add|remove|contains KEY ELEMENT
 //!                                          KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT

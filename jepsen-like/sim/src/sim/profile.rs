@@ -57,8 +57,8 @@ pub struct Profile {
     pub idle_regions: usize,
     /// Whether the run has no partitions and no data loss, so that a starting node always hears from its peers.
     pub stays_connected: bool,
-    /// The time, in microseconds, after which starting nodes learn that all nodes support format 3. Until then the cluster uses format 2
-    /// if the profile changes the configuration, and format 1 otherwise.
+    /// The time, in microseconds, after which starting nodes learn that all nodes support the newest format. Until then the cluster uses
+    /// format 2 if the profile changes the configuration, and format 1 otherwise.
     pub upgraded_us: u64,
     /// The mean interval between configuration proposals in microseconds, or 0 for none. If set, the nodes' files have one keyspace, and
     /// configurations add the others.

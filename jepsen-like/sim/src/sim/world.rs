@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{FORMAT_4, FORMAT_CONFIGURED};
+use hansa_consistency::configuration::{FORMAT_5, FORMAT_CONFIGURED};
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::message::Run;
@@ -559,7 +559,7 @@ impl World {
             self.deliver(id, Event::Configuration(kept));
         }
         if now >= self.profile.upgraded_us {
-            self.deliver(id, Event::Format(FORMAT_4));
+            self.deliver(id, Event::Format(FORMAT_5));
         } else if self.profile.configure_us + self.profile.move_us > 0 {
             self.deliver(id, Event::Format(FORMAT_CONFIGURED));
         }
