@@ -36,6 +36,7 @@ pub fn single_request(
         ttl_ms,
         context,
         request_session: _,
+        keep_ttl,
     } = item;
     let (value, change) = match change {
         Some(Change::Put(value)) => (Some(value), None),
@@ -51,6 +52,9 @@ pub fn single_request(
     };
     if ttl_ms > 0 && value.is_none() {
         return Err(("ttl_ms", "only a put accepts a time to live; omit it"));
+    }
+    if keep_ttl && value.is_none() {
+        return Err(("keep_ttl", "only a put accepts `keep_ttl`; omit it"));
     }
     if expect.is_some() && change.is_some() {
         return Err((
@@ -87,6 +91,7 @@ pub fn single_request(
             value,
             options,
             ttl_ms,
+            keep_ttl,
             field,
             expect,
         })
@@ -98,6 +103,7 @@ pub fn single_request(
             value,
             options,
             ttl_ms,
+            keep_ttl,
             context,
             field,
         })

@@ -149,6 +149,7 @@ impl<S> Replies<S> {
             homes: if id == 0 { homes(names) } else { Vec::new() },
             waiting_max: PIPE_WAITING_MAX as u32,
             supports_cancel: true,
+            supports_keep_ttl: true,
             time_lead_ms: Dates::of(&self.edge.driver).lead_ms(),
         };
         v1::PipeReply {
