@@ -235,7 +235,7 @@ impl Native {
                 value,
                 options,
                 ttl_ms,
-                field: None,
+                ..Default::default()
             })
         };
         self.write(&request).await

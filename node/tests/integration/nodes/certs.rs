@@ -520,7 +520,7 @@ async fn the_audit_log_counts_a_transaction_once_in_each_keyspace() {
         .into();
     let request = v1::TransactRequest {
         items,
-        options: None,
+        ..v1::TransactRequest::default()
     };
     KvClient::new(user.unwrap())
         .transact(request)

@@ -124,7 +124,7 @@ async fn a_transaction_at_a_site_can_include_only_local_keyspaces() {
     };
     let with = |keyspace| v1::TransactRequest {
         items: vec![put("site-local", "a"), put(keyspace, "shop/1")],
-        options: None,
+        ..v1::TransactRequest::default()
     };
     assert_eq!(
         reason(site.kv.transact(with("things")).await),
