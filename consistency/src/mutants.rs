@@ -1124,6 +1124,8 @@ rules! {
     SlowOwnerPreempted: Stories("contended");
     /// An acceptor starts to recover a transaction although it sees another node working on it.
     RecoveryIgnoresOtherNodes: Stories("contended");
+    /// A put that keeps the expiry ignores the writes in its node's uncommitted log entries.
+    UncommittedExpiryNotKept: Script("a_put_keeps_the_expiry_of_an_uncommitted_write");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -143,6 +143,9 @@ impl TryFrom<new::Operation> for Operation {
     type Error = ();
 
     fn try_from(it: new::Operation) -> Result<Operation, ()> {
+        if it.keeps_ttl {
+            return Err(());
+        }
         Ok(Operation {
             action: it.action.try_into()?,
             request: it.request,

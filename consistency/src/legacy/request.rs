@@ -169,6 +169,9 @@ impl TryFrom<new::Request> for Request {
     type Error = ();
 
     fn try_from(it: new::Request) -> Result<Request, ()> {
+        if it.keeps_ttl {
+            return Err(());
+        }
         Ok(Request {
             context: it.context,
             request_id: it.request_id,

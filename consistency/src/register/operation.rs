@@ -16,6 +16,9 @@ use crate::value::Seen;
 /// Precedes the priority of an operation, in place of the tag of its action.
 const PRIORITY_TAG: u8 = 11;
 
+/// Precedes the action of an operation that keeps the expiry, from stored format 5 on.
+const KEEPS_TTL_TAG: u8 = 13;
+
 /// The action of a strong operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
@@ -77,6 +80,8 @@ pub struct Operation {
     pub deps: Context,
     /// The time to live of the register, counter or element that it writes; `None` if the write does not expire.
     pub ttl: Option<Duration>,
+    /// Whether a register's new value takes the expiry of the value that it replaces. `ttl` then applies only if the row has no value.
+    pub keeps_ttl: bool,
     /// The rank of a request that has already met the lock of a transaction.
     pub priority: Option<Priority>,
 }
@@ -89,6 +94,7 @@ impl Operation {
             request: None,
             deps: Context::new(),
             ttl: None,
+            keeps_ttl: false,
             priority: None,
         }
     }
@@ -221,15 +227,22 @@ impl Encode for Operation {
             out.u8(PRIORITY_TAG);
             out.put(priority);
         }
+        if self.keeps_ttl {
+            out.u8(KEEPS_TTL_TAG);
+        }
         out.put(&self.action);
         out.option(self.request.as_ref());
         out.put(&self.deps);
         out.number(self.ttl.map_or(0, |ttl| ttl.as_millis() as u64));
     }
     fn decode(input: &mut Decoder) -> Decoded<Operation> {
-        let (priority, action) = match input.u8("action")? {
-            PRIORITY_TAG => (Some(input.get()?), input.get()?),
-            tag => (None, Action::decode_tagged(tag, input)?),
+        let (priority, tag) = match input.u8("action")? {
+            PRIORITY_TAG => (Some(input.get()?), input.u8("action")?),
+            tag => (None, tag),
+        };
+        let (keeps_ttl, action) = match tag {
+            KEEPS_TTL_TAG => (true, input.get()?),
+            tag => (false, Action::decode_tagged(tag, input)?),
         };
         Ok(Operation {
             request: input.option()?,
@@ -237,6 +250,7 @@ impl Encode for Operation {
             ttl: Some(input.number("time to live")?)
                 .filter(|ms| *ms > 0)
                 .map(Duration::from_millis),
+            keeps_ttl,
             action,
             priority,
         })
@@ -289,3 +303,21 @@ impl Encode for Outcome {
 
 #[cfg(test)]
 crate::codec::round_trip::round_trip_tests!(Expect, Action, Operation, Outcome);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeping_the_expiry_only_adds_a_prefix_to_the_encoding() {
+        let plain = Operation::new(Action::Put(Bytes::from_static(b"v")));
+        let keeping = Operation {
+            keeps_ttl: true,
+            ..plain.clone()
+        };
+        let (plain_record, keeping_record) = (plain.to_record(), keeping.to_record());
+        assert!(plain_record.starts_with(&plain.action.to_record()));
+        assert_eq!(keeping_record[0], KEEPS_TTL_TAG);
+        assert_eq!(keeping_record[1..], plain_record[..]);
+    }
+}

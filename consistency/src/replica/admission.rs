@@ -18,6 +18,9 @@ use crate::unstable::{Command, Reason, Refusal, Request};
 
 const BUNDLE_LEVEL: &str = "writes to a bundle require level strong, because all registers of a bundle are updated together by consensus";
 
+pub(crate) const KEEPS_TTL_WITHOUT_VALUE: &str =
+    "`keep_ttl` applies only to requests that write a value; omit it";
+
 /// Checks that the keyspace supports the command at this level, and that every field is within its limits. `atomic::check`
 /// handles atomic writes.
 pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusal> {
@@ -34,6 +37,12 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
         return refuse(
             Reason::WrongType,
             "only registers support a time to live on a write; for counters, sets and maps, set `ttl` on the keyspace",
+        );
+    }
+    if request.keeps_ttl && holds != Some(ValueType::Register) {
+        return refuse(
+            Reason::WrongType,
+            "only registers and register fields of maps support `keep_ttl`; omit it",
         );
     }
     if !command.fits(holds) {
@@ -131,9 +140,11 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
         Command::QueryIndex(query) => query.limit,
         _ => 1,
     };
+    let is_put = value.is_some() && !matches!(command, Command::Intent(..));
     let lives = request.ttl.map(|ttl| ttl.as_millis());
     let bounds = u128::from(TTL_MS_MIN)..=u128::from(TTL_MS_MAX);
     match command {
+        _ if request.keeps_ttl && !is_put => invalid(KEEPS_TTL_WITHOUT_VALUE.into()),
         _ if lives.is_some() && value.is_none() => {
             invalid("a time to live applies only to requests that write a value".into())
         }

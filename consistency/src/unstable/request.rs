@@ -234,6 +234,8 @@ pub struct Request {
     pub ack_regions: u8,
     /// The time to live of a register's new value, or `None` for the keyspace's default.
     pub ttl: Option<Duration>,
+    /// Whether a register's new value takes the expiry of the value that it replaces. `ttl` then applies only if the row has no value.
+    pub keeps_ttl: bool,
     /// The staleness bound of an eventual read. The read waits for missing writes, and is rejected if they cannot
     /// arrive. With `None`, the read returns immediately.
     pub max_staleness: Option<Duration>,
@@ -254,6 +256,7 @@ impl Request {
             request_id: None,
             retry_of: None,
             ttl: None,
+            keeps_ttl: false,
             max_staleness: None,
             ack_regions: 0,
             catalog: 0,

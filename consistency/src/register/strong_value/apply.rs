@@ -225,7 +225,10 @@ impl StrongValue {
         }
         let register = |value: Option<Bytes>| {
             let tag = Tag::Strong(place.ballot, index);
-            Some(self.register_write(value, operation.ttl, version, tag, place))
+            let write = self.register_write(value, operation.ttl, version, tag, place);
+            // Conditions are evaluated at the same time, so a compare-and-set that found a value keeps the expiry of that value.
+            let replaced = self.state.as_ref().filter(|_| operation.keeps_ttl);
+            Some(write.keeping_expiry(replaced, place.hlc))
         };
         match &operation.action {
             Action::Read | Action::Intent(_) => None,

@@ -72,8 +72,12 @@ pub(crate) fn check(
         );
         return refuse(Reason::Invalid, message);
     }
-    // Reject a time to live unless at least one change writes a value that can expire.
-    match request.ttl.is_some() && !changes.iter().any(|change| written(change).is_some()) {
+    // Reject the options for expiry unless at least one change writes a value that can expire.
+    let has_put = changes.iter().any(|change| written(change).is_some());
+    if request.keeps_ttl && !has_put {
+        return refuse(Reason::Invalid, admission::KEEPS_TTL_WITHOUT_VALUE.into());
+    }
+    match request.ttl.is_some() && !has_put {
         true => refuse(
             Reason::Invalid,
             "a time to live applies only to requests that write a value".into(),
@@ -127,6 +131,7 @@ fn alone(request: &Request, change: &Command) -> Request {
     Request {
         ack_regions: request.ack_regions,
         ttl: request.ttl.filter(|_| written(change).is_some()),
+        keeps_ttl: request.keeps_ttl && written(change).is_some(),
         ..Request::new(change.clone(), request.level, request.deadline)
     }
 }

@@ -1,6 +1,9 @@
-//! Eventual and session writes to counters and set elements that have a time to live (`value/expiring.rs`).
+//! Eventual and session writes that depend on a row's expiry: writes to counters and set elements that have a time to live
+//! (`value/expiring.rs`), and puts that keep the expiry of a register.
 
 use crate::clock::Hlc;
+use crate::key::Row;
+use crate::mutants::Mutant;
 use crate::topology::ValueType;
 use crate::unstable::{Command, Reason, Refusal, Request};
 use crate::value::{Actor, Element, State, Update, Writer};
@@ -33,6 +36,37 @@ impl Replica {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Rejects a write of any level that keeps the expiry while an older node could receive it. Such a node ignores the option in a
+    /// forwarded request, and cannot decode it in a strong operation.
+    ///
+    /// The error is temporary, because the node that forwarded the request can learn of the format before this node does.
+    pub(crate) fn check_keep_ttl_format(&self, request: &Request) -> Result<(), Refusal> {
+        if !request.keeps_ttl || self.writes_format_5() {
+            return Ok(());
+        }
+        Err(Refusal::not_applied(
+            Reason::NotHere,
+            "`keep_ttl` requires stored format 5, which this node does not write yet, so nothing was written; retry, or try \
+             another node. If the error persists, upgrade and start every node of this cluster, and remove the setting `format_max`",
+        ))
+    }
+
+    /// The write that a new put of a register replaces: the `applied` state, or a newer write in this node's uncommitted log entries.
+    pub(super) fn newest_register_write<'a>(
+        &'a self,
+        row: &Row,
+        applied: Option<&'a State>,
+    ) -> Option<&'a State> {
+        let held = self.shards.get(&row.shard());
+        let held = held.filter(|_| !self.rules.broken(Mutant::UncommittedExpiryNotKept));
+        let entries = held.into_iter().flat_map(|it| it.uncommitted.iter());
+        let changes = entries.flat_map(|(_, own)| &own.entry.changes);
+        let uncommitted = changes.filter(|it| it.row == *row).map(|it| &it.state);
+        uncommitted
+            .chain(applied)
+            .max_by_key(|it| it.stamp().copied())
     }
 
     /// The change that a request makes to a counter or an element. Returns `None` if expiry plays no part in the write.

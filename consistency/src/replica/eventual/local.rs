@@ -374,6 +374,10 @@ impl Replica {
             return change;
         }
         Ok(match &request.command {
+            Command::Put(row, value) if request.keeps_ttl => {
+                let replaced = self.newest_register_write(row, before);
+                register(Some(value.clone())).keeping_expiry(replaced, hlc)
+            }
             Command::Put(_, value) => register(Some(value.clone())),
             Command::Delete(row) if value_type == Some(ValueType::Counter) => {
                 self.delete_counter(before, row, dot.origin)?

@@ -804,6 +804,7 @@ pub(super) fn operation_of(
         request: request.request_id,
         deps: request.context.clone(),
         ttl: ttl_of(topology, request),
+        keeps_ttl: request.keeps_ttl,
         ..Operation::new(action)
     })
 }

@@ -261,6 +261,7 @@ impl Fixture {
             request_id: None,
             retry_of: None,
             ttl: None,
+            keeps_ttl: false,
             max_staleness: None,
             ack_regions,
             catalog: 0,

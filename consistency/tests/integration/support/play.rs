@@ -28,6 +28,7 @@
 //!      retry=NODE                          marks a retry of a request first sent to NODE; NODE:LEVEL if that had another level
 //!      ack=K within=TIME                   waits until K other regions have stored the write; the timeout, by default 5 s
 //!      ttl=TIME                            the time to live; a read prints `ends` after a value that will expire
+//!      keep_ttl=yes                        the write keeps the expiry of the value that it replaces
 //!      etag=NAME                           saves the reply's etag, for `cas KEY etag:NAME VALUE`
 //!      field=TYPE:NAME                     the field of a map; a flag has `on KEY` and `off KEY`
 //!      seen=NAME                           put and delete replace the siblings returned by the read with that etag
@@ -370,6 +371,7 @@ impl Play {
             "seen",
             "field",
             "of",
+            "keep_ttl",
             "ttl",
             "stale",
             "record_ttl",
@@ -601,6 +603,7 @@ impl Play {
                 .named("ack")
                 .map_or(0, |k| k.parse().expect("a number of regions")),
             ttl: words.named("ttl").map(words::duration),
+            keeps_ttl: words.named("keep_ttl") == Some("yes"),
             max_staleness: words.named("stale").map(words::duration),
             catalog: words.number("catalog").map_or(known, |it| it as u64),
             deadline: self.cluster.now + within,

@@ -29,6 +29,7 @@ impl Coverage {
             retry_of,
             ack_regions,
             ttl,
+            keeps_ttl: _,
             max_staleness,
             catalog: _,
             deadline,
