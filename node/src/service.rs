@@ -261,6 +261,9 @@ impl Edge {
             // If the format is known to be older, the core rejects the scan.
             self.await_format(FORMAT_4, request.deadline).await?;
         }
+        if request.keeps_ttl {
+            self.require_keep_ttl_format(request.deadline).await?;
+        }
         let late = match request.command.is_read() {
             true => Applied::No,
             false => Applied::Maybe,

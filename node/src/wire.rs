@@ -78,8 +78,6 @@ pub(crate) struct Options {
     /// The consistency levels that a read would accept, best first. If there are any, they are used instead of `level`. Empty if the
     /// request has a single level.
     pub(crate) wishes: Vec<Wish>,
-    /// The time to live of a new value. On the wire, it is a field of the write and not an option.
-    pub(crate) ttl: Option<Duration>,
     /// When the node received the request, on its monotonic clock.
     began: Duration,
     /// The deadline, on the same clock.
@@ -408,7 +406,6 @@ pub(crate) fn options(
         request_id,
         retry_of,
         ack_regions,
-        ttl: None,
         max_staleness: wanted.max_staleness,
         wishes: wanted.wishes,
         began: now.monotonic,
@@ -426,7 +423,8 @@ impl Options {
             request_id: self.request_id,
             retry_of: self.retry_of,
             ack_regions: self.ack_regions,
-            ttl: self.ttl,
+            ttl: None,
+            keeps_ttl: false,
             max_staleness: self.max_staleness,
             // `Edge::execute` sets the catalog when it plans a write.
             catalog: 0,

@@ -12,6 +12,7 @@ mod faces;
 mod fields;
 mod index_values;
 mod indexes;
+mod keep_ttl;
 mod large;
 mod links;
 mod pipes;

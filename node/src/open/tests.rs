@@ -146,6 +146,7 @@ fn write(node: &mut Node) {
         request_id: None,
         retry_of: None,
         ttl: None,
+        keeps_ttl: false,
         max_staleness: None,
         ack_regions: 0,
         catalog: 0,

@@ -82,6 +82,28 @@ struct Written {
     total: i64,
 }
 
+/// The fields of a write that determine when its value expires.
+#[derive(Clone, Copy, Default)]
+struct Lifetime {
+    ttl: Option<Duration>,
+    keeps_ttl: bool,
+}
+
+impl Lifetime {
+    fn new(ttl_ms: u64, keeps_ttl: bool) -> Result<Lifetime, Failure> {
+        let ttl = wire::ttl(ttl_ms)?;
+        Ok(Lifetime { ttl, keeps_ttl })
+    }
+
+    fn apply_to(self, request: unstable::Request) -> unstable::Request {
+        unstable::Request {
+            ttl: self.ttl,
+            keeps_ttl: self.keeps_ttl,
+            ..request
+        }
+    }
+}
+
 impl Edge {
     pub(crate) fn default_levels(&self) -> &DefaultLevels {
         &self.kv.defaults
@@ -131,7 +153,7 @@ impl Edge {
         &self,
         target: Target,
         command: Command,
-        ttl: Option<Duration>,
+        lifetime: Lifetime,
         options: Option<v1::RequestOptions>,
         default_level: Level,
         within: TransportTimeout,
@@ -143,9 +165,8 @@ impl Edge {
         self.kv.hot.note(&command);
         let checked = self.check_default_unchanged(target, &command, options.as_ref());
         let request = checked.and_then(|()| {
-            let mut options = self.write_options(options, default_level, within)?;
-            options.ttl = ttl;
-            Ok(options.request(command))
+            let options = self.write_options(options, default_level, within)?;
+            Ok(lifetime.apply_to(options.request(command)))
         });
         async move {
             let request = request?;
@@ -207,8 +228,9 @@ impl Edge {
     ) -> Result<v1::PutReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let command = target.put_command(&mut request)?;
-        let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
-        let done = self.write(target, command, ttl, request.options, default, within);
+        let default = target.write_level();
+        let lifetime = Lifetime::new(request.ttl_ms, request.keep_ttl)?;
+        let done = self.write(target, command, lifetime, request.options, default, within);
         done.await.map(|done| v1::PutReply {
             header: Some(done.header),
             etag: done.etag,
@@ -223,7 +245,8 @@ impl Edge {
         let target = self.target(&request.keyspace)?;
         let command = target.delete_command(&request)?;
         let default = target.write_level();
-        let done = self.write(target, command, None, request.options, default, within);
+        let lifetime = Lifetime::default();
+        let done = self.write(target, command, lifetime, request.options, default, within);
         done.await.map(|done| v1::DeleteReply {
             header: Some(done.header),
             etag: done.etag,
@@ -237,9 +260,10 @@ impl Edge {
     ) -> Result<v1::CompareAndSetReply, Failure> {
         let target = self.target(&request.keyspace)?;
         let command = target.compare_and_set_command(&mut request)?;
-        let (options, ttl) = (request.options, wire::ttl(request.ttl_ms)?);
+        let lifetime = Lifetime::new(request.ttl_ms, request.keep_ttl)?;
+        let options = request.options;
         // A compare-and-set works only at level strong, so the request may omit the level.
-        let done = self.write(target, command, ttl, options, Level::Strong, within);
+        let done = self.write(target, command, lifetime, options, Level::Strong, within);
         done.await.map(|done| v1::CompareAndSetReply {
             header: Some(done.header),
             etag: done.etag,
@@ -255,7 +279,8 @@ impl Edge {
         let command = target.update_command(&request)?;
         let default = target.default_level;
         let counts = commands::has_total(&command);
-        let done = self.write(target, command, None, request.options, default, within);
+        let lifetime = Lifetime::default();
+        let done = self.write(target, command, lifetime, request.options, default, within);
         done.await.map(|done| v1::UpdateReply {
             header: Some(done.header),
             etag: done.etag,
@@ -289,8 +314,9 @@ impl Edge {
                 return Err(Failure::wrong_type("conditions", message));
             }
         };
-        let (default, ttl) = (target.write_level(), wire::ttl(request.ttl_ms)?);
-        let done = self.write(target, command, ttl, request.options, default, within);
+        let default = target.write_level();
+        let lifetime = Lifetime::new(request.ttl_ms, request.keep_ttl)?;
+        let done = self.write(target, command, lifetime, request.options, default, within);
         done.await.map(|done| v1::AtomicReply {
             header: Some(done.header),
             etag: done.etag,

@@ -40,6 +40,7 @@ pub(super) fn request_to(request: Request) -> v1::ForwardedRequest {
         ack_regions: u32::from(request.ack_regions),
         deadline_us: request.deadline.as_micros() as u64,
         ttl_ms: request.ttl.map_or(0, |ttl| ttl.as_millis() as u64),
+        keep_ttl: request.keeps_ttl,
         max_staleness_us: request.max_staleness.map(|it| it.as_micros() as u64),
     }
 }
@@ -59,6 +60,7 @@ pub(super) fn request_from(request: v1::ForwardedRequest) -> Read<Request> {
         retry_of: request.retry_of.map(retry).transpose()?,
         ack_regions: small(request.ack_regions, "number of regions")?,
         ttl: ttl_from_ms(request.ttl_ms),
+        keeps_ttl: request.keep_ttl,
         max_staleness: request.max_staleness_us.map(Duration::from_micros),
         catalog: 0,
         deadline: Duration::from_micros(request.deadline_us),

@@ -136,6 +136,7 @@ fn request(command: Command) -> Request {
         retry_of: Some((NodeId(1), Level::Session)),
         ack_regions: 2,
         ttl: Some(Duration::from_secs(30)),
+        keeps_ttl: true,
         max_staleness: Some(Duration::from_millis(7)),
         catalog: 0,
         deadline: Duration::from_micros(1_234_567),

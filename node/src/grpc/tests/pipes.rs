@@ -222,6 +222,7 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
         panic!("no hello");
     };
     assert!(hello.supports_cancel);
+    assert!(hello.supports_keep_ttl);
     let reader = || {
         RequestBody::Changes(v1::ChangesRequest {
             keyspace: "profiles".to_owned(),

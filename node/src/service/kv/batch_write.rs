@@ -257,11 +257,13 @@ impl Edge {
         session: u64,
     ) -> Result<Request, Failure> {
         let target = item.target;
-        let (command, ttl_ms) = match &mut item.write {
-            RequestBody::Put(it) => (target.put_command(it)?, it.ttl_ms),
-            RequestBody::Delete(it) => (target.delete_command(it)?, 0),
-            RequestBody::CompareAndSet(it) => (target.compare_and_set_command(it)?, it.ttl_ms),
-            RequestBody::Update(it) => (target.update_command(it)?, 0),
+        let (command, ttl_ms, keep_ttl) = match &mut item.write {
+            RequestBody::Put(it) => (target.put_command(it)?, it.ttl_ms, it.keep_ttl),
+            RequestBody::Delete(it) => (target.delete_command(it)?, 0, false),
+            RequestBody::CompareAndSet(it) => {
+                (target.compare_and_set_command(it)?, it.ttl_ms, it.keep_ttl)
+            }
+            RequestBody::Update(it) => (target.update_command(it)?, 0, false),
             _ => {
                 return Err(Failure::internal(
                     "internal error: an item of a batch is not a write",
@@ -272,6 +274,7 @@ impl Edge {
         self.check_default_unchanged(target, &command, batch.given.as_ref())?;
         let mut request = item.options.request(command);
         request.ttl = wire::ttl(ttl_ms)?;
+        request.keeps_ttl = keep_ttl;
         if let Some(id) = &mut request.request_id {
             id.session = session;
         }

@@ -49,6 +49,10 @@ impl Target {
                 return Err(Failure::invalid("expect", message));
             }
         };
+        if request.keep_ttl && request.value.is_none() {
+            let message = "a delete has no expiry to keep; omit `keep_ttl`, or set `value`";
+            return Err(Failure::invalid("keep_ttl", message));
+        }
         let value = request
             .value
             .take()

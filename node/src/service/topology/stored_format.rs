@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::replica::Standing;
 use hansa_consistency::unstable::Reason;
 use tokio::time::timeout;
@@ -58,5 +59,18 @@ impl Edge {
         // Box this future, so that it does not enlarge the future of every request.
         let _ = Box::pin(timeout(patience, learned)).await;
         self.writes_format(format)
+    }
+
+    /// Rejects `keep_ttl` unless all nodes understand it.
+    pub(in crate::service) async fn require_keep_ttl_format(
+        &self,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        if self.await_format(FORMAT_5, deadline).await? {
+            return Ok(());
+        }
+        let message = "this option requires stored format 5, so nothing was applied; upgrade and start every node of this \
+            cluster, and remove the setting `format_max`";
+        Err(Failure::invalid("keep_ttl", message))
     }
 }

@@ -70,6 +70,7 @@ fn item_of(request: &Request) -> Option<Item> {
         }),
         change: Some(value.map_or(ItemChange::Delete, ItemChange::Put)),
         ttl: request.ttl,
+        keeps_ttl: request.keeps_ttl,
         read: false,
     })
 }
@@ -97,6 +98,7 @@ impl Edge {
                     let probe = Request {
                         command: Command::CompareAndSet(row, Expect::never(), None),
                         ttl: None,
+                        keeps_ttl: false,
                         ..request.clone()
                     };
                     match self.execute_as_planned(probe).await {
@@ -123,6 +125,9 @@ impl Edge {
                 "internal error: a write cannot become a transaction",
             ));
         };
+        if request.keeps_ttl {
+            self.require_keep_ttl_format(request.deadline).await?;
+        }
         let bytes = match &item.change {
             Some(ItemChange::Put(value)) => value.len(),
             _ => 0,
