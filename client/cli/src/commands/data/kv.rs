@@ -189,12 +189,14 @@ impl KvContext<'_> {
                 key,
                 value,
                 ttl,
+                keep_ttl,
                 context,
                 ack_regions,
                 ..
             } => {
                 let call = write::put(self, &key, &value, context)?;
-                write::done(self, write::living(call, ttl).ack_regions(ack_regions)).await
+                let call = write::keeping_ttl(write::living(call, ttl), keep_ttl);
+                write::done(self, call.ack_regions(ack_regions)).await
             }
             KvCommand::Delete {
                 key,
@@ -212,10 +214,11 @@ impl KvContext<'_> {
                 if_etag,
                 if_value,
                 ttl,
+                keep_ttl,
                 ..
             } => {
                 let expect = write::expect(self, &value, if_absent, if_etag, if_value)?;
-                write::cas(self, key, value, delete, expect, ttl).await
+                write::cas(self, key, value, delete, expect, ttl, keep_ttl).await
             }
             KvCommand::Incr { key, by, .. } => write::increment(self, key, by).await,
             KvCommand::Turn { key, to, .. } => write::turn(self, key, to == Switch::On).await,

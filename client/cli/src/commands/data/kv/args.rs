@@ -140,6 +140,7 @@ Examples:
   hansa kv put profiles photo --file photo.jpg
   date | hansa kv put profiles now -
   hansa kv put profiles draft 'temporary text' --ttl 30m
+  hansa kv put profiles draft 'corrected text' --keep-ttl --ttl 30m
   hansa kv put drafts letter 'merged version' --context 0123456789abcdef
 
 In a multi keyspace, the new value is stored as a sibling next to the existing values. To replace values instead, \
@@ -153,6 +154,9 @@ values written since.")]
         /// Time to live of the value: a whole number followed by s, m, h or d
         #[arg(long, value_name = "TIME", value_parser = ttl)]
         ttl: Option<Duration>,
+        /// Keep the expiration time of the current value; --ttl then applies only if the register has no value
+        #[arg(long, conflicts_with = "context")]
+        keep_ttl: bool,
         /// In a multi keyspace, replace the values returned by the read with this etag
         #[arg(long, value_name = "ETAG")]
         context: Option<Etag>,
@@ -232,6 +236,9 @@ Examples:
         /// Time to live of the new value: a whole number followed by s, m, h or d
         #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "delete")]
         ttl: Option<Duration>,
+        /// Keep the expiration time of the current value; --ttl then applies only if the register has no value
+        #[arg(long, conflicts_with = "delete")]
+        keep_ttl: bool,
         #[command(flatten)]
         again: RetryOption,
     },
@@ -418,6 +425,7 @@ Each item names a different row, and has at most one condition and one change. I
   delete    change: delete the value (true)
   add       change: add this number to a decimal integer
   ttl_ms    time to live of the written value, in milliseconds
+  keep_ttl  keep the expiration time of the current value, if there is one (true)
   read      print the row as it was before the transaction (true)
 
 For `at_least` and `add`, an absent value counts as 0. Keys and values are strings, to which --hex and --base64 apply. \
@@ -511,6 +519,9 @@ pub(crate) struct AtomicArgs {
     /// Time to live of the values written with --put: a whole number followed by s, m, h or d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(crate) ttl: Option<Duration>,
+    /// Keep the expiration time of each value that a put replaces; --ttl then applies only to registers without a value
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
     /// Number of additional regions that must store the write durably before it is acknowledged
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) ack_regions: u8,

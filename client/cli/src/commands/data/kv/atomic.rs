@@ -7,7 +7,7 @@ use hansa_client::{Atomic, Bytes};
 use super::args::AtomicArgs;
 use super::import::file::ChangeReader;
 use super::line::{Change, Write};
-use super::write::{done, living};
+use super::write::{done, keeping_ttl, living};
 use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure};
 
@@ -18,6 +18,7 @@ pub(super) async fn run(work: &KvContext<'_>, args: AtomicArgs) -> Result<Code, 
     };
     let changes = conditional(work, &args, changes)?;
     let call = living(call!(work, atomic(keyspace, changes)), args.ttl);
+    let call = keeping_ttl(call, args.keep_ttl);
     done(work, call.ack_regions(args.ack_regions)).await
 }
 

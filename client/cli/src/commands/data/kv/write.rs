@@ -40,6 +40,14 @@ pub(super) fn living(call: Call<Written>, ttl: Option<Duration>) -> Call<Written
     }
 }
 
+/// Makes a write keep the expiration time of the value that it replaces, if `keep_ttl` is set.
+pub(super) fn keeping_ttl(call: Call<Written>, keep_ttl: bool) -> Call<Written> {
+    match keep_ttl {
+        true => call.keep_ttl(),
+        false => call,
+    }
+}
+
 pub(super) async fn delete(
     work: &KvContext<'_>,
     args: KeyArgs,
@@ -82,6 +90,7 @@ pub(super) async fn cas(
     delete: bool,
     expect: Expect,
     ttl: Option<Duration>,
+    keep_ttl: bool,
 ) -> Result<Code, Failure> {
     let key = work.key(&args)?;
     let value = if delete {
@@ -90,7 +99,8 @@ pub(super) async fn cas(
         Some(work.value(&value)?)
     };
     let call = call!(work, cas(&args.keyspace, key, expect, value));
-    let call = work.on_field(living(call, ttl), &args, Field::Register)?;
+    let call = keeping_ttl(living(call, ttl), keep_ttl);
+    let call = work.on_field(call, &args, Field::Register)?;
     done(work, call).await
 }
 

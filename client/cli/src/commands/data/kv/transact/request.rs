@@ -54,6 +54,7 @@ struct ItemFields {
     delete: NotNull<bool>,
     add: NotNull<Json>,
     ttl_ms: NotNull<Json>,
+    keep_ttl: bool,
     read: bool,
 }
 
@@ -178,6 +179,9 @@ impl ItemFields {
         item = with(item, self.delete.0, |item, _| item.delete());
         item = with(item, add, Item::add);
         item = with(item, ttl_ms.map(Duration::from_millis), Item::ttl);
+        if self.keep_ttl {
+            item = item.keep_ttl();
+        }
         Ok(ParsedItem {
             item: if self.read { item.read() } else { item },
             keyspace,
