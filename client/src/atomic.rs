@@ -122,6 +122,7 @@ impl Atomic {
             changes: self.changes,
             options: None,
             ttl_ms: 0,
+            keep_ttl: false,
             conditions: self.conditions,
             expect_etag: self.expect_etag,
         })

@@ -99,6 +99,15 @@ impl BatchItem {
         self
     }
 
+    /// Makes a put [keep the expiry](Call::keep_ttl) of the value that it replaces.
+    pub fn keep_ttl(mut self) -> BatchItem {
+        if !matches!(self.message.change, Some(Change::Put(_))) {
+            self.flaw = Some("has `keep_ttl`, which only a put accepts");
+        }
+        self.message.keep_ttl = true;
+        self
+    }
+
     /// Names the [siblings](Call::context) that a put or a delete replaces in a multi keyspace.
     pub fn context(mut self, read: Etag) -> BatchItem {
         self.message.context = Some(read.0);

@@ -494,11 +494,27 @@ impl Call<Written> {
     ///
     /// When the TTL expires, the row reads as absent. The TTL can range from [`TTL_MIN`] to ten
     /// years. Without it, the keyspace's TTL applies; by default, values never expire. A later
-    /// write replaces both the value and its TTL. Any other write with a TTL fails as
-    /// [`Invalid`](ErrorKind::Invalid).
+    /// write replaces both the value and its TTL, unless it has [`keep_ttl`](Call::keep_ttl). Any
+    /// other write with a TTL fails as [`Invalid`](ErrorKind::Invalid).
     pub fn ttl(mut self, time: Duration) -> Call<Written> {
         self.ttl = Some(time);
         self
+    }
+
+    /// Makes [`put`](Client::put), [`cas`](Client::cas) or [`atomic`](Client::atomic) keep the
+    /// expiry of the register that it replaces. A value that never expires stays permanent.
+    ///
+    /// If the row is absent or has expired, [`ttl`](Call::ttl) or the keyspace's TTL applies. Any
+    /// other write with this option fails as [`Invalid`](ErrorKind::Invalid). If the nodes are too
+    /// old for the option, nothing is sent, and the call fails with `NOT_SERVED`.
+    pub fn keep_ttl(mut self) -> Call<Written> {
+        if wire::keep_ttl::set(&mut self.body) {
+            return self;
+        }
+        self.rejected(Error::invalid(
+            "this operation does not accept `keep_ttl`: only put, atomic and a cas that writes a \
+             value do",
+        ))
     }
 
     /// Names the siblings that this write replaces. For multi keyspaces only.

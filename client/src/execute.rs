@@ -755,6 +755,8 @@ impl<'a> CallExecution<'a> {
                 false => (AttemptFailure::RejectedPermanently, error),
             }
         })?;
+        wire::keep_ttl::check_supported(hello, &self.plan.body)
+            .map_err(|error| (AttemptFailure::RejectedByNode, error))?;
         if self.plan.is_regional() {
             let home = self
                 .client

@@ -96,6 +96,8 @@ struct ClusterState {
     first_hlc: u64,
     data: Mutex<FakeStore>,
     seen: Mutex<Vec<Seen>>,
+    #[cfg(test)]
+    function_runs: Mutex<Vec<hansa_proto::v1::FunctionRun>>,
     links: Mutex<Vec<(String, bool)>>,
     options: Mutex<TestOptions>,
     /// Each request that [`Fault::Silence`] keeps open holds a clone.
@@ -105,7 +107,7 @@ struct ClusterState {
 /// Behavior that only this crate's tests can select.
 #[derive(Debug, Default)]
 pub(crate) struct TestOptions {
-    /// Acts like a node that does not support cancellation, pings or transactions.
+    /// Acts like a node that does not support cancellation, pings, transactions or `keep_ttl`.
     pub(crate) is_old_version: bool,
     /// The only token that is accepted. Without it, no token is needed.
     pub(crate) token: Option<String>,
@@ -185,6 +187,12 @@ impl Cluster {
     #[cfg(test)]
     pub(crate) fn options(&self) -> MutexGuard<'_, TestOptions> {
         lock(&self.shared.options)
+    }
+
+    /// Returns the field `function` of all transactions that had it, in order of arrival.
+    #[cfg(test)]
+    pub(crate) fn function_runs(&self) -> Vec<hansa_proto::v1::FunctionRun> {
+        lock(&self.shared.function_runs).clone()
     }
 
     /// Returns the `Admin.SetLink` requests received. Each entry has the region and whether its

@@ -228,4 +228,4 @@ pub use server_time::ServerTime;
 pub use session::Session;
 pub use transact::Transact;
 pub use transact::item::Item;
-pub use transaction::{Transaction, TransactionCall};
+pub use transaction::{Expiry, Transaction, TransactionCall};

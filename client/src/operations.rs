@@ -381,6 +381,7 @@ fn put(keyspace: impl Into<String>, key: impl Into<Key>, value: impl Into<Bytes>
         value: value.into(),
         options: None,
         ttl_ms: 0,
+        keep_ttl: false,
         context: None,
         field: None,
     })
@@ -419,6 +420,7 @@ fn cas(
         value,
         options: None,
         ttl_ms: 0,
+        keep_ttl: false,
         field: None,
     })
 }

@@ -7,6 +7,7 @@ mod clear;
 mod credentials;
 mod deadlines;
 mod discovery;
+mod expiry;
 mod failover;
 mod fields;
 mod health;

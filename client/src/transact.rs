@@ -54,6 +54,8 @@ pub struct Transact {
     pub(crate) call: Call<Written>,
     items: Vec<Item>,
     is_repeated: bool,
+    /// Set if the transaction commits a run of a function.
+    pub(crate) function: Option<v1::FunctionRun>,
 }
 
 impl Client {
@@ -78,6 +80,7 @@ impl Transact {
             call: Call::new(caller, "transact", Effect::Write, body, wire::written),
             items: Vec::new(),
             is_repeated: false,
+            function: None,
         }
     }
 
@@ -153,7 +156,10 @@ impl Transact {
     async fn run(self) -> Result<Committed, Error> {
         let mut call = self.call.decoded_by(wire::transact::committed);
         match item::request(&self.items) {
-            Ok(request) => call.body = Body::Transact(request),
+            Ok(mut request) => {
+                request.function = self.function;
+                call.body = Body::Transact(request);
+            }
             Err(error) => call = call.rejected(error),
         }
         if !self.items.iter().any(Item::has_change) {

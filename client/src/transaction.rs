@@ -3,6 +3,7 @@
 //! The function reads from the local region and buffers its writes (`view.rs`). One request then
 //! checks the reads and applies the writes. If a read was stale, the function runs again.
 
+mod expiry;
 mod view;
 
 use std::fmt;
@@ -10,8 +11,10 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::time::Duration;
 
+use hansa_proto::v1;
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub use self::expiry::Expiry;
 use self::view::Rows;
 pub use self::view::Transaction;
 use crate::call::{Call, Caller, check_deadline};
@@ -21,8 +24,13 @@ use crate::error::{Applied, Error, ErrorKind};
 use crate::session::Session;
 use crate::transact::Transact;
 
-/// The limits of the first random pause between two runs, and of the longest one.
-const PAUSE: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+/// The limits of the first random pause between two runs, and of the longest one. Pauses are short,
+/// because the node reserves the rows for a function that has failed often.
+const PAUSE: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(50)];
+
+/// After a failed run of at least this duration, the node reserves the rows, so the next run starts
+/// without a pause.
+const SLOW_RUN: Duration = Duration::from_millis(100);
 
 /// A function runs again only if twice the duration of its last commit is left, within these
 /// limits. A commit that is sent later would probably end with an unknown outcome.
@@ -39,16 +47,19 @@ struct Options {
     read_level: Consistency,
     commit_level: Consistency,
     traceparent: String,
+    /// The node that rejected the previous run, and may have reserved the rows for this run.
+    node: Option<String>,
 }
 
 impl Options {
     fn apply<R>(&self, mut call: Call<R>) -> Call<R> {
         call.started = Some(self.started);
+        call.node.clone_from(&self.node);
         call.deadline(self.time).traceparent(&self.traceparent)
     }
 
     /// Checks the reads and applies the writes.
-    async fn commit(&self, rows: &Rows) -> Result<(), Error> {
+    async fn commit(&self, rows: &Rows, run: v1::FunctionRun) -> Result<(), Error> {
         let items = rows.items();
         if items.is_empty() {
             return Ok(());
@@ -56,8 +67,16 @@ impl Options {
         let keyspaces: Vec<String> = items.iter().map(|it| it.name.keyspace.clone()).collect();
         let mut request = Transact::new(self.caller.clone()).items(items);
         request.call = self.apply(request.call).level(self.commit_level);
+        request.function = Some(run);
         let result = request.await.map(drop);
         result.map_err(|error| error.in_function(&keyspaces))
+    }
+
+    /// Sends later requests to the node that returned this error, while that node is healthy.
+    fn prefer_node_of(&mut self, error: &Error) {
+        let mut endpoints = self.caller.client().endpoints().into_iter();
+        let endpoint = endpoints.find(|it| it.url == error.endpoint());
+        self.node = endpoint.and_then(|it| it.node);
     }
 }
 
@@ -143,6 +162,7 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
                 read_level,
                 commit_level: Consistency::Strong,
                 traceparent: String::new(),
+                node: None,
             },
             function: Box::new(move |handle| Box::pin(function(handle))),
         }
@@ -176,7 +196,9 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
         let deadline = self.options.started + self.options.time;
         let (mut rows, mut conflict, mut stale_runs) = (Rows::default(), None, 0);
         let ([mut pause_max, longest], [reserve_min, reserve_max]) = (PAUSE, COMMIT_RESERVE);
+        let id: u64 = rand::random();
         loop {
+            let run_started = Instant::now();
             let handle = Transaction::new(self.options.clone(), rows);
             let Ok(result) = timeout_at(deadline, (self.function)(handle.clone())).await else {
                 break;
@@ -196,7 +218,13 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
             if sent_at >= deadline {
                 break;
             }
-            let Err(error) = self.options.commit(&rows).await else {
+            let run_time = sent_at - run_started;
+            let run = v1::FunctionRun {
+                id,
+                earlier_runs: stale_runs,
+                run_ms: u32::try_from(run_time.as_millis()).unwrap_or(u32::MAX),
+            };
+            let Err(error) = self.options.commit(&rows, run).await else {
                 return ignored.map_or(Ok(result), Err);
             };
             match (error.applied(), error.reason()) {
@@ -205,8 +233,12 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
                 _ => return Err(error),
             }
             rows = rows.after_conflict(error.failed_items());
+            self.options.prefer_node_of(&error);
             conflict = Some(error);
-            let pause = pause_max.mul_f64(rand::random());
+            let pause = match run_time < SLOW_RUN {
+                true => pause_max.mul_f64(rand::random()),
+                false => Duration::ZERO,
+            };
             let reserve = (sent_at.elapsed() * 2).clamp(reserve_min, reserve_max);
             if Instant::now() + pause + reserve >= deadline {
                 break;

@@ -8,6 +8,7 @@
 //! * `consumers.rs`: replies about named consumers.
 //! * `fields.rs`: requests that are limited to some fields.
 //! * `indexes.rs`: replies about indexes.
+//! * `keep_ttl.rs`: the option `keep_ttl`, and the check that a node supports it.
 //! * `range.rs`: the check that a node applied the range, start and slice of a request.
 //! * `transact.rs`: the outcomes of transactions.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
@@ -17,6 +18,7 @@ pub(crate) mod changes;
 pub(crate) mod consumers;
 pub(crate) mod fields;
 pub(crate) mod indexes;
+pub(crate) mod keep_ttl;
 pub(crate) mod range;
 pub(crate) mod transact;
 pub(crate) mod unanswered;

@@ -232,8 +232,7 @@ impl FakeStore {
             Request::Put(r) => {
                 check(&r.keyspace, &["register"])?;
                 let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
-                let etag = self.write(name.clone(), Some(RowValue::Bytes(r.value.clone())));
-                self.expire_after(&name, r.ttl_ms);
+                let etag = self.write_register(&name, Some(r.value.clone()), r.ttl_ms, r.keep_ttl);
                 Ok(Reply::Put(v1::PutReply { header: None, etag }))
             }
             Request::Delete(r) => {
@@ -300,11 +299,22 @@ impl FakeStore {
         etag(version)
     }
 
-    /// Sets the time to live of a row that was just written. With 0, the row never expires.
-    fn expire_after(&mut self, name: &RowKey, ttl_ms: u64) {
-        if let Some(stored) = self.rows.get_mut(name).filter(|_| ttl_ms > 0) {
-            stored.expires_at_ms = now_ms().saturating_add(ttl_ms);
+    /// Writes or deletes a register. If `ttl_ms` is 0, the keyspace's time to live applies.
+    fn write_register(
+        &mut self,
+        name: &RowKey,
+        value: Option<Bytes>,
+        ttl_ms: u64,
+        keep_ttl: bool,
+    ) -> Bytes {
+        let replaced = self.rows.get(name).filter(|_| keep_ttl);
+        let kept = replaced.map(|stored| stored.expires_at_ms);
+        let requested = (ttl_ms > 0).then(|| now_ms().saturating_add(ttl_ms));
+        let etag = self.write(name.clone(), value.map(RowValue::Bytes));
+        if let Some(stored) = self.rows.get_mut(name) {
+            stored.expires_at_ms = kept.or(requested).unwrap_or(stored.expires_at_ms);
         }
+        etag
     }
 
     fn get(&self, r: &v1::GetRequest) -> Result<Reply, Rejection> {
@@ -379,8 +389,7 @@ impl FakeStore {
                 ..refused
             });
         }
-        let etag = self.write(name.clone(), r.value.clone().map(RowValue::Bytes));
-        self.expire_after(&name, r.ttl_ms);
+        let etag = self.write_register(&name, r.value.clone(), r.ttl_ms, r.keep_ttl);
         let header = None;
         Ok(Reply::CompareAndSet(v1::CompareAndSetReply {
             header,
@@ -546,6 +555,7 @@ fn single_request(r: &v1::AtomicRequest, change: &v1::AtomicChange) -> Option<Re
                 value,
                 options: None,
                 ttl_ms: r.ttl_ms,
+                keep_ttl: r.keep_ttl,
                 context: None,
                 field: None,
             }));

@@ -60,6 +60,7 @@ impl Service {
             in_flight_max: 1024,
             waiting_max: if options.is_old_version { 0 } else { 4096 },
             supports_cancel: !options.is_old_version,
+            supports_keep_ttl: !options.is_old_version,
             time_lead_ms: 0,
         })
     }
@@ -155,6 +156,10 @@ impl Service {
     }
 
     fn record(&self, body: &Request) {
+        #[cfg(test)]
+        if let Request::Transact(request) = body {
+            lock(&self.shared.function_runs).extend(request.function);
+        }
         let options = options(body);
         let level = match options.level() {
             v1::Level::Eventual => Consistency::Eventual,

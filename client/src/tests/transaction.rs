@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use super::{builder, three};
+use super::{asked, builder, three};
 use crate::fake::{Cluster, Fault};
 use crate::{Applied, Consistency, Error, Transaction};
 
@@ -205,4 +205,37 @@ async fn concurrent_transactions_lose_no_update() {
             .len(),
         8
     );
+}
+
+#[tokio::test]
+async fn transaction_reports_its_runs_and_stays_with_the_node_of_a_conflict() {
+    let (cluster, client) = &three().await;
+    let slow = client.transaction(|tx| async move {
+        if tx.get("profiles", "a").await?.is_none() {
+            client.put("profiles", "a", "new").await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            // Moves the first commit away from the nearest node.
+            cluster.nodes[1].fault(refusal("NOT_HERE", Applied::No));
+        }
+        tx.put("profiles", "a", "1");
+        Ok::<_, Error>(())
+    });
+    slow.await.unwrap();
+    let nodes = asked(cluster);
+    assert_ne!(nodes[2], nodes[3]);
+    assert_eq!(nodes[3], nodes[4]);
+
+    let failing = client.transaction(|tx| async move {
+        tx.get("profiles", "a").await?;
+        Err::<(), _>(Error::invalid("sold out"))
+    });
+    assert_eq!(failing.await.unwrap_err().message(), "sold out");
+    client.transact().read("profiles", "a").await.unwrap();
+    let runs = cluster.function_runs();
+    let summary = runs.iter().map(|it| (it.id == runs[0].id, it.earlier_runs));
+    assert_eq!(
+        summary.collect::<Vec<_>>(),
+        [(true, 0), (true, 0), (true, 1), (false, 0)]
+    );
+    assert!(runs[0].run_ms >= 100);
 }

@@ -35,7 +35,8 @@ pub struct Item {
     pub(crate) name: RowName,
     expect: Option<Expect>,
     change: Option<Change>,
-    ttl: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) keeps_ttl: bool,
     pub(super) is_read: bool,
     /// A mistake in building the item, which is reported when the transaction is awaited.
     flaw: Option<&'static str>,
@@ -57,6 +58,7 @@ impl Item {
             expect: None,
             change: None,
             ttl: None,
+            keeps_ttl: false,
             is_read: false,
             flaw: None,
         }
@@ -117,6 +119,12 @@ impl Item {
         self
     }
 
+    /// Makes `put` or `add` [keep the expiry](crate::Call::keep_ttl) of the value that it replaces.
+    pub fn keep_ttl(mut self) -> Item {
+        self.keeps_ttl = true;
+        self
+    }
+
     /// Requests the row as it was before the transaction. See
     /// [`Committed::row`](crate::Committed::row).
     pub fn read(mut self) -> Item {
@@ -155,6 +163,9 @@ impl Item {
             (None | Some(Change::Delete(_)), Some(_)) => {
                 Some("has a time to live, which only put and add accept")
             }
+            (None | Some(Change::Delete(_)), _) if self.keeps_ttl => {
+                Some("has `keep_ttl`, which only put and add accept")
+            }
             (_, Some(ttl)) if ttl < TTL_MIN => Some("needs a time to live of at least 1 s"),
             (None, _) if self.expect.is_none() && !self.is_read => {
                 Some("does nothing: give it a condition, a change or `read`")
@@ -177,6 +188,7 @@ impl Item {
             change: self.change.clone(),
             // Saturating is safe, because the server rejects any value above its limit.
             ttl_ms: u64::try_from(self.ttl.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+            keep_ttl: self.keeps_ttl,
             read: self.is_read,
         }
     }
@@ -219,5 +231,6 @@ pub(super) fn request(items: &[Item]) -> Result<v1::TransactRequest, Error> {
     Ok(v1::TransactRequest {
         items: items.iter().map(Item::message).collect(),
         options: None,
+        function: None,
     })
 }

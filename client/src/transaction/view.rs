@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Options;
+use super::{Expiry, Options};
 use crate::call::Caller;
 use crate::consistency::Consistency;
 use crate::error::{Applied, Error, ErrorKind};
@@ -133,6 +133,37 @@ impl Transaction {
         self.read(Item::new(keyspace, key).field(field).name).await
     }
 
+    /// Returns the expiry of a register. Like [`get`](Transaction::get), it sees the function's own
+    /// writes, and the transaction commits only if the result is still current. This method is
+    /// cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`get`](Transaction::get).
+    pub async fn expiry(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+    ) -> Result<Expiry, Error> {
+        self.read_expiry(Item::new(keyspace, key).name).await
+    }
+
+    /// Returns the [expiry](Transaction::expiry) of a register field of a map. This method is cancel
+    /// safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`get`](Transaction::get).
+    pub async fn field_expiry(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        field: impl AsRef<[u8]>,
+    ) -> Result<Expiry, Error> {
+        let name = Item::new(keyspace, key).field(field).name;
+        self.read_expiry(name).await
+    }
+
     /// Writes a register. The last write to a row replaces the earlier ones.
     pub fn put(&self, keyspace: impl Into<String>, key: impl Into<Key>, value: impl Into<Bytes>) {
         self.write(Item::new(keyspace, key).put(value));
@@ -149,6 +180,18 @@ impl Transaction {
         self.write(Item::new(keyspace, key).put(value).ttl(ttl));
     }
 
+    /// Writes a register and [keeps its expiry](crate::Call::keep_ttl). If the row is absent, the
+    /// value gets `ttl_if_absent`, or else the keyspace's time to live.
+    pub fn put_keeping_ttl(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        value: impl Into<Bytes>,
+        ttl_if_absent: Option<Duration>,
+    ) {
+        self.write_keeping_ttl(Item::new(keyspace, key).put(value), ttl_if_absent);
+    }
+
     /// Writes a register field of a map.
     pub fn put_field(
         &self,
@@ -158,6 +201,19 @@ impl Transaction {
         value: impl Into<Bytes>,
     ) {
         self.write(Item::new(keyspace, key).field(field).put(value));
+    }
+
+    /// Like [`put_keeping_ttl`](Transaction::put_keeping_ttl), for a register field of a map.
+    pub fn put_field_keeping_ttl(
+        &self,
+        keyspace: impl Into<String>,
+        key: impl Into<Key>,
+        field: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl_if_absent: Option<Duration>,
+    ) {
+        let item = Item::new(keyspace, key).field(field).put(value);
+        self.write_keeping_ttl(item, ttl_if_absent);
     }
 
     /// Deletes a register.
@@ -179,8 +235,41 @@ impl Transaction {
         self.rows().writes.insert(item.name.clone(), item);
     }
 
-    /// A failed read cannot become a condition, so its error is kept to prevent the commit.
+    /// The node sees only the last write to a row, so the expiry that an earlier write of this run
+    /// has set is kept here.
+    fn write_keeping_ttl(&self, mut item: Item, ttl_if_absent: Option<Duration>) {
+        let mut rows = self.rows();
+        (item.keeps_ttl, item.ttl) = match rows.writes.get(&item.name) {
+            None => (true, ttl_if_absent),
+            Some(put) if put.new_value().is_some() => (put.keeps_ttl, put.ttl),
+            Some(_delete) => (false, ttl_if_absent),
+        };
+        rows.writes.insert(item.name.clone(), item);
+    }
+
     async fn read(&self, name: RowName) -> Result<Option<Bytes>, Error> {
+        let write = self.rows().writes.get(&name).cloned();
+        match write {
+            Some(item) => Ok(item.new_value().cloned()),
+            None => Ok(self.read_stored(name).await?.bytes().cloned()),
+        }
+    }
+
+    async fn read_expiry(&self, name: RowName) -> Result<Expiry, Error> {
+        let write = self.rows().writes.get(&name).cloned();
+        if let Some(item) = write.as_ref().filter(|it| !it.keeps_ttl) {
+            return Ok(Expiry::of_write(item));
+        }
+        let stored = Expiry::of_stored(&self.read_stored(name).await?);
+        Ok(match (stored, write) {
+            (Expiry::Absent, Some(item)) => Expiry::of_write(&item),
+            _ => stored,
+        })
+    }
+
+    /// Reads the row as it is without the function's writes. A failed read cannot become a
+    /// condition, so its error is kept to prevent the commit.
+    async fn read_stored(&self, name: RowName) -> Result<Found, Error> {
         let result = self.look_up(name).await;
         if let Err(error) = &result {
             self.rows().failure.get_or_insert_with(|| error.clone());
@@ -188,14 +277,11 @@ impl Transaction {
         result
     }
 
-    async fn look_up(&self, name: RowName) -> Result<Option<Bytes>, Error> {
+    async fn look_up(&self, name: RowName) -> Result<Found, Error> {
         let known = {
             let rows = self.rows();
-            if let Some(item) = rows.writes.get(&name) {
-                return Ok(item.new_value().cloned());
-            }
             if let Some(found) = rows.reads.get(&name) {
-                return Ok(found.bytes().cloned());
+                return Ok(found.clone());
             }
             rows.known.get(&name).cloned()
         };
@@ -218,7 +304,7 @@ impl Transaction {
             check_count(rows.reads.len() + 1)?;
         }
         // Of two concurrent reads of a row, both return the result that arrived first.
-        Ok(rows.reads.entry(name).or_insert(found).bytes().cloned())
+        Ok(rows.reads.entry(name).or_insert(found).clone())
     }
 
     async fn fetch(&self, name: &RowName, level: Consistency) -> Result<Found, Error> {

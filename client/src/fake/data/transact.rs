@@ -6,7 +6,7 @@ use hansa_proto::v1::batch_row::Content;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::transact_item::{Change, Expect};
 
-use super::{FakeStore, Rejection, RowKey, RowValue, check, refused};
+use super::{FakeStore, Rejection, RowKey, check, refused};
 
 impl FakeStore {
     pub(super) fn transact(&mut self, request: &v1::TransactRequest) -> Result<Reply, Rejection> {
@@ -57,8 +57,7 @@ impl FakeStore {
         let Some(change) = &item.change else {
             return v1::BatchRow::default();
         };
-        let etag = self.write(row_key(item), value.clone().map(RowValue::Bytes));
-        self.expire_after(&row_key(item), item.ttl_ms);
+        let etag = self.write_register(&row_key(item), value.clone(), item.ttl_ms, item.keep_ttl);
         self.fences.insert(etag.clone(), self.version);
         let is_sum = matches!(change, Change::Add(_));
         v1::BatchRow {

@@ -1,0 +1,112 @@
+use std::time::{Duration, SystemTime};
+
+use super::{builder, three};
+use crate::fake::Cluster;
+use crate::{Applied, Atomic, BatchItem, Client, Error, Expect, Expiry, Item};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+async fn expires_at(client: &Client, key: &str) -> Option<SystemTime> {
+    client.get("profiles", key).await.unwrap().found.expires_at
+}
+
+/// Writes the row `a`, which must have the value 1, with `keep_ttl` in every possible way.
+async fn write_in_every_way(client: &Client) -> [Result<(), Error>; 6] {
+    let put = client.put("profiles", "a", "1");
+    let cas = client.cas("profiles", "a", Expect::Value("1".into()), Some("2".into()));
+    let atomic = client.atomic("profiles", Atomic::of("a").put("", "3"));
+    let batch_item = BatchItem::put("a", "4").ttl(HOUR).keep_ttl();
+    let item = Item::new("profiles", "a").add(1).ttl(HOUR).keep_ttl();
+    let function = client.transaction(|tx| async move {
+        tx.put_keeping_ttl("profiles", "a", "6", Some(HOUR));
+        Ok::<_, Error>(())
+    });
+    [
+        put.ttl(HOUR).keep_ttl().await.map(drop),
+        cas.keep_ttl().await.map(drop),
+        atomic.keep_ttl().await.map(drop),
+        client.batch_write("profiles", [batch_item]).await.map(drop),
+        client.transact().item(item).await.map(drop),
+        function.await,
+    ]
+}
+
+#[tokio::test]
+async fn keep_ttl_keeps_the_exact_expiry_of_a_value() {
+    let (_cluster, client) = three().await;
+    let put = client.put("profiles", "a", "1");
+    // The second put does not have `keep_ttl`, so it removes the expiry.
+    for (put, expires) in [(put.clone().ttl(MINUTE).keep_ttl(), true), (put, false)] {
+        put.await.unwrap();
+        let before = expires_at(&client, "a").await;
+        assert_eq!(before.is_some(), expires);
+        for result in write_in_every_way(&client).await {
+            result.unwrap();
+        }
+        assert_eq!(expires_at(&client, "a").await, before);
+    }
+}
+
+#[tokio::test]
+async fn keep_ttl_is_not_sent_to_a_node_that_would_ignore_it() {
+    let cluster = Cluster::start(&["eu-central"]).unwrap();
+    cluster.options().is_old_version = true;
+    let client = builder(&cluster).build().await.unwrap();
+    for result in write_in_every_way(&client).await {
+        let error = result.unwrap_err();
+        assert_eq!(
+            (error.reason(), error.field(), error.applied()),
+            ("NOT_SERVED", "keep_ttl", Applied::No)
+        );
+    }
+    assert!(cluster.seen().is_empty());
+}
+
+#[tokio::test]
+async fn keep_ttl_is_rejected_unless_a_register_is_written() {
+    let (cluster, client) = three().await;
+    let cas = client.cas("profiles", "a", Expect::Absent, None);
+    let batch = client.batch_write("profiles", [BatchItem::delete("a").keep_ttl()]);
+    let item = || Item::new("profiles", "a").keep_ttl();
+    let errors = [
+        client.delete("profiles", "a").keep_ttl().await.unwrap_err(),
+        client
+            .increment("stock", "a", 1)
+            .keep_ttl()
+            .await
+            .unwrap_err(),
+        cas.keep_ttl().await.unwrap_err(),
+        batch.await.unwrap_err(),
+        client.transact().item(item().delete()).await.unwrap_err(),
+        client.transact().item(item().read()).await.unwrap_err(),
+    ];
+    for error in errors {
+        assert!(error.message().contains("`keep_ttl`"), "{error}");
+    }
+    assert!(cluster.seen().is_empty());
+}
+
+#[tokio::test]
+async fn function_reads_the_expiry_after_its_own_writes() {
+    let (_cluster, client) = three().await;
+    client.put("profiles", "a", "1").ttl(MINUTE).await.unwrap();
+    let stored = Expiry::At(expires_at(&client, "a").await.unwrap());
+    let function = client.transaction(|tx| async move {
+        assert_eq!(tx.expiry("profiles", "a").await?, stored);
+        tx.put_keeping_ttl("profiles", "a", "2", Some(HOUR));
+        assert_eq!(tx.expiry("profiles", "a").await?, stored);
+        tx.put_with_ttl("profiles", "a", "3", HOUR);
+        tx.put_keeping_ttl("profiles", "a", "4", None);
+        assert_eq!(tx.expiry("profiles", "a").await?, Expiry::Ttl(HOUR));
+        tx.delete("profiles", "a");
+        assert_eq!(tx.expiry("profiles", "a").await?, Expiry::Absent);
+        tx.put_keeping_ttl("profiles", "a", "5", None);
+        assert_eq!(tx.expiry("profiles", "a").await?, Expiry::KeyspaceDefault);
+        tx.put_keeping_ttl("profiles", "b", "1", Some(HOUR));
+        tx.expiry("profiles", "b").await
+    });
+    assert_eq!(function.await.unwrap(), Expiry::Ttl(HOUR));
+    assert_eq!(expires_at(&client, "a").await, None);
+    assert!(expires_at(&client, "b").await.is_some());
+}
