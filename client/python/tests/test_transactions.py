@@ -337,3 +337,32 @@ def test_async_function_must_finish_its_reads(fakes):
 
     asyncio.run(main())
     assert fakes.inbox.empty()
+
+
+def test_function_reports_its_runs_and_stays_with_the_node_of_a_conflict(fakes, client, background, monkeypatch):
+    # A pause would outlast the timeout.
+    monkeypatch.setattr("hansa._transaction.jitter", lambda *_: 10 * PATIENCE)
+
+    def slow(tx):
+        if tx.get("k", "a") is None:
+            time.sleep(0.1)
+        tx.put("k", "a", "v")
+
+    call = background(client.transaction, slow)
+    fakes.next().reply()
+    (nearest := fakes.next()).reject("NOT_HERE")
+    # Without failed items, the next run must read the row again.
+    conflict(first := fakes.next())
+    (read := fakes.next()).reply(**row(b"1"))
+    (second := fakes.next()).reply(written=[{}])
+    call.result()
+    assert nearest.node is not first.node and first.node is read.node is second.node
+    assert (read.body.options.level, second.body.items[0].etag) == (pb.LEVEL_STRONG, b"etag 1")
+
+    call = background(client.transaction, lambda tx: int(tx.get("k", "a")))
+    fakes.next().reply()
+    (check := fakes.next()).reply()
+    assert isinstance(call.exception(), TypeError)
+    runs = [it.body.function for it in (first, second, check)]
+    assert [it.earlier_runs for it in runs] == [0, 1, 0] and runs[0].run_ms >= 100
+    assert runs[0].id == runs[1].id != runs[2].id != 0

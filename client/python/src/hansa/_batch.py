@@ -53,10 +53,12 @@ class BatchItem:
         sort: Data = b"",
         field: Field | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
         context: bytes | None = None,
     ) -> Self:
         """Writes a register. In a multi keyspace, replaces the siblings of the read whose etag is `context`."""
-        return cls._new(key, sort, field, context, put=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl))
+        ttl_ms = _wire.ttl_ms(ttl)
+        return cls._new(key, sort, field, context, put=to_bytes(value), ttl_ms=ttl_ms, keep_ttl=bool(keep_ttl))
 
     @classmethod
     @operation(if_none={"context": "deletes all siblings in a multi keyspace"})

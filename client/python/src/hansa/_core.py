@@ -131,6 +131,7 @@ class Core:
         repeat: Unfinished | None = None,
         timeout: Duration | None = None,
         traceparent: str = "",
+        node: str | None = None,
     ) -> tuple[pb.PipeReply, Receipt, dict[int, HansaError]]:
         """Like `write`, but also returns the errors of a batch's failed items."""
         if repeat is None:
@@ -142,7 +143,7 @@ class Core:
         options: pb.RequestOptions = _wire.body(request).options
         options.level, options.ack_regions = _wire.encode_level(level), ack_regions
         runtime = self.runtime()
-        call = Call(runtime.router, request, effect, self._timeout(timeout), level, repeat)
+        call = Call(runtime.router, request, effect, self._timeout(timeout), level, repeat, node)
         if repeat or session or effect is Effect.CLEAR:
             reply, receipt = await self._run(runtime, call, session, traceparent)
             return reply, receipt, call.item_errors

@@ -407,16 +407,21 @@ class AsyncOperations:
         sort: Data = b"",
         field: Field | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
         context: bytes | None = None,
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
         """Writes a register, which expires after `ttl` seconds.
+
+        With `keep_ttl`, the value keeps the expiry of the value that it replaces. `ttl` then applies only if the row
+        is absent.
 
         In a multi keyspace, the value replaces the siblings of the read whose etag is `context`. Without a context,
         it is added as a sibling.
         """
         row = _row(keyspace, key, sort, field)
         body = pb.PutRequest(**row, value=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl), context=_optional(context))
+        body.keep_ttl = bool(keep_ttl)
         return await self._write(pb.PipeRequest(put=body), Effect.IDEMPOTENT, options)
 
     @operation(WriteOptions, if_none={"context": "deletes all siblings in a multi keyspace"})
@@ -486,6 +491,7 @@ class AsyncOperations:
         sort: Data = b"",
         field: Field | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
         """Compare-and-set: writes a register, or deletes it if `value` is None.
@@ -501,6 +507,7 @@ class AsyncOperations:
             expect_etag=_optional(if_etag),
             expect_value=_optional(if_value),
             ttl_ms=_wire.ttl_ms(ttl),
+            keep_ttl=bool(keep_ttl),
         )
         if if_absent:
             body.expect_absent = True
@@ -564,7 +571,14 @@ class AsyncOperations:
 
     @operation(WriteOptions)
     async def atomic(
-        self, keyspace: str, key: Data, changes: Atomic, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        keyspace: str,
+        key: Data,
+        changes: Atomic,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        **options: Unpack[WriteOptions],
     ) -> WriteResult:
         """Changes several rows of one partition key. Either all changes are applied or none.
 
@@ -573,6 +587,7 @@ class AsyncOperations:
         request = pb.PipeRequest(atomic=changes._request)
         body = request.atomic
         body.keyspace, body.key, body.ttl_ms = keyspace, to_bytes(key), _wire.ttl_ms(ttl)
+        body.keep_ttl = bool(keep_ttl)
         if body.conditions or body.HasField("expect_etag"):
             return await self._write(request, Effect.ONCE, options, "strong")
         counts = any(it.HasField("increment") for it in body.changes)

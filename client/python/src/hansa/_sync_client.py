@@ -201,6 +201,7 @@ class Transaction(_Wrapper):
     __doc__ = AsyncTransaction.__doc__
 
     get = _blocking(AsyncTransaction.get)
+    expiry = _blocking(AsyncTransaction.expiry)
     put = _wrapping(AsyncTransaction.put, lambda *_: None)
     delete = _wrapping(AsyncTransaction.delete, lambda *_: None)
 

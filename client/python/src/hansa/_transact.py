@@ -71,6 +71,12 @@ class Item:
         self._message.ttl_ms = _wire.ttl_ms(ttl)
         return self
 
+    @checked
+    def keep_ttl(self, keep: bool = True) -> Self:
+        """Makes `put` or `add` keep the expiry of the value that it replaces. `ttl` applies if the row is absent."""
+        self._message.keep_ttl = bool(keep)
+        return self
+
     def read(self) -> Self:
         """Requests the row as it was before the transaction. `Committed.row` returns it."""
         self._message.read = True
@@ -157,9 +163,10 @@ class Builder:
         sort: Data = b"",
         field: Field | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
     ) -> Self:
         """Adds an item that writes a value without a condition."""
-        return self.item(Item(keyspace, key, sort=sort, field=field).put(value).ttl(ttl))
+        return self.item(Item(keyspace, key, sort=sort, field=field).put(value).ttl(ttl).keep_ttl(keep_ttl))
 
     @checked
     def delete(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> Self:
@@ -176,9 +183,10 @@ class Builder:
         sort: Data = b"",
         field: Field | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
     ) -> Self:
         """Adds an item that adds to a decimal integer without a condition."""
-        return self.item(Item(keyspace, key, sort=sort, field=field).add(by).ttl(ttl))
+        return self.item(Item(keyspace, key, sort=sort, field=field).add(by).ttl(ttl).keep_ttl(keep_ttl))
 
     @checked
     def read(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> Self:
@@ -229,20 +237,25 @@ async def send(
     repeat: Unfinished | None,
     timeout: Duration | None,
     traceparent: str,
+    *,
+    function: pb.FunctionRun | None = None,
+    node: str | None = None,
 ) -> Committed:
     if not 1 <= len(items) <= ITEMS_MAX:
         raise invalid(f"the transaction has {len(items)} items: it must have 1 to {ITEMS_MAX}", "items")
-    request = pb.PipeRequest(transact=pb.TransactRequest(items=items))
+    request = pb.PipeRequest(transact=pb.TransactRequest(items=items, function=function))
     reads = [index for index, it in enumerate(items) if it.read]
     changes = [index for index, it in enumerate(items) if it.HasField("change")]
     if repeat and (not changes or repeat.level != level):
         raise invalid("`repeat` belongs to another call: repeat a transaction with the same items and level", "repeat")
     if changes:
-        reply, receipt = await core.write(
-            request, session, Effect.ONCE, level, repeat=repeat, timeout=timeout, traceparent=traceparent
+        reply, receipt, _ = await core.write_items(
+            request, session, Effect.ONCE, level, repeat=repeat, timeout=timeout, traceparent=traceparent, node=node
         )
     else:
-        reply, receipt = await core.read(request, session, level=level, timeout=timeout, traceparent=traceparent)
+        reply, receipt = await core.read(
+            request, session, level=level, timeout=timeout, traceparent=traceparent, node=node
+        )
     body = reply.transact
 
     def select(rows: Sequence[pb.BatchRow], indexes: list[int]) -> dict[int, Lookup]:

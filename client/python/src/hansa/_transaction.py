@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -21,14 +22,17 @@ from ._session_state import SessionState
 from ._signatures import checked
 from ._tasks import jitter, wait_for_event
 from ._transact import ITEMS_MAX, Item, check_level, send
-from ._types import Data, Duration, Field, Lookup, ReadLevel, TransactionLevel, to_bytes
+from ._types import Data, Duration, Expiry, Field, Lookup, ReadLevel, TransactionLevel, to_bytes
 from .generated import kv_pb2 as pb
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-# The first and the last limit of the pause between two runs, in seconds.
-PAUSE_MIN, PAUSE_MAX = 0.005, 0.2
+# The first and the last limit of the pause between two runs, in seconds. Pauses are short, because the node reserves
+# the rows for a function that has failed often.
+PAUSE_MIN, PAUSE_MAX = 0.005, 0.05
+# After a failed run of at least this many seconds, the node reserves the rows, so the next run starts without a pause.
+SLOW_RUN = 0.1
 
 _UNKNOWN = "the transaction may have committed: read its rows at level {} before you run the function again"
 _READ_FAILED = {
@@ -96,6 +100,7 @@ class AsyncTransaction:
 
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
+        self._started = time.monotonic()
         self._rows: dict[_RowKey, _Access] = {}
         self._reads_in_flight = 0
         self._has_ended = False
@@ -109,16 +114,22 @@ class AsyncTransaction:
         access = self._access(row)
         if access.write is not None:
             return None if access.write.delete else access.write.put
-        if access.read is None:
-            self._reads_in_flight += 1
-            try:
-                found = await self._runs.read(row)
-            finally:
-                self._reads_in_flight -= 1
-            self._check_running()
-            # Concurrent reads of one row must agree.
-            access.read = access.read or found
-        return access.read.value
+        return (await self._read_stored(row, access)).value
+
+    @_failing_the_run
+    @checked
+    async def expiry(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> Expiry:
+        """Returns a register's expiry. Like `get`, it is repeatable and sees this run's writes."""
+        row = keyspace, to_bytes(key), to_bytes(sort), field
+        access = self._access(row)
+        write = access.write
+        if write is None or write.keep_ttl:
+            stored = await self._read_stored(row, access)
+            if stored.found:
+                return Expiry(kind="at" if stored.expires_at else "never", at=stored.expires_at)
+        if write is None or write.delete:
+            return Expiry(kind="absent")
+        return Expiry(kind="ttl", ttl=write.ttl_ms / 1000) if write.ttl_ms else Expiry(kind="default")
 
     @_failing_the_run
     @checked
@@ -131,16 +142,40 @@ class AsyncTransaction:
         sort: Data = b"",
         field: Field | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
     ) -> None:
-        """Writes a register when the transaction commits."""
-        write = pb.TransactItem(put=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl))
-        self._access((keyspace, to_bytes(key), to_bytes(sort), field)).write = write
+        """Writes a register when the transaction commits.
+
+        With `keep_ttl`, the value keeps the expiry of the value that it replaces. `ttl` then applies only if the row
+        is absent.
+        """
+        write = pb.TransactItem(put=to_bytes(value), ttl_ms=_wire.ttl_ms(ttl), keep_ttl=bool(keep_ttl))
+        access = self._access((keyspace, to_bytes(key), to_bytes(sort), field))
+        # The node sees only the last write to a row, so the expiry that an earlier write has set is kept here.
+        if keep_ttl and (earlier := access.write) is not None:
+            write.keep_ttl = earlier.keep_ttl
+            if not earlier.delete:
+                write.ttl_ms = earlier.ttl_ms
+        access.write = write
 
     @_failing_the_run
     @checked
     def delete(self, keyspace: str, key: Data, *, sort: Data = b"", field: Field | None = None) -> None:
         """Deletes a register when the transaction commits."""
         self._access((keyspace, to_bytes(key), to_bytes(sort), field)).write = pb.TransactItem(delete=True)
+
+    async def _read_stored(self, row: _RowKey, access: _Access) -> Lookup:
+        """Returns the row as it is without this run's writes."""
+        if access.read is None:
+            self._reads_in_flight += 1
+            try:
+                found = await self._runs.read(row)
+            finally:
+                self._reads_in_flight -= 1
+            self._check_running()
+            # Concurrent reads of one row must agree.
+            access.read = access.read or found
+        return access.read
 
     @contextlib.contextmanager
     def _recording(self) -> Iterator[None]:
@@ -193,7 +228,10 @@ class Runs:
             self._level = check_level(level)
             self._timeout = core.timeout if timeout is None else check_timeout(timeout)
         self._deadline = time.monotonic() + self._timeout
+        self._id = secrets.randbits(64)
         self._conflicts = 0
+        # The node that rejected the previous run, and may have reserved the rows for this run.
+        self._node: str | None = None
         self._has_expired = False
         # The rows of the previous run. None marks a row that has changed to an unknown value.
         self._known: dict[_RowKey, Lookup | None] = {}
@@ -245,6 +283,7 @@ class Runs:
 
     async def _commit(self, items: dict[_RowKey, pb.TransactItem]) -> bool:
         started = time.monotonic()
+        run_time = started - self._current._started
         with _naming_keyspaces([*items]), self._reporting():
             if self._has_expired:
                 problem = "the timeout passed while the function or one of its reads was waiting"
@@ -259,18 +298,23 @@ class Runs:
                         None,
                         self._time_left(),
                         self._traceparent,
+                        function=pb.FunctionRun(id=self._id, earlier_runs=self._conflicts, run_ms=int(run_time * 1000)),
+                        node=self._node,
                     )
                 return True
             except HansaError as error:
                 if error.reason != "CONDITION_FAILED" or error.applied != "no":
                     raise
                 failed = {it.index: it.current for it in error.failed_items}
+                endpoints = self._core.router().endpoints
+                self._node = next((it.node for it in endpoints if it.address.url == error.endpoint), None)
+            # If the error does not list any items, every read may be stale.
             self._known = {
-                row: failed.get(index, self._current._rows[row].read)
+                row: failed.get(index, self._current._rows[row].read) if failed else None
                 for index, (row, item) in enumerate(items.items())
                 if item.HasField("expect")
             }
-            pause = jitter(min(PAUSE_MIN * 2 ** min(self._conflicts, 8), PAUSE_MAX), 0)
+            pause = jitter(min(PAUSE_MIN * 2 ** min(self._conflicts, 8), PAUSE_MAX), 0) if run_time < SLOW_RUN else 0
             self._conflicts += 1
             # A commit that starts just before the deadline usually ends with an unknown outcome.
             if pause + min(2 * (time.monotonic() - started), self._timeout / 4) >= self._time_left():
@@ -284,7 +328,12 @@ class Runs:
         timeout = self._time_left()
         try:
             reply, _ = await self._core.read(
-                pb.PipeRequest(get=body), self._session, level=level, timeout=timeout, traceparent=self._traceparent
+                pb.PipeRequest(get=body),
+                self._session,
+                level=level,
+                timeout=timeout,
+                traceparent=self._traceparent,
+                node=self._node,
             )
         except HansaError as error:
             if error.reason in _LEVEL_UNAVAILABLE:

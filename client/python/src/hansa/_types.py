@@ -251,6 +251,18 @@ class Lookup(Content):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Expiry:
+    """The expiry of a row, as a transaction's function sees it."""
+
+    kind: Literal["absent", "never", "at", "ttl", "default"]
+    """`ttl` and `default` (the keyspace's time to live) describe a buffered write, whose time starts at the commit."""
+    at: datetime | None = None
+    """For the kind `at`, the time at which the value expires."""
+    ttl: float | None = None
+    """For the kind `ttl`, the time to live in seconds."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class FailedItem:
     """An item that made a transaction fail."""
 

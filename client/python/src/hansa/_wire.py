@@ -219,6 +219,13 @@ def receipt(message: pb.ReplyHeader, attempts: int, elapsed: float, request_id: 
     )
 
 
+def has_keep_ttl(request: pb.PipeRequest) -> bool:
+    """Returns whether the request or one of its items has the option `keep_ttl`."""
+    message = body(request)
+    writes = message.items if body_name(request) in ("transact", "batch_write") else [message]
+    return any(getattr(it, "keep_ttl", False) for it in writes)
+
+
 def content(message: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change) -> dict[str, Any]:
     """Returns the fields of a `Content`."""
     kind = message.WhichOneof("content")
