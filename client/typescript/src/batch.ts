@@ -33,6 +33,8 @@ export interface BatchItem extends RowOptions {
   ifValue?: Bytes;
   /** The time to live of the value that `put` writes, at least 1000. */
   ttlMs?: number;
+  /** Makes `put` keep the expiry of the value that it replaces. `ttlMs` then applies only if the row is absent. */
+  keepTtl?: boolean;
   /** In a multi keyspace, the etag of the read whose siblings `put` or `delete` replaces. */
   context?: Uint8Array;
 }
@@ -114,6 +116,7 @@ function encodeItem(it: Partial<BatchItem>): pb.BatchWriteItem {
       "ifValue" in it && { case: "expectValue", value: wire.bytes(it.ifValue, "ifValue") },
     ]),
     ttlMs: wire.ttl(it.ttlMs),
+    keepTtl: wire.flag(it.keepTtl, "keepTtl"),
     context: wire.optionalBytes(it.context, "context"),
   });
 }

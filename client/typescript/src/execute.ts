@@ -511,6 +511,11 @@ class Call {
       const hasRegion = residency.regions.some((it) => this.#residency?.regions.includes(it) ?? true);
       throw new FailedAttempt(hasRegion ? "node" : "permanent", residency);
     }
+    // An older node would ignore the option, and store the wrong expiry.
+    if (!pipe.hello.supportsKeepTtl && wire.hasKeepTtl(this.body)) {
+      const why = "this node does not support `keepTtl`: upgrade it, or connect to an upgraded node";
+      throw new FailedAttempt("node", invalid(why, "keepTtl", "NOT_SERVED"));
+    }
     if (this.#first && this.#target === "sameNode" && this.#first.node !== node) {
       throw new FailedAttempt("permanent", unreachable(`cannot retry: another node has taken over ${endpoint.url}`));
     }

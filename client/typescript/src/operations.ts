@@ -197,6 +197,7 @@ export abstract class Operations {
       ...rowAt(keyspace, key, options),
       value: wire.bytes(value, "value"),
       ttlMs: wire.ttl(options.ttlMs),
+      keepTtl: wire.flag(options.keepTtl, "keepTtl"),
       context: wire.optionalBytes(options.context, "context"),
     };
     return this.#write({ case: "put", value: request }, options);
@@ -253,6 +254,7 @@ export abstract class Operations {
       expect,
       value: value === null ? undefined : wire.bytes(value, "value"),
       ttlMs: wire.ttl(options.ttlMs),
+      keepTtl: wire.flag(options.keepTtl, "keepTtl"),
     };
     return this.#write({ case: "compareAndSet", value: request }, options, "strong");
   }
@@ -317,6 +319,7 @@ export abstract class Operations {
       conditions: wire.list(options.conditions ?? [], "conditions").map(atomicCondition),
       expectEtag: wire.optionalBytes(options.ifEtag, "ifEtag"),
       ttlMs: wire.ttl(options.ttlMs),
+      keepTtl: wire.flag(options.keepTtl, "keepTtl"),
     };
     return this.#write({ case: "atomic", value }, options);
   }

@@ -51,8 +51,9 @@ const ROW_PROPERTIES = new Set(["key", ...ROW, "element", ...RESULT]);
 const every = (guards: string[], advice: string) => Object.fromEntries(guards.map((it) => [it, advice]));
 const CONDITIONS = ["ifAbsent", "ifEtag", "ifValue", "conditions", "condition"];
 const BOUNDS = ["gte", "gt", "lte", "lt", "range"];
+const TTL = ["ttlMs", "keepTtl"];
 
-const OF_WRITES = ["ifAbsent", "ifEtag", "ifValue", "context", "fence", "dryRun", "ttlMs", "leaseMs"];
+const OF_WRITES = ["ifAbsent", "ifEtag", "ifValue", "context", "fence", "dryRun", ...TTL, "leaseMs"];
 const OF_READS = ["maxStalenessMs", "wishes", "withinMs"];
 const OF_LISTS = ["limit", "descending", "pageToken", "keyPrefix", "slice", "currentOnly"];
 /** The call takes these as arguments. */
@@ -67,7 +68,7 @@ const ROW_READ = {
 };
 const ROW_WRITE = { harmless: [...OF_READS, ...OF_LISTS, ...POSITIONAL] };
 /** For calls that have no level, and neither return nor store rows. */
-const NO_ROWS = { harmless: [...OF_READS, ...OF_LISTS, "level", "ttlMs", "leaseMs", "context"] };
+const NO_ROWS = { harmless: [...OF_READS, ...OF_LISTS, "level", ...TTL, "leaseMs", "context"] };
 
 const ALL_KEYS = "covers all partition keys";
 const ALL_FIELDS = { fields: { effect: "reads all fields" } };
@@ -98,8 +99,8 @@ const LOCK = {
 };
 const IN_SPEC = every(["key", "keyPrefix", "prefix", "level", "from"], "set it in the spec of `createConsumer`");
 const IN_WORKER = "set `fields` in the options of `consumer`";
-const PER_CALL = ["level", "maxStalenessMs", "wishes", "ackRegions", "ttlMs", "leaseMs", "keyPrefix", "prefix"];
-const MANAGE = { has: CALL, advice: IN_SPEC, harmless: [...OF_READS, "ttlMs", "leaseMs", "context"] };
+const PER_CALL = ["level", "maxStalenessMs", "wishes", "ackRegions", ...TTL, "leaseMs", "keyPrefix", "prefix"];
+const MANAGE = { has: CALL, advice: IN_SPEC, harmless: [...OF_READS, ...TTL, "leaseMs", "context"] };
 const MANAGE_INDEX = {
   ...MANAGE,
   advice: every(
@@ -183,18 +184,18 @@ export const SHAPES = {
     advice: every([...BOUNDS, "prefix", "key"], "use `keyPrefix`"),
     narrowing: { keyPrefix: { effect: ALL_KEYS } },
   },
-  put: { ...ROW_WRITE, at: 3, has: [...WRITE, ...ROW, "ttlMs", "context"] },
+  put: { ...ROW_WRITE, at: 3, has: [...WRITE, ...ROW, ...TTL, "context"] },
   delete: {
     at: 2,
     has: [...WRITE, ...ROW, "context"],
-    harmless: [...ROW_WRITE.harmless, "ttlMs", "leaseMs"],
+    harmless: [...ROW_WRITE.harmless, ...TTL, "leaseMs"],
     narrowing: { context: { effect: "deletes all siblings in a multi keyspace" } },
     advice: every(CONDITIONS, "use `cas` with the value `null` for a conditional delete"),
   },
   clear: {
     at: 2,
     has: [...CALL, "level", "ackRegions", ...ROW],
-    harmless: [...OF_READS, ...POSITIONAL, "descending", "ttlMs", "leaseMs"],
+    harmless: [...OF_READS, ...POSITIONAL, "descending", ...TTL, "leaseMs"],
     advice: {
       ...every([...BOUNDS, "sortPrefix", "prefix", "limit"], "list the rows with `query`, and `delete` each of them"),
       keyPrefix: "list the keys with `partitionKeys`, and `clear` each of them",
@@ -208,7 +209,7 @@ export const SHAPES = {
   cas: {
     ...ROW_WRITE,
     at: 3,
-    has: [...WRITE, ...ROW, "ttlMs", "ifAbsent", "ifEtag", "ifValue"],
+    has: [...WRITE, ...ROW, ...TTL, "ifAbsent", "ifEtag", "ifValue"],
     advice: every(["condition", "context"], "use `ifAbsent`, `ifEtag` or `ifValue`"),
   },
   increment: UPDATE,
@@ -218,7 +219,7 @@ export const SHAPES = {
   atomic: {
     ...ROW_WRITE,
     at: 3,
-    has: [...WRITE, "conditions", "ifEtag", "ttlMs"],
+    has: [...WRITE, "conditions", "ifEtag", ...TTL],
     advice: { ...every(CONDITIONS, "use `conditions` or `ifEtag`"), sort: "set it in each change" },
     narrowing: {
       ifEtag: { effect: "has no condition", unless: "conditions" },
@@ -229,7 +230,7 @@ export const SHAPES = {
     ...ROW_WRITE,
     at: 2,
     has: WRITE,
-    advice: every([...CONDITIONS, ...ROW, "ttlMs", "context"], "set it in each item"),
+    advice: every([...CONDITIONS, ...ROW, ...TTL, "context"], "set it in each item"),
   },
   lock: { at: 2, ...LOCK },
   withLock: { at: 3, ...LOCK },
@@ -278,7 +279,7 @@ export const SHAPES = {
     has: ["sort", "put", "delete", "increment", "add", "remove"],
     advice: {
       ...every(CONDITIONS, "use the option `conditions` of `atomic`"),
-      ...every(["ttlMs", "level"], "set it in the options of `atomic`"),
+      ...every([...TTL, "level"], "set it in the options of `atomic`"),
       element: "use `add` or `remove`",
     },
   },
@@ -320,7 +321,8 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
   ["fence", /^fenc(e|ing)/, "a write does not check fencing numbers, so use `cas`"],
   ["dryRun", /^dryrun$/, "no call has a dry run"],
   ["atLeast", /^atleast$/, "only `overlap` has a minimum"],
-  ["ttlMs", /^(ttl|expir|timetolive|maxage|keepttl)|^[ep]x(at)?$/, "`put`, `cas` and `atomic` take `ttlMs`"],
+  ["keepTtl", /^keepttl/, "`put`, `cas` and `atomic` take `keepTtl`"],
+  ["ttlMs", /^(ttl|expir|timetolive|maxage)|^[ep]x(at)?$/, "`put`, `cas` and `atomic` take `ttlMs`"],
   ["leaseMs", /^lease/, "only `lock` and `withLock` have a lease"],
   ["waitMs", /^(wait(ms|for|seconds)?|block(ing)?)$/],
   ["gte", /^\$?(gte|ge)$/, USE_RANGE],
@@ -408,14 +410,14 @@ export function checkOptions(name: ShapeName, options: unknown): void {
 const EXACT = {
   "an item": [
     ...["keyspace", "key", ...ROW, "ifFound", "ifAbsent", "ifEtag", "ifValue", "ifAtLeast"],
-    ...["put", "delete", "add", "ttlMs", "read"],
+    ...["put", "delete", "add", ...TTL, "read"],
   ],
   "a batch item": [
     ...["key", ...ROW, "put", "delete", "increment", "add", "remove", "turn"],
-    ...["ifAbsent", "ifEtag", "ifValue", "ttlMs", "context"],
+    ...["ifAbsent", "ifEtag", "ifValue", ...TTL, "context"],
   ],
   "a row in a transaction": ROW,
-  "a write in a transaction": [...ROW, "ttlMs"],
+  "a write in a transaction": [...ROW, ...TTL],
   "`commit`": [...CALL, "level", "repeat"],
   "`transaction`": [...CALL, "level"],
   "the index's spec": ["match", "order", "keyPrefix", "mapField", "unique", "requireJson", "orderUnencrypted"],

@@ -21,6 +21,8 @@ const ORIGIN = { call: "transact" };
 export interface ValueOptions extends RowOptions {
   /** The time to live of the value that `put` or `add` writes, at least 1000. */
   ttlMs?: number;
+  /** Makes `put` or `add` keep the expiry of the replaced value. `ttlMs` then applies only if the row is absent. */
+  keepTtl?: boolean;
 }
 
 /**
@@ -153,6 +155,7 @@ export function encodeItem(it: Item): pb.TransactItem {
       "add" in it && { case: "add", value: wire.int64(it.add as Integer, "add") },
     ]),
     ttlMs: wire.ttl(it.ttlMs),
+    keepTtl: wire.flag(it.keepTtl, "keepTtl"),
     read: wire.flag(it.read, "read"),
   });
 }
@@ -168,7 +171,8 @@ export async function send(
   router: Router,
   session: SessionState | undefined,
   items: pb.TransactItem[],
-  { repeat, ...call }: CommitOptions,
+  { repeat, ...call }: CommitOptions & { node?: string },
+  run?: pb.FunctionRun,
 ): Promise<Committed> {
   if (items.length < 1 || items.length > ITEMS_MAX) {
     throw invalid(`the transaction has ${items.length} items: it must have 1 to ${ITEMS_MAX}`, "items");
@@ -182,7 +186,7 @@ export async function send(
   }
   const effect = isWrite ? "write" : "read";
   const plan = { ...call, effect, level, options: { level: wire.level(level) }, session, repeats } as const;
-  const { reply, receipt } = await execute(router, { case: "transact", value: { items } }, plan);
+  const { reply, receipt } = await execute(router, { case: "transact", value: { items, function: run } }, plan);
   const { replayed } = reply;
 
   const selector = (rows: pb.BatchRow[], wanted: boolean[], needed: string): ((index: number) => Found) => {

@@ -1,9 +1,10 @@
 // Runs an application's function as a transaction. A *run* is one call of the function. client/conformance/protocols.md has
 // the rules.
 
+import { randomBytes } from "node:crypto";
 import { isGeneratorObject } from "node:util/types";
 
-import { toBinary } from "@bufbuild/protobuf";
+import { create, toBinary } from "@bufbuild/protobuf";
 
 import { asSyncPartOf, attribute } from "./calls.js";
 import { nextTurn, performance } from "./clock.js";
@@ -24,12 +25,14 @@ import {
   type TransactionOptions,
   type ValueOptions,
 } from "./transact.js";
-import type { Bytes, CallOptions, Found, RowOptions } from "./types.js";
+import type { Bytes, CallOptions, Expiry, Found, RowOptions } from "./types.js";
 import * as wire from "./wire.js";
 
-/** The first and the last limit of the pause between two runs. */
+/** The first and the last limit of the pause between two runs. A node may be holding the rows during the pause. */
 const PAUSE_MIN_MS = 5;
-const PAUSE_MAX_MS = 200;
+const PAUSE_MAX_MS = 50;
+/** After a failed run of at least this duration, the node reserves the rows, so the next run starts without a pause. */
+const SLOW_RUN_MS = 100;
 const ORIGIN = { call: "transaction" };
 const READ_FAILED = {
   regional: "a read of the function did not complete: try again, or increase the deadline",
@@ -72,18 +75,20 @@ export class Transaction {
     const access = this.#access(() => ({ ...exactOptions("a row in a transaction", options), keyspace, key }));
     const change = access.write?.change;
     if (change) return change.case === "put" ? wire.buffer(change.value) : undefined;
-    this.#readsInFlight += 1;
-    try {
-      const found = access.read ?? (await this.#read(access));
-      // Concurrent reads of one row must agree.
-      const { value } = (access.read ??= found);
-      return value && wire.buffer(value);
-    } catch (thrown) {
-      this.#failure ??= { thrown };
-      throw thrown;
-    } finally {
-      this.#readsInFlight -= 1;
+    const { value } = await this.#readStored(access);
+    return value && wire.buffer(value);
+  }
+
+  /** Returns a register's expiry. Like `get`, it is repeatable and sees this run's writes. */
+  async expiry(keyspace: string, key: Bytes, ...options: [options?: RowOptions]): Promise<Expiry> {
+    const access = this.#access(() => ({ ...exactOptions("a row in a transaction", options), keyspace, key }));
+    const { write } = access;
+    if (!write || write.keepTtl) {
+      const { found, expiresAt } = await this.#readStored(access);
+      if (found) return expiresAt ? { kind: "at", at: new Date(expiresAt) } : { kind: "never" };
     }
+    if (write?.change.case !== "put") return { kind: "absent" };
+    return write.ttlMs ? { kind: "ttl", ttlMs: Number(write.ttlMs) } : { kind: "default" };
   }
 
   /** Writes a register when the transaction commits. */
@@ -117,6 +122,21 @@ export class Transaction {
     }
   }
 
+  /** Returns the row as it is without this run's writes. */
+  async #readStored(access: Access): Promise<Found> {
+    this.#readsInFlight += 1;
+    try {
+      const found = access.read ?? (await this.#read(access));
+      // Concurrent reads of one row must agree.
+      return (access.read ??= found);
+    } catch (thrown) {
+      this.#failure ??= { thrown };
+      throw thrown;
+    } finally {
+      this.#readsInFlight -= 1;
+    }
+  }
+
   /** Like `#buffer`, but an error also fails the run. */
   #access(describe: () => Item): Access {
     try {
@@ -132,12 +152,17 @@ export class Transaction {
     return asSyncPartOf(ORIGIN, () => {
       if (this.#hasEnded) throw invalid("the run has ended: make all reads and writes before the function returns");
       const item = encodeItem(describe());
-      const row: pb.TransactItem = { ...item, change: { case: undefined }, ttlMs: 0n };
+      const row: pb.TransactItem = { ...item, change: { case: undefined }, ttlMs: 0n, keepTtl: false };
       const id = Buffer.from(toBinary(pb.TransactItemSchema, row)).toString("latin1");
       if (!this.#rows.has(id) && this.#rows.size >= ITEMS_MAX) {
         throw invalid(`a transaction can use at most ${ITEMS_MAX} rows: split it`, "items");
       }
       const access = this.#rows.get(id) ?? { id, row };
+      // The node sees only the last write to a row, so the expiry that an earlier write has set is kept here.
+      if (item.keepTtl && access.write) {
+        item.keepTtl = access.write.keepTtl;
+        if (access.write.change.case === "put") item.ttlMs = access.write.ttlMs;
+      }
       if (item.change.case) access.write = item;
       this.#rows.set(id, access);
       return access;
@@ -171,7 +196,11 @@ class Runs {
   readonly #startedAt = performance.now();
   readonly #totalMs: number;
   readonly #level: TransactionLevel;
+  readonly #id = randomBytes(8).readBigUInt64LE();
   #conflicts = 0;
+  #runStartedAt = 0;
+  /** The node that rejected the previous run, and may have reserved the rows for this run. */
+  #node: string | undefined;
   /** The rows of the previous run. Undefined marks a row that has changed to an unknown value. */
   #known = new Map<string, Found | undefined>();
 
@@ -186,6 +215,7 @@ class Runs {
 
   /** Calls the function once. A promise cannot be cancelled, so an interrupted run only loses the use of its handle. */
   async run<T>(work: (tx: Transaction) => T | Promise<T>): Promise<Run<T>> {
+    this.#runStartedAt = performance.now();
     const read = (it: Access): Promise<Found> => this.#read(it).catch((error) => this.report(error, it.row.keyspace));
     const scope = new Scope(this.router.calls, { signal: this.options.signal, timeoutMs: Math.max(this.#leftMs, 0) });
     try {
@@ -215,20 +245,26 @@ class Runs {
   /** Commits or validates a run. Returns false if the function must run again. */
   async finish(rows: Access[]): Promise<boolean> {
     const sentAt = performance.now();
+    const runMs = Math.floor(sentAt - this.#runStartedAt);
+    const run = create(pb.FunctionRunSchema, { id: this.#id, earlierRuns: this.#conflicts, runMs });
     try {
       if (rows.length > 0)
-        await send(this.router, this.session, rows.map(itemOf), { ...this.#remaining(), level: this.#level });
+        await send(this.router, this.session, rows.map(itemOf), { ...this.#remaining(), level: this.#level }, run);
       return true;
     } catch (error) {
       if (!(error instanceof HansaError && error.reason === "CONDITION_FAILED" && error.applied === "no")) throw error;
-      this.#known = new Map(rows.filter((it) => it.read).map((it) => [it.id, it.read]));
+      this.#node = this.router.endpoints.find((it) => it.url === error.endpoint)?.node;
+      // If the error does not list any items, every read may be stale.
+      const hasItems = error.failedItems.length > 0;
+      this.#known = new Map(rows.filter((it) => it.read).map((it) => [it.id, hasItems ? it.read : undefined]));
       for (const { index, current } of error.failedItems) {
         const row = rows[index];
         if (!row) throw wire.badReply(false);
         this.#known.set(row.id, current);
       }
     }
-    const pauseMs = Math.random() * Math.min(PAUSE_MIN_MS * 2 ** this.#conflicts, PAUSE_MAX_MS);
+    const limitMs = runMs < SLOW_RUN_MS ? Math.min(PAUSE_MIN_MS * 2 ** this.#conflicts, PAUSE_MAX_MS) : 0;
+    const pauseMs = Math.random() * limitMs;
     this.#conflicts += 1;
     // A commit that starts just before the deadline usually ends with an unknown outcome.
     const neededMs = Math.min(2 * (performance.now() - sentAt), this.#totalMs / 4);
@@ -267,10 +303,10 @@ class Runs {
   }
 
   /** Returns the options for the next request. */
-  #remaining(): CallOptions & { deadlineMs: number } {
+  #remaining(): CallOptions & { deadlineMs: number; node: string | undefined } {
     const deadlineMs = this.#leftMs;
     if (deadlineMs < 1) throw deadlineExceeded("the deadline passed before the commit: increase it");
-    return { signal: this.options.signal, traceparent: this.options.traceparent, deadlineMs };
+    return { signal: this.options.signal, traceparent: this.options.traceparent, deadlineMs, node: this.#node };
   }
 
   #contended(): HansaError {

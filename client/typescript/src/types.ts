@@ -94,11 +94,13 @@ export interface ClearOptions extends Omit<WriteOptions, "repeat"> {
 export interface PutOptions extends DeleteOptions {
   /** The value's time to live, at least 1000. */
   ttlMs?: number;
+  /** Keeps the expiry of the replaced value. `ttlMs` then applies only if the row is absent. */
+  keepTtl?: boolean;
 }
 
 /** The options of a compare-and-set, which include exactly one condition. */
 export type CasOptions = WriteOptions &
-  RowOptions & { ttlMs?: number } & (
+  RowOptions & { ttlMs?: number; keepTtl?: boolean } & (
     | { ifAbsent: true; ifEtag?: never; ifValue?: never }
     | { ifAbsent?: never; ifEtag: Uint8Array; ifValue?: never }
     | { ifAbsent?: never; ifEtag?: never; ifValue: Bytes }
@@ -117,6 +119,8 @@ export interface AtomicOptions extends WriteOptions {
   ifEtag?: Uint8Array;
   /** The time to live of the values, at least 1000. */
   ttlMs?: number;
+  /** Makes each put keep the expiry of the value that it replaces. `ttlMs` then applies only if the row is absent. */
+  keepTtl?: boolean;
 }
 
 export interface BatchKey extends RowOptions {
@@ -286,6 +290,16 @@ export interface Found extends Content {
   found: boolean;
   /** For a strong read of a register, the fencing number of the strong write that stored the value. */
   fence: bigint | undefined;
+}
+
+/** The expiry of a row, as a transaction's function sees it. */
+export interface Expiry {
+  /** `ttl` and `default` (the keyspace's time to live) describe a buffered write, whose time starts at the commit. */
+  kind: "absent" | "never" | "at" | "ttl" | "default";
+  /** For the kind `at`, the time at which the value expires. */
+  at?: Date;
+  /** For the kind `ttl`, the time to live. */
+  ttlMs?: number;
 }
 
 /** An item that made a transaction fail. */

@@ -276,6 +276,12 @@ export function content(it: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change):
 }
 
 /** The wire format uses 0 for an absent fencing number. */
+/** Returns whether the request or one of its items has the option `keepTtl`. */
+export function hasKeepTtl(body: RequestBody): boolean {
+  if (body.case === "transact" || body.case === "batchWrite") return body.value.items.some((it) => it.keepTtl);
+  return "keepTtl" in body.value && body.value.keepTtl;
+}
+
 export function found(it: pb.GetReply | pb.BatchRow): Found {
   const fence = it.$typeName === "hansa.v1.BatchRow" ? it.fence : it.header?.fence;
   return serializable({ found: it.found, ...content(it), fence: fence || undefined });

@@ -98,6 +98,8 @@ describe("options", TIMEOUT, () => {
     for (const [name, options, advice] of [
       ["put", { ifAbsent: true }, "`cas`"],
       ["put", { ttl: 60 }, "use `ttlMs`"],
+      ["put", { keep_ttl: true }, "use `keepTtl`"],
+      ["increment", { keepTtl: true }, "take `keepTtl`"],
       ["put", { ack_regions: 1 }, "use `ackRegions`"],
       ["put", { etag: "e" }, "`cas`"],
       ["put", { expiresAt: new Date() }, "use `ttlMs`"],

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
@@ -112,6 +113,26 @@ describe("transact", TIMEOUT, () => {
 });
 
 describe("transaction", TIMEOUT, () => {
+  test("a function reports its runs, and stays with the node of a conflict", async (t) => {
+    const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    const client = await connect(t, [east, west]);
+    script([east], succeed(), (it) => it.reject("NOT_HERE"));
+    // Without failed items, the next run must read the row again.
+    script([west], abort("CONDITION_FAILED"), succeed(row("1")), succeed({ written: [{}] }));
+    await client.transaction(async (tx) => {
+      if (!(await tx.get("k", "a"))) await sleep(110);
+      tx.put("k", "a", "v");
+    });
+    assert.equal(west.requests[1]?.body.value.options?.level, Level.STRONG);
+    await client.transaction((tx) => tx.get("k", "a"));
+    const [first, second, other] = [west.requests[0], west.requests[2], east.requests[3]].map((it) =>
+      it?.body.case === "transact" ? it.body.value.function : undefined,
+    );
+    assert.ok(first && second && other);
+    assert.deepEqual([first.earlierRuns, second.earlierRuns, other.earlierRuns], [0, 1, 0]);
+    assert.ok(first.runMs >= 100 && first.id === second.id && first.id !== other.id);
+  });
+
   test("a rerun uses the values of the error and a new request ID", async (t) => {
     const [client, node] = await oneNode(t);
     const requests = script(

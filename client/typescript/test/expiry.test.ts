@@ -1,0 +1,66 @@
+// The option `keepTtl` and a function's view of expiries, against fake nodes.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+
+import { connect, oneNode, script, startNode } from "./fake.js";
+import { failure, TIMEOUT } from "./support.js";
+
+const keepTtl = true;
+
+describe("expiry", TIMEOUT, () => {
+  test("keepTtl is sent only to a node that supports it", async (t) => {
+    const [old, upgraded] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    upgraded.hello.supportsKeepTtl = true;
+    upgraded.handle = (it) => it.reject("UNKNOWN_KEYSPACE");
+    const client = await connect(t, [old, upgraded]);
+    for (const write of [
+      () => client.put("k", "a", "v", { keepTtl }),
+      () => client.cas("k", "a", "v", { ifValue: "old", keepTtl }),
+      () => client.atomic("k", "a", [{ put: "v" }], { keepTtl }),
+      () => client.batchWrite("k", [{ key: "a", put: "v", keepTtl }]),
+      () => client.transact().item({ keyspace: "k", key: "a", put: "v", keepTtl }).commit(),
+      () => client.transact().add("k", "a", 1, { keepTtl }).commit(),
+      () => client.transaction((tx) => tx.put("k", "a", "v", { keepTtl })),
+    ]) {
+      await failure(write(), { reason: "UNKNOWN_KEYSPACE" });
+    }
+    assert.deepEqual([old.requests.length, upgraded.requests.length], [0, 7]);
+  });
+
+  test("keepTtl fails if all nodes would ignore it", async (t) => {
+    const [client, node] = await oneNode(t);
+    await failure(client.put("k", "a", "v", { keepTtl }), { reason: "NOT_SERVED", applied: "no", field: "keepTtl" });
+    assert.deepEqual(node.requests, []);
+  });
+
+  test("a function reads the expiry after its own writes", async (t) => {
+    const node = await startNode(t, "east-1");
+    node.hello.supportsKeepTtl = true;
+    const requests = script(
+      [node],
+      (it) => it.succeed({ found: true, etag: Buffer.from("e"), expiresAtMs: 7000n }),
+      (it) => it.succeed({ written: [{}, {}, {}] }),
+    );
+    const client = await connect(t, [node]);
+    const seen = await client.transaction(async (tx) => {
+      tx.put("k", "a", "1", { ttlMs: 5000, keepTtl });
+      tx.put("k", "b", "1", { ttlMs: 60_000 });
+      tx.put("k", "b", "2", { keepTtl });
+      tx.delete("k", "c");
+      const before = await Promise.all(["a", "b", "c"].map((key) => tx.expiry("k", key)));
+      tx.put("k", "c", "1", { keepTtl });
+      return [...before, await tx.expiry("k", "c")];
+    });
+    assert.deepEqual(seen, [
+      { kind: "at", at: new Date(7000) },
+      { kind: "ttl", ttlMs: 60_000 },
+      { kind: "absent" },
+      { kind: "default" },
+    ]);
+    const commit = requests[1]?.body;
+    assert.ok(commit?.case === "transact");
+    const sent = commit.value.items.map((it) => `${it.expect.case} ${it.keepTtl} ${it.ttlMs}`);
+    assert.deepEqual(sent, ["etag true 5000", "undefined false 60000", "undefined false 0"]);
+  });
+});
