@@ -187,6 +187,8 @@ class Runner:
                             await self.call(target.put, level="strong", **arguments)
                     case "get":
                         result["values"].append(await self.call(tx.get, **arguments))
+                    case "expiry":
+                        result["values"].append((await self.call(tx.expiry, **arguments)).kind)
                     case name:
                         getattr(tx, name)(**arguments)
             return result

@@ -187,7 +187,7 @@ async function transact(on: hansa.Operations, fields: Fields[]): Promise<unknown
   };
 }
 
-type FunctionCall = hansa.RowOptions & { call: string; keyspace: string; key: string; value: string };
+type FunctionCall = Fields & { call: string; keyspace: string; key: string; value: string };
 
 async function transaction(on: hansa.Operations, calls: FunctionCall[]): Promise<unknown> {
   const result = { runs: 0, values: [] as unknown[], thrown: false };
@@ -196,9 +196,11 @@ async function transaction(on: hansa.Operations, calls: FunctionCall[]): Promise
     return await on.transaction(async (tx) => {
       result.runs += 1;
       result.values = [];
-      for (const { call, keyspace, key, value, ...row } of calls) {
+      for (const { call, keyspace, key, value, ...options } of calls) {
+        const row = new Arguments(options).options<hansa.RowOptions>(...Object.keys(options));
         if (call === "throw") throw own;
         else if (call === "get") result.values.push(await tx.get(keyspace, key, row));
+        else if (call === "expiry") result.values.push((await tx.expiry(keyspace, key, row)).kind);
         else if (call === "put") tx.put(keyspace, key, value, row);
         else if (call === "delete") tx.delete(keyspace, key, row);
         else if (call !== "interfere") assert.fail(`unknown call ${call}`);
@@ -233,13 +235,13 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
     case "batch_get":
       return on.batchGet(keyspace(), args.get("keys"), args.read());
     case "put":
-      return on.put(...at(), args.get("value"), args.write(...row, "ttl_ms", "context"));
+      return on.put(...at(), args.get("value"), args.write(...row, "ttl_ms", "keep_ttl", "context"));
     case "delete":
       return on.delete(...at(), args.write(...row, "context"));
     case "clear":
       return on.clear(...at(), args.write(...row));
     case "cas":
-      return on.cas(...at(), args.get("value"), args.write(...row, "if_absent", "if_etag", "if_value"));
+      return on.cas(...at(), args.get("value"), args.write(...row, "if_absent", "if_etag", "if_value", "keep_ttl"));
     case "increment":
       return on.increment(...at(), args.get("by"), args.write(...row));
     case "add":

@@ -184,6 +184,10 @@ pub(super) async fn perform(
         _ => {
             let call = options(write(operation, target, arguments), arguments);
             let call = set(call, arguments.milliseconds("ttl_ms"), Call::ttl);
+            let call = match arguments.flag("keep_ttl") {
+                true => call.keep_ttl(),
+                false => call,
+            };
             let context = arguments.optional_bytes("context").map(Etag);
             let fenced = set(call, context, Call::context).fenced().await?;
             let written = fenced.reply;

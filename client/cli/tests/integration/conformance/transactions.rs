@@ -1,7 +1,8 @@
 //! The conformance suite's operations `transact` and `transaction`.
 
 use hansa_client::{
-    Bytes, Call, Consistency, Error, Etag, FailedItem, Field, Item, ItemRow, Transaction, Written,
+    Bytes, Call, Consistency, Error, Etag, Expiry, FailedItem, Field, Item, ItemRow, Transaction,
+    Written,
 };
 use serde_json::{Value as Json, json};
 
@@ -46,6 +47,7 @@ fn item(mut arguments: Arguments) -> Item {
         ("if_found", Item::if_found as fn(Item) -> Item),
         ("if_absent", Item::if_absent),
         ("delete", Item::delete),
+        ("keep_ttl", Item::keep_ttl),
         ("read", Item::read),
     ] {
         if arguments.flag(flag) {
@@ -129,15 +131,42 @@ async fn run(tx: Transaction, steps: &[Step], is_first: bool) -> Result<Vec<Json
     Ok(values)
 }
 
-/// Returns the value if the call is a get.
+fn expiry_kind(expiry: Expiry) -> Option<Bytes> {
+    Some(Bytes::from(match expiry {
+        Expiry::Absent => "absent",
+        Expiry::Never => "never",
+        Expiry::At(_) => "at",
+        Expiry::Ttl(_) => "ttl",
+        Expiry::KeyspaceDefault => "default",
+        other => panic!("unknown expiry {other:?}"),
+    }))
+}
+
+/// Returns the result if the call is a read.
 async fn perform(tx: &Transaction, mut call: Arguments) -> Result<Option<Json>, Error> {
     let (keyspace, key) = (call.text("keyspace"), key(&mut call));
     let read = |value: Option<Bytes>| Some(json!(value.as_ref().map(from_bytes)));
     match (call.text("call").as_str(), field_name(&mut call)) {
         ("get", None) => return tx.get(keyspace, key).await.map(read),
         ("get", Some(name)) => return tx.get_field(keyspace, key, name).await.map(read),
-        ("put", None) => tx.put(keyspace, key, call.bytes("value")),
-        ("put", Some(name)) => tx.put_field(keyspace, key, name, call.bytes("value")),
+        ("expiry", None) => return tx.expiry(keyspace, key).await.map(expiry_kind).map(read),
+        ("expiry", Some(name)) => {
+            let expiry = tx.field_expiry(keyspace, key, name).await?;
+            return Ok(read(expiry_kind(expiry)));
+        }
+        ("put", field) => {
+            let value = call.bytes("value");
+            match (field, call.flag("keep_ttl"), call.milliseconds("ttl_ms")) {
+                (None, true, ttl) => tx.put_keeping_ttl(keyspace, key, value, ttl),
+                (None, false, Some(ttl)) => tx.put_with_ttl(keyspace, key, value, ttl),
+                (None, false, None) => tx.put(keyspace, key, value),
+                (Some(name), true, ttl) => {
+                    tx.put_field_keeping_ttl(keyspace, key, name, value, ttl)
+                }
+                (Some(name), false, None) => tx.put_field(keyspace, key, name, value),
+                (Some(_), false, Some(_)) => panic!("`put_field` does not take a time to live"),
+            }
+        }
         ("delete", None) => tx.delete(keyspace, key),
         ("delete", Some(name)) => tx.delete_field(keyspace, key, name),
         (other, _) => panic!("unknown call `{other}`"),
