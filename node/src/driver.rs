@@ -504,6 +504,11 @@ impl DriverHandle {
         results
     }
 
+    /// For how long the driver has had waiting events without a break.
+    pub(crate) fn backlog(&self) -> Duration {
+        self.mailbox.backlog()
+    }
+
     pub(crate) fn intents(&self) -> &IntentReports {
         &self.progress.intents
     }

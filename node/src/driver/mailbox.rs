@@ -5,6 +5,8 @@
 //! at most half of the request capacity that the other callers leave free. Further requests are rejected immediately. One caller's backlog
 //! therefore neither delays other callers nor causes their requests to be rejected.
 //!
+//! The steps that finish or recover a transaction go before other requests, because rows stay locked while those steps wait.
+//!
 //! Peer messages have a separate queue with its own byte limit. When it is full, the task that reads from the peer waits, which slows the
 //! sender down. Other events need no limit, because their causes bound their number. For example, each request is cancelled at most once.
 //!
@@ -13,12 +15,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hansa_consistency::key::OpId;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::Applied;
+use hansa_consistency::unstable::transaction::IntentStep;
 use hansa_consistency::unstable::{Command, Envelope, Event, Refusal, Reply, Request};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -36,6 +39,10 @@ type RequestQueue = VecDeque<(OpId, Box<Request>, ReplySender)>;
 
 /// The most empty queues that are kept. Each keeps its capacity, which is a few hundred kilobytes at most.
 const SPARE_QUEUES_MAX: usize = 16;
+
+/// The finishing steps that the driver takes for each other request. Strict priority would let one caller's large transactions delay
+/// the requests of all other callers.
+const FINISHING_PER_STARTING: usize = 7;
 
 /// One item of work for the driver.
 #[derive(Debug)]
@@ -80,6 +87,17 @@ pub(super) enum MailboxError {
     Full,
     /// The driver has ended, or is about to.
     Closed,
+}
+
+/// Whether a command is a step that finishes or recovers a transaction.
+fn is_finishing(command: &Command) -> bool {
+    let Command::Intent(_, step) = command else {
+        return false;
+    };
+    !matches!(
+        step,
+        IntentStep::Read | IntentStep::Prepare(_) | IntentStep::Claim(_)
+    )
 }
 
 /// The approximate memory that a waiting request uses, in bytes.
@@ -134,11 +152,12 @@ pub(super) struct Mailbox {
 struct Inner {
     /// All mail other than client requests. It is taken first.
     mail: VecDeque<Mail>,
-    requests: BTreeMap<Caller, RequestQueue>,
-    /// Empty queues for reuse. The driver empties a queue in most turns, and the caller's next request would allocate another.
-    spare: Vec<RequestQueue>,
-    /// The callers that have waiting requests, in round-robin order.
-    turns: VecDeque<Caller>,
+    /// The steps that finish or recover a transaction.
+    finishing: CallerQueues,
+    /// All other requests.
+    starting: CallerQueues,
+    /// The time since which the driver has not emptied the mailbox.
+    backlog_since: Option<Instant>,
     /// The bytes of each caller's waiting requests.
     shares: Shares,
     poked: bool,
@@ -152,12 +171,18 @@ struct Inner {
     stopping: bool,
 }
 
-impl Inner {
-    fn is_empty(&self) -> bool {
-        self.mail.is_empty() && self.turns.is_empty() && !self.stopping
-    }
+/// A queue of requests for each caller. The callers take turns.
+#[derive(Debug, Default)]
+struct CallerQueues {
+    requests: BTreeMap<Caller, RequestQueue>,
+    /// Empty queues for reuse. The driver empties a queue in most turns, and the caller's next request would allocate another.
+    spare: Vec<RequestQueue>,
+    /// The callers that have waiting requests, in round-robin order.
+    turns: VecDeque<Caller>,
+}
 
-    fn enqueue(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
+impl CallerQueues {
+    fn push(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
         let requests = self.requests.entry(caller);
         let requests = requests.or_insert_with(|| self.spare.pop().unwrap_or_default());
         if requests.is_empty() {
@@ -172,7 +197,7 @@ impl Inner {
     }
 
     /// Takes the oldest request of the next caller in round-robin order.
-    fn next_request(&mut self) -> Option<Mail> {
+    fn pop(&mut self, shares: &mut Shares) -> Option<Mail> {
         let caller = self.turns.pop_front()?;
         let requests = self.requests.get_mut(&caller)?;
         let (id, request, reply_to) = requests.pop_front()?;
@@ -183,7 +208,7 @@ impl Inner {
             }
             false => self.turns.push_back(caller),
         }
-        self.shares.give_back(caller, weight(&request));
+        shares.give_back(caller, weight(&request));
         Some(Mail::Request {
             caller,
             id,
@@ -193,7 +218,7 @@ impl Inner {
     }
 
     /// Removes a queued request, and returns whether it was found.
-    fn withdraw(&mut self, caller: Caller, id: OpId) -> bool {
+    fn withdraw(&mut self, caller: Caller, id: OpId, shares: &mut Shares) -> bool {
         let Some(requests) = self.requests.get_mut(&caller) else {
             return false;
         };
@@ -205,8 +230,42 @@ impl Inner {
             self.requests.remove(&caller);
             self.turns.retain(|it| *it != caller);
         }
-        self.shares.give_back(caller, weight(&request));
+        shares.give_back(caller, weight(&request));
         true
+    }
+}
+
+impl Inner {
+    fn is_empty(&self) -> bool {
+        self.mail.is_empty()
+            && self.finishing.turns.is_empty()
+            && self.starting.turns.is_empty()
+            && !self.stopping
+    }
+
+    fn enqueue(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
+        let queues = match is_finishing(&request.command) {
+            true => &mut self.finishing,
+            false => &mut self.starting,
+        };
+        queues.push(caller, id, request, reply_to);
+    }
+
+    /// Takes the next request. `taken` is the number of requests that the driver has already taken in this turn.
+    fn next_request(&mut self, taken: usize) -> Option<Mail> {
+        let (first, second) = match taken % (FINISHING_PER_STARTING + 1) < FINISHING_PER_STARTING {
+            true => (&mut self.finishing, &mut self.starting),
+            false => (&mut self.starting, &mut self.finishing),
+        };
+        first
+            .pop(&mut self.shares)
+            .or_else(|| second.pop(&mut self.shares))
+    }
+
+    /// Removes a queued request, and returns whether it was found.
+    fn withdraw(&mut self, caller: Caller, id: OpId) -> bool {
+        self.starting.withdraw(caller, id, &mut self.shares)
+            || self.finishing.withdraw(caller, id, &mut self.shares)
     }
 }
 
@@ -217,9 +276,9 @@ impl Mailbox {
         Mailbox {
             inner: Mutex::new(Inner {
                 mail: VecDeque::new(),
-                requests: BTreeMap::new(),
-                spare: Vec::new(),
-                turns: VecDeque::new(),
+                finishing: CallerQueues::default(),
+                starting: CallerQueues::default(),
+                backlog_since: None,
                 shares: Shares::of(request_bytes_max),
                 poked: false,
                 awaits_commit: false,
@@ -241,11 +300,21 @@ impl Mailbox {
     /// Wakes the driver only if it is waiting. A notification costs a system call even without a waiter
     /// (`sys/sync/condvar/futex.rs` in the standard library), and a busy node receives much mail between two waits.
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
+        if inner.backlog_since.is_none() && !inner.is_empty() {
+            inner.backlog_since = Some(Instant::now());
+        }
         let was_asleep = std::mem::take(&mut inner.is_asleep);
         drop(inner);
         if was_asleep {
             self.woken.notify_one();
         }
+    }
+
+    /// For how long the mailbox has not been empty. No item has waited longer.
+    pub(super) fn backlog(&self) -> Duration {
+        let inner = self.lock();
+        let since = inner.backlog_since.filter(|_| !inner.is_empty());
+        since.map_or(Duration::ZERO, |it| it.elapsed())
     }
 
     /// Queues a request, or rejects it immediately.
@@ -382,8 +451,9 @@ impl Mailbox {
         let end = into.len().saturating_add(max);
         let first = inner.mail.len().min(max.div_ceil(2));
         into.extend(inner.mail.drain(..first));
+        let before = into.len();
         while into.len() < end
-            && let Some(request) = inner.next_request()
+            && let Some(request) = inner.next_request(into.len() - before)
         {
             into.push_back(request);
         }
@@ -393,6 +463,9 @@ impl Mailbox {
             inner.stopping = false;
             into.push_back(Mail::Stop);
         }
+        if inner.is_empty() {
+            inner.backlog_since = None;
+        }
     }
 
     /// Rejects new mail, discards the queued mail, and returns the reply channels of the queued requests.
@@ -401,8 +474,9 @@ impl Mailbox {
         let mut inner = self.lock();
         inner.closed = true;
         inner.mail.clear();
-        inner.turns.clear();
-        let requests = std::mem::take(&mut inner.requests).into_values().flatten();
+        let finishing = std::mem::take(&mut inner.finishing).requests.into_values();
+        let starting = std::mem::take(&mut inner.starting).requests.into_values();
+        let requests = finishing.chain(starting).flatten();
         requests.map(|(_, _, reply_to)| reply_to).collect()
     }
 }
@@ -415,6 +489,7 @@ mod tests {
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row};
     use hansa_consistency::request::Level;
     use hansa_consistency::unstable::Message;
+    use hansa_consistency::unstable::transaction::TransactionId;
 
     use super::*;
 
@@ -547,6 +622,43 @@ mod tests {
         // The driver has already taken this request, so cancelling it queues an event for the replica: the `None` below.
         mailbox.cancel(greedy, OpId(3));
         assert_eq!(next(&mailbox, 2), [None, Some(4)]);
+    }
+
+    #[test]
+    fn finishing_steps_go_first_but_take_turns_and_do_not_starve_other_requests() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let (greedy, modest) = (Caller::fresh(), Caller::fresh());
+        let finish = |id: u64| {
+            let row = Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap();
+            let attempt = TransactionId {
+                started: Hlc(1),
+                session: id,
+                seq: 2,
+            };
+            let command = Command::Intent(row, IntentStep::Inspect(attempt));
+            let request = Request::new(command, Level::Strong, Duration::ZERO);
+            (OpId(id), Box::new(request), oneshot::channel().0)
+        };
+        ask(&mailbox, greedy, 1, 0).unwrap();
+        ask(&mailbox, greedy, 2, 0).unwrap();
+        mailbox.admitted_requests(greedy, (10..19).map(finish).collect());
+        mailbox.admitted_requests(modest, vec![finish(100)]);
+        mailbox.cancel(greedy, OpId(11));
+        let order = [10, 100, 12, 13, 14, 15, 16, 1, 17, 18, 2];
+        assert_eq!(next(&mailbox, 20), order.map(Some));
+    }
+
+    #[test]
+    fn a_backlog_lasts_until_the_driver_has_emptied_the_mailbox() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        mailbox.put(link_up(0));
+        let since = mailbox.lock().backlog_since;
+        ask(&mailbox, Caller::NODE, 1, 0).unwrap();
+        next(&mailbox, 1);
+        assert!(since.is_some());
+        assert_eq!(mailbox.lock().backlog_since, since);
+        next(&mailbox, 1);
+        assert_eq!(mailbox.lock().backlog_since, None);
     }
 
     #[test]
