@@ -487,6 +487,25 @@ pub(crate) const TRANSACTION_UNIT_BYTES: usize = 2048;
 /// requests, and their values at most half of the mailbox.
 pub(crate) const TRANSACTION_UNITS_RUNNING_MAX: usize = 16_384;
 
+/// Another transaction can always start while fewer units are running. This keeps the CPU of a congested node busy.
+pub(crate) const TRANSACTION_UNITS_RUNNING_MIN: usize = 128;
+
+/// The units that can start at once, before the node has measured their effect on its queues.
+pub(crate) const TRANSACTION_UNITS_BURST: usize = 256;
+
+/// A caller whose running and waiting transactions have at most this many units is *light*.
+pub(crate) const TRANSACTION_UNITS_LIGHT_MAX: usize = 16;
+
+/// The further units that light callers can run together without waiting for other callers.
+pub(crate) const TRANSACTION_UNITS_RESERVED: usize = 256;
+
+/// A node starts fewer transactions if its driver has had waiting events for longer. A transaction passes the driver about ten times.
+pub(crate) const TRANSACTION_BACKLOG_MAX: Duration = Duration::from_millis(25);
+
+/// A node starts fewer transactions if their decisions take this much longer than usual. An intent lasts for four such steps, which
+/// must fit into its timeout of two seconds.
+pub(crate) const TRANSACTION_DECISION_DELAY_MAX: Duration = Duration::from_millis(200);
+
 /// The most units of all transactions, including those that wait. This bounds their memory. One caller can use half of them.
 pub(crate) const TRANSACTION_UNITS_ADMITTED_MAX: usize = 65_536;
 

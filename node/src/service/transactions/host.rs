@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::transaction::{self, Abandoned, Host, Recovered};
-use hansa_consistency::unstable::{Reason, Refusal, Reply, Request};
+use hansa_consistency::unstable::transaction::{self, Abandoned, Host, IntentStep, Recovered};
+use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 use tokio::time::Instant;
 
 use crate::driver::Caller;
@@ -28,11 +28,16 @@ impl Host for NodeHost<'_> {
             .iter()
             .map(|it| it.command.shard().keyspace)
             .collect();
-        let results = self
-            .edge
-            .driver
-            .submit_admitted(self.caller, requests)
-            .await;
+        let (driver, capacity) = (&self.edge.driver, &self.edge.transactions.capacity);
+        let is_decision =
+            |it: &&Request| matches!(it.command, Command::Intent(_, IntentStep::Decide { .. }));
+        let decision_sent = requests.first().filter(is_decision).map(|_| Instant::now());
+        capacity.note_backlog(driver.backlog());
+        let results = driver.submit_admitted(self.caller, requests).await;
+        capacity.note_backlog(driver.backlog());
+        if let (Some(sent), [Ok(_)]) = (decision_sent, results.as_slice()) {
+            capacity.note_decision(keyspaces[0], sent.elapsed());
+        }
         let results = results.into_iter().zip(keyspaces);
         results
             .map(|(result, id)| result.map_err(|it| self.edge.name_lost_keyspace(id, it)))
