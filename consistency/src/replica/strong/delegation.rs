@@ -14,6 +14,9 @@
 //! A ballot is sent along only one route. After a timeout, the coordinator tries the next region with a new ballot. After a rejection, it
 //! stops delegating the batch and either forwards it to the competing proposer (`combining.rs`) or runs the ordinary prepare and accept
 //! phases. If an earlier attempt took effect, the later attempt finds the batch's number in the value.
+//!
+//! A delegate that was merely slow still accepts its own result, with the intents in it. When a later delegation removes the row's last
+//! intent, the coordinator therefore also sends the chosen value to the other regions that it has tried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +36,10 @@ use crate::request::Path;
 use crate::unstable::{Batch, Delegate, Delegated, Message, Taken, take_delegated};
 use crate::version::Ballot;
 
-use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::promise_of;
 use crate::replica::strong::group::{GroupPhase, GroupProposal};
+use crate::replica::{Replica, Timer};
 
 /// A route through a quorum that consists of this region and one other region.
 #[derive(Clone, Debug)]
@@ -46,6 +49,15 @@ pub(crate) struct DelegationRoute {
     /// The nodes that the batch visits after this node, in order.
     nodes: Vec<NodeId>,
     round_trip: Duration,
+    /// When the route was chosen, which is when its batch was sent.
+    chosen_at: Duration,
+}
+
+impl DelegationRoute {
+    /// When the response would arrive if the batch did not wait anywhere.
+    fn expected_at(&self) -> Duration {
+        self.chosen_at + self.round_trip
+    }
 }
 
 impl Replica {
@@ -75,6 +87,7 @@ impl Replica {
                 region: *region,
                 round_trip: trips.map(|peer| peer.round_trip()).max()?,
                 nodes: [&beside[..], &far].concat(),
+                chosen_at: now,
             };
             let is_on_it = |node| node == me || route.nodes.contains(&node);
             voters.reached(is_on_it).then_some(route)
@@ -135,8 +148,7 @@ impl Replica {
         group.phase = GroupPhase::Delegate(ballot, route.clone());
         group.round_trips = group.round_trips.saturating_add(1);
         self.fix_group(row);
-        let further = (route.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
-        let patience = Replica::timeout_for(route.round_trip) + further;
+        let patience = self.delegation_timeout(turn.now.monotonic, &route);
         let round = self.next_round_within(turn, row, patience);
         let message = Delegate {
             vote: self.vote(row, round),
@@ -159,6 +171,31 @@ impl Replica {
                 },
             );
         }
+        true
+    }
+
+    fn delegation_timeout(&self, now: Duration, route: &DelegationRoute) -> Duration {
+        let further = (route.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
+        let usual = Replica::timeout_for(route.round_trip) + further;
+        let queueing = self.strong.queueing.get(&route.region);
+        let queueing = queueing.filter(|_| !self.rules.broken(Mutant::DelegationIgnoresQueueing));
+        queueing.map_or(usual, |it| usual.max(route.round_trip + it.allowance(now)))
+    }
+
+    /// Extends a round that has timed out, if it is a delegation and the queues have grown since it began. Returns whether it did.
+    pub(crate) fn extend_delegation(&mut self, now: Duration, row: &Row, round: u64) -> bool {
+        let group = self.group(row).filter(|it| it.round == round);
+        let Some(GroupPhase::Delegate(_, route)) = group.map(|it| &it.phase) else {
+            return false;
+        };
+        let ends = route.chosen_at + self.delegation_timeout(now, route);
+        if ends <= now {
+            return false;
+        }
+        if let Some(group) = self.group_mut(row) {
+            group.round_ends = ends;
+        }
+        self.set_timer(ends, Timer::Attempt(row.clone(), round));
         true
     }
 
@@ -331,12 +368,7 @@ impl Replica {
             self.begin_attempt(turn, row);
             return;
         }
-        let delegate = made.accepted.first();
-        if let Some(region) = delegate.and_then(|it| self.topology.region_of(*it)) {
-            self.strong
-                .intents
-                .note_delegate(row, region, &made.executed.value);
-        }
+        let outdated = self.note_delegation_result(turn.now.monotonic, row, &made.executed.value);
         let Some(group) = self.group_mut(row) else {
             return;
         };
@@ -366,6 +398,50 @@ impl Replica {
             return;
         }
         self.accept_delegated(turn, row, ballot, made.next, &value);
+        // A ballot has only one value, so this is as safe as the write-back of a read. The responses are ignored.
+        for node in outdated {
+            let accept = Message::Accept {
+                vote: made.vote.clone(),
+                ballot,
+                value: value.clone(),
+                next: None,
+            };
+            self.send(turn, node, accept);
+        }
+    }
+
+    /// Records the duration and the result of the row's current delegation. Returns the voters that may keep intents which this result has
+    /// removed.
+    fn note_delegation_result(
+        &mut self,
+        now: Duration,
+        row: &Row,
+        value: &StrongValue,
+    ) -> Vec<NodeId> {
+        let strong = &mut self.strong;
+        let Some(group) = strong
+            .coordinators
+            .get(row)
+            .and_then(|it| it.group.as_ref())
+        else {
+            return Vec::new();
+        };
+        let GroupPhase::Delegate(_, route) = &group.phase else {
+            return Vec::new();
+        };
+        let queueing = strong.queueing.entry(route.region).or_default();
+        queueing.note_response(now, route.expected_at());
+        let regions = strong
+            .intents
+            .note_delegate(row, route.region, &group.delegates, value);
+        if regions.is_empty() || self.rules.broken(Mutant::EarlierDelegateKeepsIntent) {
+            return Vec::new();
+        }
+        let Some(voters) = self.shards.get(&row.shard()).map(|it| it.voters()) else {
+            return Vec::new();
+        };
+        let nodes = regions.iter().filter_map(|it| voters.regions().get(it));
+        nodes.flatten().copied().collect()
     }
 
     /// Accepts the result of this node's delegation, and counts that vote in the same step.
@@ -396,9 +472,12 @@ impl Replica {
         }
     }
 
-    /// Makes these nodes eligible for delegation again, because they have responded, even if late.
-    pub(crate) fn note_delegates_responded(&mut self, nodes: &[NodeId]) {
-        for node in nodes {
+    /// Makes the nodes of a route eligible for delegation again, because they have responded, even if late.
+    pub(crate) fn note_delegates_responded(&mut self, now: Duration, response: &Delegated) {
+        for queueing in self.strong.queueing.values_mut() {
+            queueing.note_late_response(now, response.ballot);
+        }
+        for node in &response.accepted {
             if let Some(peer) = self.peers.get_mut(node) {
                 peer.answers();
             }
@@ -408,10 +487,13 @@ impl Replica {
     /// Counts a timeout against every node on the route, if the row's batch was delegated.
     pub(crate) fn note_delegation_timeout(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
-        let Some(GroupPhase::Delegate(_, route)) = self.group(row).map(|group| &group.phase) else {
+        let Some(GroupPhase::Delegate(ballot, route)) = self.group(row).map(|it| &it.phase) else {
             return;
         };
-        for node in route.nodes.clone() {
+        let (ballot, route) = (*ballot, route.clone());
+        let queueing = self.strong.queueing.entry(route.region).or_default();
+        queueing.note_timeout(now, ballot, route.expected_at());
+        for node in route.nodes {
             let peer = self.peers.get_mut(&node);
             if peer.is_some_and(|peer| peer.miss(now)) {
                 turn.note(Note::DelegateShunned);

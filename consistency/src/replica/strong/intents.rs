@@ -3,6 +3,9 @@
 //! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
 //! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
 //!
+//! An acceptor outside the quorum can miss the step that removes an intent. If its row shows that a later ballot was chosen, it first
+//! *refreshes* its slot with a strong read. It starts a recovery only if the slot still has the intent after that.
+//!
 //! The list of held intents exists only in memory. After a restart, the scan of the slots in `recovery.rs` rebuilds it.
 
 use std::collections::BTreeMap;
@@ -31,12 +34,15 @@ use crate::replica::{Replica, Timer};
 
 const CONTENDED: &str = "transactions kept the key locked until the deadline, so nothing was applied; retry, or allow more time";
 
+/// How long a refresh can delay a recovery.
+const REFRESH_WITHIN: Duration = Duration::from_secs(1);
+
 /// The intents in this acceptor's slots.
 #[derive(Debug, Default)]
 pub(crate) struct HeldIntents {
     rows: BTreeMap<Row, Vec<HeldIntent>>,
-    /// For a row with intents, the region to which this node last delegated it.
-    delegates: BTreeMap<Row, RegionId>,
+    /// For a row with intents, the regions to which this node has delegated it. The last one has executed the latest batch.
+    delegates: BTreeMap<Row, Vec<RegionId>>,
     has_timer: bool,
     /// Every value that a slot has held with intents. Only a mutant uses them.
     #[cfg(feature = "mutants")]
@@ -54,6 +60,8 @@ struct HeldIntent {
     active_at: Duration,
     /// Whether the row's ballots count as work on the attempt. They do not while other requests use the row or wait for it.
     counts_ballots: bool,
+    /// When the wait for a refresh ends, if one has begun since the last report.
+    refresh_ends: Option<Duration>,
 }
 
 impl HeldIntent {
@@ -73,7 +81,7 @@ impl HeldIntent {
     fn back_off(&mut self, now: Duration) {
         let [least, most] = [INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX].map(Duration::from_millis);
         self.timeout = self.timeout.max((self.timeout * 2).clamp(least, most));
-        self.since = now;
+        (self.since, self.refresh_ends) = (now, None);
     }
 }
 
@@ -85,12 +93,18 @@ impl HeldIntents {
         }
     }
 
-    /// For each attempt, the latest time at which a node seemed to work on it.
-    fn activity(&self) -> BTreeMap<TransactionId, Duration> {
-        let mut latest = BTreeMap::new();
-        for intent in self.rows.values().flatten() {
-            let known = latest.entry(intent.id).or_default();
-            *known = intent.active_at.max(*known);
+    /// For each attempt with an intent that is older than its timeout, the latest time at which a node seemed to work on it.
+    fn overdue_attempts(&self, now: Duration) -> BTreeMap<TransactionId, Duration> {
+        let intents = || self.rows.values().flatten();
+        let overdue = intents().filter(|it| now >= it.since + it.timeout);
+        let mut latest: BTreeMap<_, _> = overdue.map(|it| (it.id, Duration::ZERO)).collect();
+        if latest.is_empty() {
+            return latest;
+        }
+        for intent in intents() {
+            if let Some(known) = latest.get_mut(&intent.id) {
+                *known = intent.active_at.max(*known);
+            }
         }
         latest
     }
@@ -102,14 +116,33 @@ impl HeldIntents {
     /// The region that has this row's intents, besides the local region. If the step that removes them went to another region, they would
     /// remain in the first one until they time out.
     pub(super) fn delegate_of(&self, row: &Row) -> Option<RegionId> {
-        self.delegates.get(row).copied()
+        self.delegates.get(row)?.last().copied()
     }
 
-    /// Records the region that has executed a batch with this result.
-    pub(super) fn note_delegate(&mut self, row: &Row, region: RegionId, value: &StrongValue) {
-        if value.has_intents() {
-            self.delegates.insert(row.clone(), region);
+    /// Records the region that has executed a batch with this result, and all regions that were tried for the batch. If the result has no
+    /// intents, returns the other regions that may still have some.
+    pub(super) fn note_delegate(
+        &mut self,
+        row: &Row,
+        region: RegionId,
+        tried: &[RegionId],
+        value: &StrongValue,
+    ) -> Vec<RegionId> {
+        let earlier = self.delegates.remove(row);
+        if earlier.is_none() && !value.has_intents() {
+            return Vec::new();
         }
+        let mut regions = earlier.unwrap_or_default();
+        regions.extend_from_slice(tried);
+        regions.retain(|it| *it != region);
+        regions.sort_unstable();
+        regions.dedup();
+        if !value.has_intents() {
+            return regions;
+        }
+        regions.push(region);
+        self.delegates.insert(row.clone(), regions);
+        Vec::new()
     }
 
     /// The rows in a range that have intents.
@@ -162,6 +195,7 @@ impl Replica {
                 since: now,
                 active_at: Duration::ZERO,
                 counts_ballots: false,
+                refresh_ends: None,
             });
             held.counts_ballots = !value.has_claims()
                 && (value.has_pending_write() || *row == owner.record)
@@ -199,7 +233,7 @@ impl Replica {
     /// Asks the caller to recover the attempts whose intents have timed out.
     pub(crate) fn report_abandoned_intents(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let activity = self.strong.intents.activity();
+        let activity = self.strong.intents.overdue_attempts(now);
         let mut attempts: BTreeMap<TransactionId, Abandoned> = BTreeMap::new();
         let mut rows = std::mem::take(&mut self.strong.intents.rows);
         // The voters recover the intents that a replica accepted before it became read-only.
@@ -213,11 +247,17 @@ impl Replica {
             self.strong.distrust_unsettled();
         }
         let delegates = &mut self.strong.intents.delegates;
-        delegates.retain(|row, _| rows.contains_key(row));
+        if delegates.len() > rows.len() {
+            delegates.retain(|row, _| rows.contains_key(row));
+        }
+        let mut outdated: Vec<Row> = Vec::new();
         for (row, intents) in &mut rows {
             let is_due = |it: &HeldIntent| {
-                let due_at = it.due_at(activity.get(&it.id).copied().unwrap_or_default());
-                now >= due_at && now >= due_at + self.recovery_stagger(now, row.shard())
+                let Some(due_at) = activity.get(&it.id).map(|at| it.due_at(*at)) else {
+                    return false;
+                };
+                now >= due_at.max(it.refresh_ends.unwrap_or_default())
+                    && now >= due_at + self.recovery_stagger(now, row.shard())
             };
             let may_recover = || {
                 self.votes_in(now, row.shard())
@@ -225,9 +265,17 @@ impl Replica {
                     && self.quorum_reachable(now, row.shard())
             };
             for intent in intents.iter_mut().filter(|it| is_due(it) && may_recover()) {
-                if attempts.len() >= self.batches.recovered_rows
+                if attempts.len() + outdated.len() >= self.batches.recovered_rows
                     && !attempts.contains_key(&intent.id)
+                    && outdated.last() != Some(row)
                 {
+                    continue;
+                }
+                if intent.refresh_ends.is_none() && self.has_outdated_slot(turn, row) {
+                    intent.refresh_ends = Some(now + REFRESH_WITHIN);
+                    if outdated.last() != Some(row) {
+                        outdated.push(row.clone());
+                    }
                     continue;
                 }
                 let attempt = attempts.entry(intent.id).or_insert_with(|| Abandoned {
@@ -244,7 +292,36 @@ impl Replica {
         for attempt in attempts.into_values() {
             turn.push_effect(Effect::Recover(attempt));
         }
+        for row in outdated {
+            let job = self.open_own_read(turn, &row);
+            self.begin_read(turn, job, row);
+        }
         self.schedule_intent_search(now);
+    }
+
+    /// Whether a row shows that a later ballot was chosen than this acceptor has accepted. If a record is damaged, the recovery reports it.
+    fn has_outdated_slot(&self, turn: &Turn<'_>, row: &Row) -> bool {
+        match (self.record(turn, row), self.load_accepted(turn, row)) {
+            (Ok(Some(record)), Ok(Some(accepted))) => {
+                record.chosen > accepted.ballot
+                    && !self.rules.broken(Mutant::OutdatedIntentRecovered)
+            }
+            _ => false,
+        }
+    }
+
+    /// Accepts the chosen value that a strong read has found, if the row's slot is being refreshed.
+    pub(super) fn refresh_slot(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        ballot: Ballot,
+        value: &Arc<StrongValue>,
+    ) {
+        let held = self.strong.intents.rows.get(row);
+        if held.is_some_and(|all| all.iter().any(|it| it.refresh_ends.is_some())) {
+            self.accept_chosen_intents(turn, row, ballot, value);
+        }
     }
 
     /// The time that this node leaves to the reachable voters with lower IDs to start a recovery.

@@ -16,6 +16,7 @@ use crate::port::Damaged;
 use crate::quorum::majority_time;
 use crate::request::Applied;
 use crate::unstable::{Reason, Refusal};
+use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Requester};
 use crate::replica::step::Turn;
@@ -31,6 +32,53 @@ pub(crate) const REGION_GONE: &str = "this node cannot reach a majority of the k
     must record the outcome; nothing was applied. Retry in another region";
 const LOST: &str = "this node detected that it had lost data while the operation was in progress; retry with the same \
                     request id on another node";
+
+/// How long the measured delay of a delegation counts. A longer delay results from a failure, and is ignored.
+const QUEUEING_LASTS: Duration = Duration::from_secs(2);
+
+/// The most time that a delegation's timeout allows for queueing. A failed delegate must be replaced before the intents time out.
+const QUEUEING_ALLOWED: Duration = Duration::from_secs(1);
+
+/// The time that delegations to one region spend in queues and syncs. The round-trip times omit it, because they are averages of
+/// heartbeats. A timeout without it would repeat every batch of a busy node in another region, which adds to the load.
+#[derive(Debug, Default)]
+pub(crate) struct Queueing {
+    /// The longest recent delay beyond the round trip, and the time until which it counts.
+    peak: (Duration, Duration),
+    /// A delegation that has timed out, and the time at which its response was expected.
+    overdue: Option<(Ballot, Duration)>,
+}
+
+impl Queueing {
+    /// The time that a timeout must allow beyond the round trip.
+    pub(super) fn allowance(&self, now: Duration) -> Duration {
+        match now < self.peak.1 {
+            true => (self.peak.0 * 2).min(QUEUEING_ALLOWED),
+            false => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn note_response(&mut self, now: Duration, expected_at: Duration) {
+        let delay = now.saturating_sub(expected_at);
+        if delay < QUEUEING_LASTS && (delay >= self.peak.0 || now >= self.peak.1) {
+            self.peak = (delay, now + QUEUEING_LASTS);
+        }
+    }
+
+    /// Remembers one delegation at a time that has timed out, so that a late response can still be measured.
+    pub(super) fn note_timeout(&mut self, now: Duration, ballot: Ballot, expected_at: Duration) {
+        if self.overdue.is_none_or(|it| now >= it.1 + QUEUEING_LASTS) {
+            self.overdue = Some((ballot, expected_at));
+        }
+    }
+
+    /// Measures a response if it belongs to the remembered delegation.
+    pub(super) fn note_late_response(&mut self, now: Duration, ballot: Ballot) {
+        if let Some((_, expected_at)) = self.overdue.take_if(|it| it.0 == ballot) {
+            self.note_response(now, expected_at);
+        }
+    }
+}
 
 impl Replica {
     /// Whether all nodes that a strong write needs are reachable: a quorum of voters, and a majority of this region to log the outcome.

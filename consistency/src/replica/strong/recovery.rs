@@ -302,7 +302,7 @@ impl Replica {
         self.enqueue(turn, job, row);
     }
 
-    fn open_own_read(&mut self, turn: &Turn<'_>, row: &Row) -> JobId {
+    pub(super) fn open_own_read(&mut self, turn: &Turn<'_>, row: &Row) -> JobId {
         let deadline = turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS);
         let request = Request::new(Command::Get(row.clone()), Level::Strong, deadline);
         self.open_job(Requester::Recovery, request)
