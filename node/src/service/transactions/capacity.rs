@@ -35,7 +35,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// The units by which credit grows in each tick.
 const GROWTH: isize = 64;
 
-/// The same while the node is congested. It is not zero, because the cause may be other requests, and the running transactions may be stuck.
+/// The growth during congestion. It is not zero, because other requests may be the cause while the running transactions are stuck.
 const CONGESTED_GROWTH: isize = 1;
 
 const CREDIT_MAX: isize = TRANSACTION_UNITS_BURST as isize;
