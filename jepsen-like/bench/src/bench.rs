@@ -37,7 +37,7 @@
 //! - [`security`]: the cost of TLS, access rules and encryption.
 //! - [`streams`]: change stream latency and replay rate.
 //! - `sites.rs`: the cost of edge sites at the hub, on the link and at a site.
-//! - `transactions.rs`: the latency, throughput, fairness and recovery time of transactions.
+//! - `transactions.rs`: the latency, throughput, fairness and recovery time of transactions, also on popular rows and under overload.
 //! - `indexes.rs`: the cost of secondary indexes and of strong range queries.
 //! - `dynamodb.rs`: the latency, throughput and fairness of the DynamoDB endpoint.
 //! - `regional.rs`: the latency of regional operations.

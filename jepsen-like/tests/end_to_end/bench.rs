@@ -433,9 +433,12 @@ fn heartbeats_and_etags_do_not_grow_with_restarts_and_deletions() {
 #[test]
 fn transactions_are_measured_in_every_region() {
     let json = json_of(
-        "bench transactions --parts latency,fairness --samples 1 --time 1",
+        "bench transactions --parts latency,fairness,checkout,sale --samples 1 --time 1",
         &[],
     );
     assert_eq!(json["failures"].as_array().unwrap().len(), 0, "{json}");
-    assert_eq!(json["bars"].as_array().unwrap().len(), 3 * 4 + 1);
+    assert_eq!(json["bars"].as_array().unwrap().len(), 3 * 4 + 1 + 3 + 1);
+    assert_eq!(json["checkout"]["regions"].as_array().unwrap().len(), 3);
+    let sold = |field: &str| json["sale"]["sell_out"][field].as_u64().unwrap();
+    assert_eq!(sold("orders"), sold("units"));
 }

@@ -1,10 +1,19 @@
 //! Checks the performance targets of transactions. Each part starts its own clusters of three regions.
 //!
-//! `transactions/` has the parts for latency, fairness and recovery. The throughput parts use `turns.rs` and `versions.rs`.
+//! The parts `throughput` and `plain` use `turns.rs` and `versions.rs`. The other parts are in `transactions/`, where they share the
+//! clients of `outcomes.rs` and the checkouts of `shop.rs`.
 
+mod bulk_job;
+mod checkout;
+mod dead_region;
 mod fairness;
 mod latency;
+mod outcomes;
+mod overload;
 mod recovery;
+mod sale;
+mod shop;
+mod slow_function;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,11 +22,19 @@ use anyhow::Result;
 use clap::ValueEnum;
 use hansa_client::Consistency;
 use hansa_jepsen_check::workload::REGISTERS;
+use hansa_jepsen_cluster::cluster::Spec;
 use serde::Serialize;
+use tokio::runtime::Handle;
 
+use self::bulk_job::BulkJob;
+use self::checkout::Checkouts;
+use self::dead_region::DeadRegion;
 use self::fairness::Contest;
 use self::latency::{BesideEtcd, Latency};
+use self::overload::Step;
 use self::recovery::Recovery;
+use self::sale::Sale;
+use self::slow_function::SlowFunction;
 use super::bars::Bar;
 use super::document::Facts;
 use super::parts::{Document, PartResults};
@@ -27,6 +44,8 @@ use super::versions::{Comparison, THROUGHPUT_RATIO_MIN, Workload, compare_worklo
 
 /// The minimum number of two-key transactions per second, relative to strong puts.
 const TRANSACTIONS_PER_PUT_MIN: f64 = 0.1;
+/// The most server CPU time of a two-key transaction, in strong puts.
+const CPU_IN_PUTS_MAX: f64 = 4.0;
 /// The rounds of the throughput part. They are few and long, because each turn ends by waiting for its locks.
 const THROUGHPUT_ROUNDS: u32 = 3;
 
@@ -37,12 +56,24 @@ pub(crate) enum Part {
     Latency,
     /// The latency of a two-key transaction, compared with etcd's Txn.
     Etcd,
-    /// Two-key transactions per second, compared with strong puts.
+    /// The rate and CPU time of two-key transactions, compared with strong puts.
     Throughput,
     /// Each region's share of the commits on the same keys.
     Fairness,
     /// The time until keys are writable after their coordinator is killed.
     Recovery,
+    /// The success rate, throughput and regional shares of 30 buyers of three products.
+    Checkout,
+    /// The throughput of 300 buyers of one product, and a limited stock that sells out.
+    Sale,
+    /// The time until a function that waits 400 ms commits among faster buyers.
+    SlowFunction,
+    /// The throughput and the recoveries with 8, 64 and 512 clients per node.
+    Overload,
+    /// The latency of a small transaction while another user runs 240 large transactions.
+    BulkJob,
+    /// The time until other regions can sell again after a region dies during checkouts.
+    DeadRegion,
     /// The throughput of plain operations, compared with --baseline.
     Plain,
 }
@@ -55,6 +86,18 @@ pub(crate) struct Plan {
     pub(crate) time: Duration,
     pub(crate) clients: usize,
     pub(crate) rounds: u64,
+    /// Whether the parts `overload` and `bulk-job` run without network delay.
+    pub(crate) has_no_delay: bool,
+}
+
+impl Plan {
+    /// The cluster of the parts `overload` and `bulk-job`.
+    fn overloaded_spec(&self, setup: &Setup) -> Spec {
+        match self.has_no_delay {
+            true => setup.spec().with_round_trip(Duration::ZERO),
+            false => setup.spec(),
+        }
+    }
 }
 
 /// The figures of each part.
@@ -65,6 +108,12 @@ pub(crate) struct Results {
     throughput: Option<turns::Document>,
     fairness: Vec<Contest>,
     recovery: Vec<Recovery>,
+    checkout: Option<Checkouts>,
+    sale: Option<Sale>,
+    slow_function: Vec<SlowFunction>,
+    overload: Vec<Step>,
+    bulk_job: Option<BulkJob>,
+    dead_region: Option<DeadRegion>,
     plain: Option<Comparison>,
 }
 
@@ -76,13 +125,25 @@ impl PartResults for Results {
         text.extend(self.throughput.iter().map(turns::Document::text));
         text.extend(self.fairness.iter().map(Contest::text));
         text.extend(self.recovery.iter().map(Recovery::line));
+        text.extend(self.checkout.iter().map(Checkouts::text));
+        text.extend(self.sale.iter().map(Sale::text));
+        text.extend(self.slow_function.iter().map(SlowFunction::line));
+        text.extend(self.overload.iter().map(Step::line));
+        text.extend(self.bulk_job.iter().map(BulkJob::text));
+        text.extend(self.dead_region.iter().map(DeadRegion::line));
         text.extend(self.plain.iter().map(Comparison::text));
         text
     }
 }
 
 impl Document<Results> {
-    async fn measure_part(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
+    async fn measure_part(
+        &mut self,
+        part: Part,
+        setup: &Setup,
+        plan: &Plan,
+        generator: &Handle,
+    ) -> Result<()> {
         let (facts, results) = (self.facts.clone(), &mut self.results);
         let bars: Vec<Bar> = match (part, &plan.baseline) {
             (Part::Latency, _) => {
@@ -105,6 +166,32 @@ impl Document<Results> {
                 results.recovery = recovery::measure(setup).await?;
                 vec![recovery::bar(&results.recovery)]
             }
+            (Part::Checkout, _) => {
+                let measured = checkout::measure(setup, plan.time).await?;
+                results.checkout.insert(measured).bars()
+            }
+            (Part::Sale, _) => {
+                let measured = sale::measure(setup, plan.time).await?;
+                vec![results.sale.insert(measured).bar()]
+            }
+            (Part::SlowFunction, _) => {
+                results.slow_function = slow_function::measure(setup, plan.time).await?;
+                slow_function::bars(&results.slow_function)
+            }
+            (Part::Overload, _) => {
+                let spec = plan.overloaded_spec(setup);
+                results.overload = overload::measure(spec, plan.time).await?;
+                overload::bars(&results.overload)
+            }
+            (Part::BulkJob, _) => {
+                let spec = plan.overloaded_spec(setup);
+                let measured = bulk_job::measure(spec, plan.time, generator).await?;
+                vec![results.bulk_job.insert(measured).bar()]
+            }
+            (Part::DeadRegion, _) => {
+                let measured = dead_region::measure(setup, plan.time).await?;
+                vec![results.dead_region.insert(measured).bar()]
+            }
             (Part::Plain, Some(baseline)) => {
                 let mut loads = Workload::value_variants().to_vec();
                 loads.retain(|load| !load.is_delayed());
@@ -123,11 +210,16 @@ impl Document<Results> {
     }
 }
 
-/// Runs the selected parts.
-pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document<Results> {
+/// Runs the selected parts. `generator` is a second runtime, for background load.
+pub(crate) async fn measure(
+    setup: &Setup,
+    facts: Facts,
+    plan: &Plan,
+    generator: &Handle,
+) -> Document<Results> {
     let mut document = Document::<Results>::new(facts);
     let run = document.run(&plan.parts, async |document, part| {
-        document.measure_part(part, setup, plan).await
+        document.measure_part(part, setup, plan, generator).await
     });
     run.await;
     document
@@ -161,5 +253,6 @@ async fn throughput(setup: &Setup, facts: Facts, plan: &Plan) -> Result<turns::D
         names,
         TRANSACTIONS_PER_PUT_MIN,
     );
+    document.add_bar("server CPU", |it| it.cpu_us, names, CPU_IN_PUTS_MAX);
     Ok(document)
 }

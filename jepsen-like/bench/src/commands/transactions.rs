@@ -24,7 +24,7 @@ pub struct TransactionsArgs {
     /// Number of latency samples for each request and region.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u16).range(1..=1000))]
     samples: u16,
-    /// Duration of each load of the parts `throughput` and `fairness`, in seconds.
+    /// Duration of a part's load, in seconds. `throughput` and `fairness` run two such loads. `latency`, `etcd`, `recovery` and `plain` ignore it.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=600))]
     time: u64,
     /// Number of clients per node in the part `throughput`.
@@ -33,6 +33,9 @@ pub struct TransactionsArgs {
     /// Number of one-second rounds of each load of the part `plain`.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
+    /// Run the parts `overload` and `bulk-job` without delay between the regions.
+    #[arg(long)]
+    no_delay: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -65,7 +68,11 @@ pub fn transactions(args: &TransactionsArgs) -> Result<bool> {
         time: Duration::from_secs(args.time),
         clients: args.clients.into(),
         rounds: args.rounds,
+        has_no_delay: args.no_delay,
     };
-    let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
+    let document =
+        run_measurement(
+            |generator| async move { Ok(measure(&setup, facts, &plan, &generator).await) },
+        )?;
     print_parts(args.common.json, &document)
 }
