@@ -1126,6 +1126,12 @@ rules! {
     RecoveryIgnoresOtherNodes: Stories("contended");
     /// A put that keeps the expiry ignores the writes in its node's uncommitted log entries.
     UncommittedExpiryNotKept: Script("a_put_keeps_the_expiry_of_an_uncommitted_write");
+    /// The timeout of a delegation ignores how long recent delegations have waited, so a busy node repeats its batches in another region.
+    DelegationIgnoresQueueing: Script("a_slow_delegate_gets_more_time");
+    /// A delegate that responded too late is not sent the value without the intent, so it keeps the intent until it times out.
+    EarlierDelegateKeepsIntent: Script("a_finish_reaches_every_delegate_of_its_row");
+    /// An acceptor starts a recovery although its row shows that a later value was chosen than the one with the intent.
+    OutdatedIntentRecovered: Script("an_outdated_intent_is_removed_without_a_recovery");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

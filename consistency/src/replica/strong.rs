@@ -103,7 +103,7 @@ mod stored;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::key::{Row, ShardId};
+use crate::key::{RegionId, Row, ShardId};
 use crate::version::Ballot;
 
 use super::pending::JobId;
@@ -115,6 +115,8 @@ pub(super) struct StrongState {
     /// The owners of contended rows.
     owners: combining::Owners,
     late_batches: late_batches::LateBatches,
+    /// The recent delays of the delegations to each region.
+    queueing: BTreeMap<RegionId, reach::Queueing>,
     /// The ballots that are reserved for the next batch of a row.
     kept: kept::KeptBallots,
     /// The row of each active proposal round.

@@ -107,6 +107,7 @@ impl Replica {
             _ => admission::check(&self.topology, request),
         }?;
         self.check_expiry_format(&request.command)?;
+        self.check_keep_ttl_format(request)?;
         if matches!(request.command, Command::Intent(..)) && !self.writes_format_4() {
             return Err(Refusal::not_applied(
                 Reason::Invalid,

@@ -94,7 +94,7 @@ impl Replica {
             return;
         };
         if let Message::Delegated(group) = &message {
-            self.note_delegates_responded(&group.accepted);
+            self.note_delegates_responded(turn.now.monotonic, group);
         }
         let vote = vote.clone();
         let epoch = self.epoch_of(vote.row.shard());

@@ -708,7 +708,9 @@ impl Replica {
         if self.resend_to_owner(turn, row, round) || self.reclaim_after_timeout(turn, row, round) {
             return;
         }
-        if self.strong.proposals.contains_key(&round) {
+        if self.strong.proposals.contains_key(&round)
+            && !self.extend_delegation(turn.now.monotonic, row, round)
+        {
             self.note_delegation_timeout(turn, row);
             let accepting = |group: &Group| matches!(group.phase, GroupPhase::Accept(_));
             if self.group(row).is_some_and(accepting) {

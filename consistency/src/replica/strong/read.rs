@@ -148,7 +148,10 @@ impl Replica {
         }
         match read.reading.answer(from, answer, &voters, self.rules) {
             Decision::Wait => {}
-            Decision::Chosen(ballot, value) => self.finish_read(turn, vote.round, ballot, &value),
+            Decision::Chosen(ballot, value) => {
+                self.refresh_slot(turn, &vote.row, ballot, &value);
+                self.finish_read(turn, vote.round, ballot, &value);
+            }
             Decision::Resend(ballot, value) => {
                 self.begin_write_back(turn, vote.round, ballot, value)
             }

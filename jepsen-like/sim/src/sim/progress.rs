@@ -97,8 +97,6 @@ impl Monitor {
     /// Discards the attempts whose rule does not hold now, and reports the cells that stall.
     fn sample(&mut self, world: &World) {
         let (view, now_us) = (View::of(world), world.now_us);
-        let transactions = self.cells.iter().filter(|it| it.0.is_transaction());
-        let last_transaction_us = transactions.map(|it| it.1.succeeded_us).max();
         for (cell, trial) in &mut self.cells {
             if trial.attempts.iter().any(|it| it.is_delivered(world)) {
                 trial.succeed(now_us);
@@ -107,8 +105,7 @@ impl Monitor {
             attempts.retain(|it| view.situation(cell, it).is_some_and(|it| it.meets_rule()));
             // The fault can end shortly before the stall does, so look for its cause earlier.
             trial.cause = trial.overdue(now_us).and_then(|first| {
-                let mut situation = view.situation(cell, first)?;
-                situation.has_rivals = last_transaction_us > Some(first.sent_us);
+                let situation = view.situation(cell, first)?;
                 trial.cause.or_else(|| expected::cause_of(&situation))
             });
             let Some(attempts) = trial.take_stalled(now_us) else {

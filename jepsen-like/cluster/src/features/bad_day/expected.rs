@@ -22,7 +22,6 @@ pub(super) struct Expected {
 }
 
 const ONE: &[usize] = &[1];
-const THREE: &[usize] = &[3];
 const ANY: &[usize] = &[1, 3];
 
 const NOTHING: Expected = Expected {
@@ -83,41 +82,9 @@ pub(super) const EXPECTED: &[Expected] = &[
         ..NOTHING
     },
     Expected {
-        features: &[Transaction],
-        cases: &[(ANY, &[SlowLink])],
-        cause: "Transactions on the same rows take no turns, so faster regions can keep a region with slow links from committing.",
-        ..NOTHING
-    },
-    Expected {
         features: &[Sink, Stream, Consumer],
         cases: &[(ANY, &[FullDisk])],
         cause: "A sink or stream reader that uses a node with a full disk can stop receiving changes, instead of moving to another node.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[
-            ReplicatedWrite,
-            Session,
-            BoundedRead,
-            Regional,
-            Strong,
-            StrongInSession,
-            Lock,
-            Transaction,
-            UniqueWrite,
-            Stream,
-            StableStream,
-            Consumer,
-            Sink,
-            TableWrite,
-            TableStream,
-            TableExpiry,
-            SiteUpload,
-        ],
-        checks: &["dynamodb"],
-        cases: &[(THREE, &[HeavyNeighbor])],
-        is_lasting: true,
-        cause: "On overloaded nodes with several replicas per region, transactions and their recovery can miss their deadlines. Their rows then stay locked, and the extra load delays other requests.",
         ..NOTHING
     },
     Expected {
@@ -137,12 +104,6 @@ pub(super) const EXPECTED: &[Expected] = &[
             (ANY, &[LostDisk]),
         ],
         cause: "If a failed node held slices of a consumer or sink, other nodes take them over only after its lease of 15 seconds.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[Transaction, TableExpiry],
-        cases: &[(ONE, &[HeavyNeighbor])],
-        cause: "Nodes do not limit transactions by their cost, so one user's large transactions can delay every strong request by seconds. Transactions on shared rows then miss their deadlines, and the expiry of DynamoDB items falls behind.",
         ..NOTHING
     },
 ];

@@ -29,15 +29,6 @@ pub(super) struct Cell {
     pub(super) has_token: bool,
 }
 
-impl Cell {
-    pub(super) fn is_transaction(&self) -> bool {
-        match self.feature {
-            Feature::StrongInSession => self.subject == Subject::AnyKeys,
-            feature => matches!(feature, Feature::Transaction | Feature::UniqueWrite),
-        }
-    }
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Subject {
     Shard(ShardId),

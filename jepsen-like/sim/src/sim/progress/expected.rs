@@ -10,7 +10,6 @@ use hansa_consistency::unstable::availability::{Feature, ReplicaCount};
 use hansa_jepsen_check::random::Random;
 
 use super::situation::Situation;
-use crate::sim::focus::Focus;
 use crate::sim::node::Node;
 use crate::sim::outages::conditions::{Case, Condition, Load};
 use crate::sim::profile::{Profile, Shape};
@@ -19,52 +18,41 @@ use crate::sim::simulate_with_report;
 struct ExpectedFailure {
     cause: &'static str,
     explains: fn(&Situation<'_>) -> bool,
-    example: Example,
-}
-
-/// An outage that causes a stall.
-enum Example {
-    Case(Case),
-    /// Seeds of the focus `outages`, for a stall that depends on timing. At least one of them causes it.
-    Seeds(&'static [u64]),
+    /// An outage that causes such a stall.
+    example: Case,
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 7] = [
+static EXPECTED_FAILURES: [ExpectedFailure; 6] = [
     ExpectedFailure {
         cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
         explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
-        example: Example::Case(Case::new(Condition::RestartsDuringCut, 3, Load::Regional)),
+        example: Case::new(Condition::RestartsDuringCut, 3, Load::Regional),
     },
     ExpectedFailure {
         cause: "A node that restarts without a quorum of each of its shards does not vote, and holds back sessions and streams.",
         explains: |it| !it.is_local_read() && it.has_unconfirmed_node(),
-        example: Example::Case(Case::new(Condition::RestartsDuringCut, 1, Load::Levels)),
+        example: Case::new(Condition::RestartsDuringCut, 1, Load::Levels),
     },
     ExpectedFailure {
         cause: "A replica without a majority in its region does not forward writes and strong requests to an intact region.",
         explains: |it| !it.is_local_read() && it.uses_minority(),
-        example: Example::Case(Case::new(Condition::MajorityDown, 3, Load::Levels)),
+        example: Case::new(Condition::MajorityDown, 3, Load::Levels),
     },
     ExpectedFailure {
         cause: "A token has one timestamp per region, so a new session waits for a failed node whose region keeps writing.",
         explains: |it| it.cell.has_token && it.has_partly_failed_region(),
-        example: Example::Case(Case::new(Condition::NodeDown, 1, Load::Levels)),
+        example: Case::new(Condition::NodeDown, 1, Load::Levels),
     },
     ExpectedFailure {
         cause: "A stream has one resolved timestamp per region, so a failed node holds back the writes of the other nodes there.",
         explains: |it| it.cell.feature == Feature::Stream && it.has_partly_failed_region(),
-        example: Example::Case(Case::new(Condition::NodeDown, 1, Load::Levels)),
+        example: Case::new(Condition::NodeDown, 1, Load::Levels),
     },
     ExpectedFailure {
         cause: "A region seals the logs of silent replicas only, so requests wait for a replica that is partly cut off or recovering.",
         explains: |it| it.waits_for_writers() && it.has_unsealed_replica(),
-        example: Example::Case(Case::new(Condition::NodeCutFromRegions, 3, Load::Levels)),
-    },
-    ExpectedFailure {
-        cause: "Transactions on the same rows take no turns.",
-        explains: |it| it.cell.is_transaction() && it.has_rivals,
-        example: Example::Seeds(&[190, 205, 175, 13, 7, 130, 2, 32]),
+        example: Case::new(Condition::NodeCutFromRegions, 3, Load::Levels),
     },
 ];
 
@@ -78,19 +66,10 @@ pub(super) fn cause_of(stall: &Situation<'_>) -> Option<&'static str> {
 #[must_use]
 pub fn fixed_failures() -> Vec<&'static str> {
     let is_fixed = |entry: &&ExpectedFailure| {
-        let stalls = |seed, setup| {
-            let (_, reports) = simulate_with_report(seed, setup, Rules::default(), &[]);
-            reports.expected_failures.contains(entry.cause)
-        };
-        match entry.example {
-            Example::Case(case) => {
-                let profile = Profile::of(1, Some(Shape::Busy));
-                !stalls(1, case.setup(profile, &mut Random::new(1)))
-            }
-            Example::Seeds(seeds) => {
-                !(seeds.iter()).any(|it| stalls(*it, Focus::Outages.setup(*it, None)))
-            }
-        }
+        let profile = Profile::of(1, Some(Shape::Busy));
+        let setup = entry.example.setup(profile, &mut Random::new(1));
+        let (_, reports) = simulate_with_report(1, setup, Rules::default(), &[]);
+        !reports.expected_failures.contains(entry.cause)
     };
     let fixed = EXPECTED_FAILURES.iter().filter(is_fixed);
     fixed.map(|it| it.cause).collect()

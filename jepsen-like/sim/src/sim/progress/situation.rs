@@ -38,8 +38,6 @@ pub(super) struct Situation<'a> {
     pub(super) group: &'a BTreeSet<NodeId>,
     /// The voters of each shard that the attempt needs.
     pub(super) shards: Vec<Voters>,
-    /// Whether some transaction has succeeded since the attempt.
-    pub(super) has_rivals: bool,
 }
 
 fn configuration_of(node: &Node) -> Option<&Configuration> {
@@ -140,7 +138,6 @@ impl<'a> View<'a> {
             attempt,
             group: group.filter(|_| self.world.topology().has(attempt.node))?,
             shards: attempt.shards.iter().copied().flat_map(voters).collect(),
-            has_rivals: false,
         })
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Trial {
     /// The expected failure that has explained the second half of the current stall at some time.
     pub(super) cause: Option<&'static str>,
     tried_us: u64,
-    pub(super) succeeded_us: u64,
+    succeeded_us: u64,
 }
 
 impl Trial {
