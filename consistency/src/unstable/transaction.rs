@@ -221,7 +221,8 @@ impl Call {
         }
     }
 
-    fn may_write(&self) -> bool {
+    /// Whether a verdict may write a target.
+    pub fn may_write(&self) -> bool {
         self.targets.iter().any(|it| it.writes)
     }
 

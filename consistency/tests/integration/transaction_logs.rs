@@ -70,12 +70,7 @@ fn commit(play: &mut Play, node: NodeId, value: u8, writes: usize) -> (Transacti
         reads: true,
         writes: at < writes,
     };
-    let write = move |at: usize| {
-        (at < writes).then(|| Write {
-            value: Some(vec![value].into()),
-            ttl: None,
-        })
-    };
+    let write = move |at: usize| (at < writes).then(|| Write::new(Some(vec![value].into()), None));
     let call = Call::new(
         vec![target(0), target(1)],
         play.cluster.now + Duration::from_secs(10),

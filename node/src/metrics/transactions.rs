@@ -28,9 +28,12 @@ impl TransactionMetrics {
         put(registry, "hansa_transaction_intents", &self.intents);
     }
 
-    pub(crate) fn count_call(&self, outcome: &'static str, attempts: u32) {
+    pub(crate) fn count_call(&self, outcome: &'static str) {
         self.calls.get_or_create(&[("outcome", outcome)]).inc();
-        self.attempts.inc_by(attempts.into());
+    }
+
+    pub(crate) fn count_attempt(&self) {
+        self.attempts.inc();
     }
 
     pub(crate) fn count_recovery(&self, outcome: &'static str) {

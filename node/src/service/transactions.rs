@@ -3,49 +3,52 @@
 //! `Edge::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
 //!
 //! 1. *Admission* rejects it if its caller already has too many transactions. The values that it reads later also count.
-//! 2. It waits for the *latches* of the rows that it writes, and holds them until its reply.
-//! 3. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
+//! 2. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
+//! 3. It waits in the core's *queue* while another group of this node writes one of its rows, and usually joins that group.
 //!
-//! It then runs in its own task, so a client that disconnects does not leave rows locked. Its steps are exempt from the caller's limits.
-//! If a unique index is created or dropped meanwhile, the task runs the transaction again under the new catalog.
+//! Each group runs in its own task, so a client that disconnects does not leave rows locked. Its steps are exempt from the callers' limits.
+//! If a unique index is created or dropped meanwhile, the transaction runs again under the new catalog.
 //!
 //! # Reading order
 //!
 //! 1. `transactions/items.rs`: `Kv.Transact`.
 //! 2. This file: running a transaction.
-//! 3. `transactions/admission.rs` and `transactions/latches.rs`: the first two limits.
+//! 3. `transactions/admission.rs` and `transactions/capacity.rs`: the first two limits.
 //! 4. `transactions/host.rs`: the protocol's access to the node, and recovery.
-//! 5. `transactions/evaluator.rs`: encrypted rows, and errors of the function.
+//! 5. `transactions/member.rs`: encrypted rows, errors of the function, and the reply.
 //! 6. `transactions/purge.rs`: waiting for transactions before a keyspace is purged.
 
 mod admission;
-mod evaluator;
+mod capacity;
 mod host;
 mod items;
-mod latches;
+mod member;
 mod purge;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hansa_consistency::configuration::FORMAT_4;
-use hansa_consistency::key::{ClusterId, KeyspaceId};
+use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::request::Level;
 use hansa_consistency::unstable::transaction::{
-    self, AttemptIds, Call, Cleanup, Committed, KeptClaims, Observed, Verdict,
+    self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
+    Verdict,
 };
-use hansa_consistency::unstable::{Command, Reason};
+use hansa_consistency::unstable::{Command, Reason, Request};
 use hansa_proto::v1;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use self::admission::{Admission, Admitted};
-use self::evaluator::NodeEvaluator;
+use self::admission::Admission;
+use self::capacity::Capacity;
 use self::host::NodeHost;
-use self::latches::{Latched, Latches};
+use self::member::{Accepted, NodeMember};
 use super::Edge;
 use crate::driver::Caller;
 use crate::failure::Failure;
-use crate::limits::{TRANSACTION_UNIT_BYTES, TRANSACTION_UNITS_RUNNING_MAX};
+use crate::limits::TRANSACTION_UNIT_BYTES;
 use crate::lock::lock;
 use crate::settings::Names;
 
@@ -53,15 +56,18 @@ use crate::settings::Names;
 /// would be unknown.
 const TIME_TO_COMMIT: Duration = Duration::from_secs(1);
 
+/// How long after its deadline a transaction still waits for its group, whose steps end by the latest deadline of any member.
+const REPLY_GRACE: Duration = Duration::from_millis(100);
+
 /// The part of an [`Edge`] that coordinates transactions.
 pub(super) struct TransactionState {
     admission: Admission,
-    latches: Latches,
+    queue: Queue<NodeMember>,
     kept_claims: KeptClaims,
     /// The moving average of the time that the cleanups of committed transactions take.
     cleanup_time: Mutex<Duration>,
-    capacity: Arc<Semaphore>,
-    /// The sources of attempt IDs that no transaction is using.
+    capacity: Capacity,
+    /// The sources of attempt IDs that no group is using.
     idle_ids: Mutex<Vec<AttemptIds>>,
 }
 
@@ -69,10 +75,10 @@ impl Default for TransactionState {
     fn default() -> TransactionState {
         TransactionState {
             admission: Admission::default(),
-            latches: Latches::default(),
+            queue: Queue::new(Rules::default()),
             kept_claims: KeptClaims::default(),
             cleanup_time: Mutex::default(),
-            capacity: Arc::new(Semaphore::new(TRANSACTION_UNITS_RUNNING_MAX)),
+            capacity: Capacity::default(),
             idle_ids: Mutex::default(),
         }
     }
@@ -86,79 +92,113 @@ impl Edge {
         self: &Arc<Edge>,
         mut call: Call,
         bytes: usize,
-        mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
-        let caller = Caller::current();
-        let started = self.start_transaction(caller, &mut call, bytes).await;
-        let (mut admitted, latched, capacity) =
-            started.inspect_err(|it| self.metrics.transactions.count_call(it.reason, 0))?;
+        let accepted = self.accept_transaction(&mut call, bytes, evaluate).await;
+        let accepted =
+            accepted.inspect_err(|it| self.metrics.transactions.count_call(it.reason))?;
         call.cleanup_time = *lock(&self.transactions.cleanup_time);
-        let (edge, (reply_to, reply)) = (Arc::clone(self), oneshot::channel());
-        tokio::spawn(async move {
-            let host = NodeHost {
-                edge: &edge,
-                caller,
-            };
-            let mut ids = lock(&edge.transactions.idle_ids).pop().unwrap_or_default();
-            let mut attempts = 0;
-            let (result, cleanup) = loop {
-                let within_limits = |values: &[Observed]| {
-                    admitted.hold_values(
-                        size_of_values(values, call.read_bytes_max)? / TRANSACTION_UNIT_BYTES,
-                    )?;
-                    evaluate(values)
-                };
-                let mut evaluator = NodeEvaluator::new(&edge, &call, &reply_to, within_limits);
-                let ended = transaction::transact(&host, &call, &mut ids, &mut evaluator).await;
-                let result = evaluator.into_result(ended.result, ended.attempts);
-                attempts += ended.attempts;
-                if !result.as_ref().is_err_and(Failure::is_outdated_plan) {
-                    break (result, ended.cleanup);
-                }
-                // The next attempt must not meet the locks of this attempt. If they cannot be removed, recovery removes them.
-                let is_unlocked = ended.cleanup.run(&host).await.is_ok();
-                if !is_unlocked || !edge.await_replanning(call.catalog, call.deadline).await {
-                    break (result, Cleanup::default());
-                }
-                edge.plan_transaction(&mut call);
-            };
-            let outcome = match &result {
-                Ok(committed) if committed.replayed => "replayed",
-                Ok(_) => "committed",
-                Err(failure) => failure.reason,
-            };
-            edge.metrics.transactions.count_call(outcome, attempts);
-            drop(latched);
-            let (is_measured, replied) = (result.is_ok() && attempts > 0, Instant::now());
-            // An error means that the client has stopped waiting.
-            if reply_to.send(result).is_err() && call.needs_etags {
-                // A later attempt from the same source would replace the outcome that the client's retry looks up.
-                ids = AttemptIds::default();
+        loop {
+            let planned = Arc::new(call.clone());
+            let result = self.run_in_group(planned, &accepted).await;
+            if !result.as_ref().is_err_and(Failure::is_outdated_plan) {
+                return result;
+            } else if !self.await_replanning(call.catalog, call.deadline).await {
+                return result.inspect_err(|it| self.metrics.transactions.count_call(it.reason));
             }
-            if let Err(refusal) = cleanup.run(&host).await {
+            self.plan_transaction(&mut call);
+        }
+    }
+
+    /// Queues a call, and waits for its reply.
+    async fn run_in_group(
+        self: &Arc<Edge>,
+        call: Arc<Call>,
+        accepted: &Arc<Accepted>,
+    ) -> Result<Committed, Failure> {
+        let (member, mut reply) = NodeMember::new(self, Arc::clone(&call), Arc::clone(accepted));
+        let (queue, mut result) = (&self.transactions.queue, None);
+        match queue.push(member) {
+            Queued::Started(group) => self.spawn_group(group),
+            Queued::Waiting(ticket) => {
+                result = timeout_at(self.start_by(&call), &mut reply).await.ok();
+                if result.is_none()
+                    && let Some((_, index)) = queue.cancel(ticket)
+                {
+                    self.start_waiting_groups();
+                    self.metrics
+                        .transactions
+                        .count_call(Reason::Contended.name());
+                    return Err(contended(&call, index));
+                }
+            }
+        }
+        if result.is_none() {
+            let left = call.deadline.saturating_sub(self.driver.monotonic());
+            result = timeout_at(Instant::now() + left + REPLY_GRACE, reply)
+                .await
+                .ok();
+        }
+        match result {
+            Some(Ok(result)) => result,
+            Some(Err(_)) => Err(Failure::internal(
+                "internal error: the transaction's task ended without a result",
+            )),
+            None => Err(Failure::from_refusal(
+                self.names().cluster(),
+                call.timed_out(),
+            )),
+        }
+    }
+
+    fn start_waiting_groups(self: &Arc<Edge>) {
+        for group in self.transactions.queue.start() {
+            self.spawn_group(group);
+        }
+    }
+
+    fn spawn_group(self: &Arc<Edge>, group: Group<NodeMember>) {
+        let caller = group.first().map_or(Caller::NODE, NodeMember::caller);
+        let edge = Arc::clone(self);
+        tokio::spawn(async move {
+            let (state, host) = (
+                &edge.transactions,
+                NodeHost {
+                    edge: &edge,
+                    caller,
+                },
+            );
+            let mut ids = lock(&state.idle_ids).pop().unwrap_or_default();
+            let ended = transaction::coordinate(&host, group, &mut ids).await;
+            edge.start_waiting_groups();
+            let (is_measured, replied) = (ended.cleanup.follows_commit(), Instant::now());
+            if let Err(refusal) = ended.cleanup.run(&host).await {
                 tracing::debug!(
                     reason = refusal.reason.name(),
                     "cannot unlock the rows of a transaction; leaving them to recovery"
                 );
             } else if is_measured {
-                let mut average = lock(&edge.transactions.cleanup_time);
+                let mut average = lock(&state.cleanup_time);
                 *average = (*average * 3 + replied.elapsed()) / 4;
             }
-            lock(&edge.transactions.idle_ids).push(ids);
-            drop((admitted, capacity));
+            lock(&state.idle_ids).push(ids);
+            drop(ended.members);
         });
-        let ended =
-            |_| Failure::internal("internal error: the transaction's task ended without a result");
-        reply.await.map_err(ended)?
     }
 
-    /// Checks that this node may run the transaction, adds its unique indexes, and waits for its turn.
-    async fn start_transaction(
+    /// The time at which a call stops waiting for other transactions.
+    fn start_by(&self, call: &Call) -> Instant {
+        let left = call.deadline.saturating_sub(self.driver.monotonic());
+        Instant::now() + left.saturating_sub(TIME_TO_COMMIT.min(left / 2))
+    }
+
+    /// Checks that this node may run the transaction, completes its call, and waits for capacity.
+    async fn accept_transaction(
         &self,
-        caller: Caller,
         call: &mut Call,
         bytes: usize,
-    ) -> Result<(Admitted, Latched, OwnedSemaphorePermit), Failure> {
+        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+    ) -> Result<Arc<Accepted>, Failure> {
         self.check_joined()?;
         let mut keyspaces: Vec<KeyspaceId> = call
             .targets
@@ -168,7 +208,7 @@ impl Edge {
         keyspaces.sort_unstable();
         keyspaces.dedup();
         let names = self.names();
-        check_residency(&names, &keyspaces)?;
+        call.is_restricted = check_residency(&names, &keyspaces)?;
         let is_regional = |it: &KeyspaceId| names.topology().is_regional(*it);
         call.region = keyspaces.iter().any(is_regional).then(|| self.region());
         if call.region.is_some() && !keyspaces.iter().all(is_regional) {
@@ -180,6 +220,7 @@ impl Edge {
             .await?;
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
+        call.describe(names.topology(), self.writes_format_5());
         self.plan_transaction(call);
         for target in &call.targets {
             self.hot_keys().note(&Command::Get(target.row.clone()));
@@ -192,41 +233,38 @@ impl Edge {
         });
         let rows = call.targets.len() + 1 + owners.sum::<usize>();
         let units = rows + bytes / TRANSACTION_UNIT_BYTES;
+        let caller = Caller::current();
         let admitted = state.admission.admit(caller, units, keyspaces)?;
-        let left = call.deadline.saturating_sub(self.driver.monotonic());
-        let start_by = Instant::now() + left.saturating_sub(TIME_TO_COMMIT.min(left / 2));
-        let latched = state
-            .latches
-            .acquire(&call.targets, start_by)
-            .await
-            .map_err(|index| contended(call, index))?;
-        let capacity = Arc::clone(&state.capacity).acquire_many_owned(units as u32);
-        match timeout_at(start_by, capacity).await {
-            Ok(Ok(capacity)) => Ok((admitted, latched, capacity)),
-            _ => Err(admission::overloaded()),
+        self.await_session(caller, call).await?;
+        let running = state.capacity.acquire(caller, units, self.start_by(call));
+        Ok(Accepted::new(caller, admitted, running.await?, evaluate))
+    }
+
+    /// Waits until this region has the writes that the session has seen. Otherwise a group would wait for them, with all of its members.
+    async fn await_session(&self, caller: Caller, call: &Call) -> Result<(), Failure> {
+        if call.context.is_empty() || call.region.is_some() || !call.may_write() {
+            return Ok(());
+        }
+        let rows = call.targets.iter().map(|it| (it.row.shard(), &it.row));
+        let get = |row: &Row| Request {
+            context: call.context.clone(),
+            ..Request::new(Command::Get(row.clone()), Level::Session, call.deadline)
+        };
+        let requests = BTreeMap::from_iter(rows).into_values().map(get).collect();
+        let results = NodeHost { edge: self, caller }.send(requests).await;
+        match results.into_iter().find_map(Result::err) {
+            Some(refusal) => Err(Failure::from_refusal(self.names().cluster(), refusal)),
+            None => Ok(()),
         }
     }
 
     /// Whether a transaction or its cleanup is running.
     pub(crate) fn has_transactions(&self) -> bool {
-        self.transactions.capacity.available_permits() < TRANSACTION_UNITS_RUNNING_MAX
+        !self.transactions.capacity.is_idle()
     }
 }
 
-/// Returns the size of the values that a transaction has read, unless it exceeds the limit.
-fn size_of_values(values: &[Observed], limit: usize) -> Result<usize, Failure> {
-    let bytes = Observed::total_bytes(values);
-    if bytes > limit {
-        let message = format!(
-            "the rows with a condition, `add`, `read` or a unique index hold {bytes} bytes, but a transaction can read at most {limit}, \
-             so nothing was written; use fewer or smaller rows"
-        );
-        return Err(Failure::invalid("items", message));
-    }
-    Ok(bytes)
-}
-
-/// The error for a transaction that did not get the latch of the target at `index`.
+/// The error for a transaction that is still waiting in the queue for the target at `index`.
 fn contended(call: &Call, index: usize) -> Failure {
     let item = v1::FailedItem {
         index: index as u32,
@@ -237,11 +275,11 @@ fn contended(call: &Call, index: usize) -> Failure {
 }
 
 /// The transaction's record lists all keys, and can be stored in any of its keyspaces. A restricted keyspace can therefore be combined
-/// only with keyspaces in the same regions.
-fn check_residency(names: &Names, keyspaces: &[KeyspaceId]) -> Result<(), Failure> {
+/// only with keyspaces in the same regions. Returns whether there is such a keyspace.
+fn check_residency(names: &Names, keyspaces: &[KeyspaceId]) -> Result<bool, Failure> {
     let is_restricted = |id: KeyspaceId| names.keyspace_names(id).is_some_and(|it| it.restricted);
     let Some(restricted) = keyspaces.iter().copied().find(|it| is_restricted(*it)) else {
-        return Ok(());
+        return Ok(false);
     };
     // During a rebalancing, a keyspace is also stored in its previous regions.
     let regions = |id: KeyspaceId| {
@@ -258,6 +296,6 @@ fn check_residency(names: &Names, keyspaces: &[KeyspaceId]) -> Result<(), Failur
             names.keyspace_name(restricted),
             names.keyspace_name(*other),
         )),
-        None => Ok(()),
+        None => Ok(true),
     }
 }

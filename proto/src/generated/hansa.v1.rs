@@ -300,6 +300,11 @@ pub struct PutRequest {
     /// The register field to write. Required for map keyspaces and not allowed otherwise.
     #[prost(message, optional, tag = "9")]
     pub field: ::core::option::Option<Field>,
+    /// If the row has a value that has not expired, the new value expires at the same time, or never if that value
+    /// never expires. Otherwise `ttl_ms` applies. For registers and register fields only. Requires stored format 5.
+    /// A node of version 0.3.0 or earlier ignores this field, so check `Hello.supports_keep_ttl`.
+    #[prost(bool, tag = "10")]
+    pub keep_ttl: bool,
 }
 /// The reply to a successful Put.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -411,6 +416,9 @@ pub struct CompareAndSetRequest {
     /// condition cannot cover a whole map, because each field is a separate strongly consistent object.
     #[prost(message, optional, tag = "11")]
     pub field: ::core::option::Option<Field>,
+    /// Keeps the expiry of the replaced value, as in PutRequest. Not allowed for a delete.
+    #[prost(bool, tag = "12")]
+    pub keep_ttl: bool,
     /// The condition. Required.
     #[prost(oneof = "compare_and_set_request::Expect", tags = "4, 5, 6")]
     pub expect: ::core::option::Option<compare_and_set_request::Expect>,
@@ -521,6 +529,9 @@ pub struct AtomicRequest {
     /// For bundle keyspaces only: the version that the bundle must have, at most 4096 bytes.
     #[prost(bytes = "bytes", optional, tag = "8")]
     pub expect_etag: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Each put keeps the expiry of the value that it replaces, as in PutRequest. Requires at least one put.
+    #[prost(bool, tag = "9")]
+    pub keep_ttl: bool,
 }
 /// A condition on one register of a bundle.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1141,6 +1152,9 @@ pub struct BatchWriteItem {
     /// `request_id`, and each of its items has the `request_session` from its earlier result.
     #[prost(fixed64, tag = "15")]
     pub request_session: u64,
+    /// Makes `put` keep the expiry of the replaced value, as in PutRequest. Not allowed for other changes.
+    #[prost(bool, tag = "16")]
+    pub keep_ttl: bool,
     /// The change to make. Required.
     #[prost(oneof = "batch_write_item::Change", tags = "4, 5, 6, 7, 8, 9")]
     pub change: ::core::option::Option<batch_write_item::Change>,
@@ -1233,6 +1247,24 @@ pub struct TransactRequest {
     /// retry gets its outcome for ten minutes: in any region at level strong, or in the same one at level regional.
     #[prost(message, optional, tag = "2")]
     pub options: ::core::option::Option<RequestOptions>,
+    /// Set if the transaction commits one run of a function that has read its rows earlier. After a failed condition,
+    /// the node reserves the rows for the next run of a function that is slow or has failed often.
+    #[prost(message, optional, tag = "3")]
+    pub function: ::core::option::Option<FunctionRun>,
+}
+/// One run of a function that reads rows and then commits a transaction. The client runs the function again if
+/// the rows have changed in between.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FunctionRun {
+    /// A random number that all runs of one call of the function share.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// The number of earlier runs that failed.
+    #[prost(uint32, tag = "2")]
+    pub earlier_runs: u32,
+    /// The time from the start of this run to its commit, in milliseconds.
+    #[prost(uint32, tag = "3")]
+    pub run_ms: u32,
 }
 /// One row of a transaction. It needs a condition, a change or `read`, and can have all three.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1255,6 +1287,9 @@ pub struct TransactItem {
     /// Whether to return the row as it was before the transaction.
     #[prost(bool, tag = "13")]
     pub read: bool,
+    /// Makes `put` or `add` keep the expiry of the replaced value, as in PutRequest. Not allowed without one of them.
+    #[prost(bool, tag = "14")]
+    pub keep_ttl: bool,
     /// A condition on the row before the transaction. If any condition fails, no row is changed.
     #[prost(oneof = "transact_item::Expect", tags = "5, 6, 7, 8")]
     pub expect: ::core::option::Option<transact_item::Expect>,
@@ -2004,6 +2039,9 @@ pub struct Hello {
     /// unless clocks are or were wrong.
     #[prost(sint64, tag = "13")]
     pub time_lead_ms: i64,
+    /// Whether the node knows the `keep_ttl` fields of requests. Otherwise it ignores them, so do not send them to it.
+    #[prost(bool, tag = "14")]
+    pub supports_keep_ttl: bool,
 }
 /// The regions that may serve a range of keys. If several entries match a key, the entry with the longest
 /// prefix applies.
@@ -8945,6 +8983,9 @@ pub struct ForwardedRequest {
     /// For an eventual read, the staleness bound in microseconds. If absent, there is no bound.
     #[prost(uint64, optional, tag = "23")]
     pub max_staleness_us: ::core::option::Option<u64>,
+    /// Whether a register's new value keeps the expiry of the replaced value. Set only from stored format 5 on.
+    #[prost(bool, tag = "44")]
+    pub keep_ttl: bool,
     #[prost(
         oneof = "forwarded_request::Command",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41, 42, 43"

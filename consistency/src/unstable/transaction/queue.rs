@@ -218,6 +218,11 @@ impl<M> State<M> {
 }
 
 impl<M> Group<M> {
+    /// The member that has started the group.
+    pub fn first(&self) -> Option<&M> {
+        self.arrived.first().map(|it| &it.1)
+    }
+
     /// Returns the members that have not been returned before. `may_grow` admits further waiting calls.
     pub(super) fn arrivals(&mut self, may_grow: bool) -> Vec<(Ticket, M)> {
         if may_grow {

@@ -222,11 +222,9 @@ impl Queues {
                 .or_insert_with(|| queues.group(&first.address))
                 .clone();
             let Evaluation { value, records, .. } = evaluate(&group, values[0].value.as_ref());
-            let records = (!records.is_empty()).then_some(Write {
-                value: Some(records),
-                ttl: Some(STREAM_RETENTION),
-            });
-            let writes = [value.map(|value| Write { value, ttl: None }), records];
+            let records =
+                (!records.is_empty()).then_some(Write::new(Some(records), Some(STREAM_RETENTION)));
+            let writes = [value.map(|value| Write::new(value, None)), records];
             Verdict::Commit(writes.into_iter().take(values.len()).collect())
         };
         let committed = native.transact(rows, bytes, verdict).await;

@@ -141,12 +141,7 @@ impl Transaction {
         let (images, effects): (Vec<_>, Vec<_>) = applied.into_iter().unzip();
         let mut writes: Vec<_> = effects
             .iter()
-            .map(|it| {
-                Some(Write {
-                    value: it.as_ref()?.value.clone(),
-                    ttl: None,
-                })
-            })
+            .map(|it| Some(Write::new(it.as_ref()?.value.clone(), None)))
             .collect();
         for (_, effect) in self
             .mutations
@@ -158,17 +153,14 @@ impl Transaction {
                 .filter(|it| !it.record.is_empty())
                 .map(|it| records::pack(it.record))
                 .transpose()?;
-            writes.push(packed.map(|it| Write {
-                value: Some(it),
-                ttl: Some(STREAM_RETENTION),
-            }));
+            writes.push(packed.map(|it| Write::new(Some(it), Some(STREAM_RETENTION))));
         }
         writes.resize(
             values.len(),
-            Some(Write {
-                value: Some(self.digest.clone()),
-                ttl: Some(CLIENT_TOKEN_LASTS),
-            }),
+            Some(Write::new(
+                Some(self.digest.clone()),
+                Some(CLIENT_TOKEN_LASTS),
+            )),
         );
         Ok(Outcome {
             images,

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::unstable::transaction::{
-    Call, Committed, Condition, Item, ItemChange, Observed, TRANSACTION_BYTES_MAX,
+    Call, Committed, Condition, FunctionRun, Item, ItemChange, Observed, TRANSACTION_BYTES_MAX,
     TRANSACTION_ITEMS_MAX, Verdict, Written, evaluate,
 };
 use hansa_proto::v1;
@@ -48,7 +49,15 @@ impl Edge {
             Level::Strong,
             within,
         )?;
-        let is_optimistic = items.iter().any(Item::is_optimistic);
+        if items.iter().any(|it| it.keeps_ttl) {
+            self.require_keep_ttl_format(options.deadline).await?;
+        }
+        let function = request.function.map(|it| FunctionRun {
+            id: it.id,
+            earlier_runs: it.earlier_runs,
+            time: Duration::from_millis(it.run_ms.into()),
+        });
+        let is_optimistic = function.is_some() || items.iter().any(Item::is_optimistic);
         // A digest of an encrypted value would outlive the erasure of its subject. The sum does not depend on the order of the items.
         let plain = items
             .iter()
@@ -56,6 +65,7 @@ impl Edge {
         let call = Call {
             digest: plain.map(Item::digest).fold(0, u64::wrapping_add),
             kept_claims: is_optimistic.then(|| self.transactions.kept_claims.clone()),
+            function,
             context: options.context,
             request_id: options.request_id,
             may_be_retry: options.retry_of.is_some(),
@@ -245,11 +255,18 @@ fn item_from_wire(names: &Names, item: v1::TransactItem) -> Result<Item, Failure
             "a time to live applies only to `put` and `add`; omit it",
         ));
     }
+    if item.keep_ttl && matches!(change, None | Some(ItemChange::Delete)) {
+        return Err(Failure::invalid(
+            "keep_ttl",
+            "this option applies only to `put` and `add`; omit it",
+        ));
+    }
     Ok(Item {
         row,
         condition,
         change,
         ttl,
+        keeps_ttl: item.keep_ttl,
         read: item.read,
     })
 }

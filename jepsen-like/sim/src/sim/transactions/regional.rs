@@ -143,10 +143,10 @@ impl Regional {
             _ => 0,
         };
         move |values: &[Observed]| {
-            let write = Write {
-                value: Some(value_of(number, values.iter().map(|it| it.etag.clone()))),
-                ttl: None,
-            };
+            let write = Write::new(
+                Some(value_of(number, values.iter().map(|it| it.etag.clone()))),
+                None,
+            );
             Verdict::Commit(
                 (0..values.len())
                     .map(|it| (it < writes).then(|| write.clone()))

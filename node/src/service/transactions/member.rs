@@ -1,0 +1,211 @@
+//! Runs a transaction's function for the coordinator, which sees only ciphertext and only the core's errors, and passes on its reply.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use futures_util::future::try_join_all;
+use hansa_consistency::unstable::transaction::{
+    Call, Committed, Failed, Member, Observed, TransactionId, Verdict,
+};
+use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_proto::v1;
+use tokio::sync::oneshot;
+
+use super::admission::Admitted;
+use super::capacity::Running;
+use super::items::row_to_wire;
+use crate::driver::Caller;
+use crate::failure::Failure;
+use crate::limits::TRANSACTION_UNIT_BYTES;
+use crate::lock::lock;
+use crate::service::Edge;
+use crate::service::security::encrypted::RowCipher;
+
+type Function = Box<dyn FnMut(&[Observed]) -> Result<Verdict, Failure> + Send>;
+type Outcome = Result<Committed, Failure>;
+
+/// A transaction that has passed the node's limits, and counts toward them until it is dropped.
+pub(super) struct Accepted {
+    caller: Caller,
+    admitted: Mutex<Admitted>,
+    _running: Running,
+    function: Mutex<Function>,
+}
+
+impl Accepted {
+    pub(super) fn new(
+        caller: Caller,
+        admitted: Admitted,
+        running: Running,
+        function: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+    ) -> Arc<Accepted> {
+        Arc::new(Accepted {
+            caller,
+            admitted: Mutex::new(admitted),
+            _running: running,
+            function: Mutex::new(Box::new(function)),
+        })
+    }
+
+    /// Runs the function, unless the values exceed the limit or the caller's share.
+    fn evaluate(&self, values: &[Observed], limit: usize) -> Result<Verdict, Failure> {
+        let bytes = Observed::total_bytes(values);
+        if bytes > limit {
+            let message = format!(
+                "the rows with a condition, `add`, `read`, `keep_ttl` or a unique index hold {bytes} bytes, but a transaction can read at most \
+                 {limit}, so nothing was written; use fewer or smaller rows"
+            );
+            return Err(Failure::invalid("items", message));
+        }
+        lock(&self.admitted).hold_values(bytes / TRANSACTION_UNIT_BYTES)?;
+        lock(&self.function)(values)
+    }
+}
+
+/// One call of an accepted transaction.
+pub(super) struct NodeMember {
+    /// Weak, because the edge's queue holds the waiting members.
+    edge: Weak<Edge>,
+    call: Arc<Call>,
+    accepted: Arc<Accepted>,
+    /// `None` after the reply.
+    reply_to: Option<oneshot::Sender<Outcome>>,
+    /// One entry for each target, which is `None` unless the row is encrypted by subject.
+    ciphers: Vec<Option<RowCipher>>,
+    /// The error that ended the evaluation.
+    failure: Option<Failure>,
+    has_attempts: bool,
+}
+
+impl NodeMember {
+    pub(super) fn new(
+        edge: &Arc<Edge>,
+        call: Arc<Call>,
+        accepted: Arc<Accepted>,
+    ) -> (NodeMember, oneshot::Receiver<Outcome>) {
+        let (names, (reply_to, reply)) = (edge.names(), oneshot::channel());
+        let ciphers = call.targets.iter().map(|it| RowCipher::of(&names, &it.row));
+        let member = NodeMember {
+            edge: Arc::downgrade(edge),
+            ciphers: ciphers.collect(),
+            call,
+            accepted,
+            reply_to: Some(reply_to),
+            failure: None,
+            has_attempts: false,
+        };
+        (member, reply)
+    }
+
+    pub(super) fn caller(&self) -> Caller {
+        self.accepted.caller
+    }
+
+    async fn evaluate_encrypted(
+        &mut self,
+        edge: &Edge,
+        stored: &[Observed],
+    ) -> Result<Verdict, Failure> {
+        let (deadline, mut values) = (self.call.deadline, stored.to_vec());
+        let mut decryptions = Vec::new();
+        for (cipher, row) in self.ciphers.iter_mut().zip(&mut values) {
+            if let Some(cipher) = cipher {
+                decryptions.push(cipher.decrypt(edge, &mut row.value, deadline));
+            }
+        }
+        try_join_all(decryptions).await?;
+        let mut verdict = self.accepted.evaluate(&values, self.call.read_bytes_max)?;
+        if let Verdict::Commit(writes) = &mut verdict {
+            let mut encryptions = Vec::new();
+            for (cipher, write) in self.ciphers.iter_mut().zip(writes) {
+                if let (Some(cipher), Some(write)) = (cipher, write) {
+                    encryptions.push(cipher.encrypt(edge, &mut write.value, deadline));
+                }
+            }
+            try_join_all(encryptions).await?;
+        }
+        Ok(verdict)
+    }
+
+    /// Decrypts the coordinator's result, and converts its error.
+    fn outcome(&mut self, edge: &Edge, result: Result<Committed, Failed>) -> Outcome {
+        let mut committed = result.map_err(|it| self.failure(edge, it))?;
+        let rows = committed.read.iter_mut().zip(&mut committed.written);
+        for (cipher, (read, written)) in self.ciphers.iter().zip(rows) {
+            let Some(cipher) = cipher else { continue };
+            cipher.decrypt_again(&mut read.value);
+            if let Some(written) = written {
+                cipher.decrypt_again(&mut written.value);
+            }
+        }
+        Ok(committed)
+    }
+
+    fn failure(&mut self, edge: &Edge, failed: Failed) -> Failure {
+        if let Some(mut failure) = self.failure.take() {
+            if self.has_attempts {
+                (failure.applied, failure.message) =
+                    (failed.refusal.applied, failed.refusal.message);
+            }
+            return failure;
+        }
+        let mut items = Vec::new();
+        for mut item in failed.items {
+            if let (Some(Some(cipher)), Some(row)) =
+                (self.ciphers.get(item.index), &mut item.current)
+            {
+                cipher.decrypt_again(&mut row.value);
+            }
+            items.push(v1::FailedItem {
+                index: item.index as u32,
+                reason: item.reason.name().to_owned(),
+                current: item.current.map(row_to_wire),
+            });
+        }
+        Failure::from_refusal(edge.names().cluster(), failed.refusal).with_failed_items(items)
+    }
+}
+
+impl Member for NodeMember {
+    fn call(&self) -> &Arc<Call> {
+        &self.call
+    }
+
+    async fn evaluate(&mut self, values: &[Observed]) -> Result<Verdict, Refusal> {
+        // Each attempt starts with an evaluation, so a cancelled call takes part in no further attempt.
+        let is_awaited = self.reply_to.as_ref().is_some_and(|it| !it.is_closed());
+        let Some(edge) = self.edge.upgrade().filter(|_| is_awaited) else {
+            let message = "the client has stopped waiting";
+            return Err(Refusal::not_applied(Reason::DeadlineExceeded, message));
+        };
+        let verdict = match self.ciphers.iter().any(Option::is_some) {
+            true => Box::pin(self.evaluate_encrypted(&edge, values)).await,
+            false => self.accepted.evaluate(values, self.call.read_bytes_max),
+        };
+        // The client gets the reason of the stored failure, which the core may not have.
+        verdict.map_err(|it| {
+            Refusal::not_applied(Reason::Invalid, self.failure.insert(it).message.clone())
+        })
+    }
+
+    fn note_attempt(&mut self, _: TransactionId) {
+        self.has_attempts = true;
+        if let Some(edge) = self.edge.upgrade() {
+            edge.metrics.transactions.count_attempt();
+        }
+    }
+
+    fn reply(&mut self, result: Result<Committed, Failed>) -> bool {
+        let (Some(edge), Some(reply_to)) = (self.edge.upgrade(), self.reply_to.take()) else {
+            return false;
+        };
+        let (outcome, metrics) = (self.outcome(&edge, result), &edge.metrics.transactions);
+        match &outcome {
+            Ok(committed) if committed.replayed => metrics.count_call("replayed"),
+            Ok(_) => metrics.count_call("committed"),
+            // The call is planned again.
+            Err(failure) if failure.is_outdated_plan() => {}
+            Err(failure) => metrics.count_call(failure.reason),
+        }
+        reply_to.send(outcome).is_ok()
+    }
+}
