@@ -235,7 +235,7 @@ class Siblings(_message.Message):
     def __init__(self, values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "sort", "value", "options", "ttl_ms", "context", "field")
+    __slots__ = ("keyspace", "key", "sort", "value", "options", "ttl_ms", "context", "field", "keep_ttl")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -244,6 +244,7 @@ class PutRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     FIELD_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort: bytes
@@ -252,7 +253,8 @@ class PutRequest(_message.Message):
     ttl_ms: int
     context: bytes
     field: Field
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., context: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., context: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., keep_ttl: bool = ...) -> None: ...
 
 class PutReply(_message.Message):
     __slots__ = ("header", "etag")
@@ -313,7 +315,7 @@ class ClearReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., deleted: _Optional[int] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
 
 class CompareAndSetRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "sort", "expect_absent", "expect_etag", "expect_value", "value", "options", "ttl_ms", "field")
+    __slots__ = ("keyspace", "key", "sort", "expect_absent", "expect_etag", "expect_value", "value", "options", "ttl_ms", "field", "keep_ttl")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -324,6 +326,7 @@ class CompareAndSetRequest(_message.Message):
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     FIELD_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort: bytes
@@ -334,7 +337,8 @@ class CompareAndSetRequest(_message.Message):
     options: RequestOptions
     ttl_ms: int
     field: Field
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., expect_absent: bool = ..., expect_etag: _Optional[bytes] = ..., expect_value: _Optional[bytes] = ..., value: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., expect_absent: bool = ..., expect_etag: _Optional[bytes] = ..., expect_value: _Optional[bytes] = ..., value: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., keep_ttl: bool = ...) -> None: ...
 
 class CompareAndSetReply(_message.Message):
     __slots__ = ("header", "etag")
@@ -377,7 +381,7 @@ class UpdateReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ..., total: _Optional[int] = ...) -> None: ...
 
 class AtomicRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "changes", "options", "ttl_ms", "conditions", "expect_etag")
+    __slots__ = ("keyspace", "key", "changes", "options", "ttl_ms", "conditions", "expect_etag", "keep_ttl")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
@@ -385,6 +389,7 @@ class AtomicRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     EXPECT_ETAG_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     changes: _containers.RepeatedCompositeFieldContainer[AtomicChange]
@@ -392,7 +397,8 @@ class AtomicRequest(_message.Message):
     ttl_ms: int
     conditions: _containers.RepeatedCompositeFieldContainer[AtomicCondition]
     expect_etag: bytes
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., changes: _Optional[_Iterable[_Union[AtomicChange, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[AtomicCondition, _Mapping]]] = ..., expect_etag: _Optional[bytes] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., changes: _Optional[_Iterable[_Union[AtomicChange, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., ttl_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[AtomicCondition, _Mapping]]] = ..., expect_etag: _Optional[bytes] = ..., keep_ttl: bool = ...) -> None: ...
 
 class AtomicCondition(_message.Message):
     __slots__ = ("sort", "absent", "value")
@@ -761,7 +767,7 @@ class BatchWriteRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., items: _Optional[_Iterable[_Union[BatchWriteItem, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
 
 class BatchWriteItem(_message.Message):
-    __slots__ = ("key", "sort", "field", "put", "delete", "increment", "add", "remove", "turn", "expect_absent", "expect_etag", "expect_value", "ttl_ms", "context", "request_session")
+    __slots__ = ("key", "sort", "field", "put", "delete", "increment", "add", "remove", "turn", "expect_absent", "expect_etag", "expect_value", "ttl_ms", "context", "request_session", "keep_ttl")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     FIELD_FIELD_NUMBER: _ClassVar[int]
@@ -777,6 +783,7 @@ class BatchWriteItem(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_SESSION_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     sort: bytes
     field: Field
@@ -792,7 +799,8 @@ class BatchWriteItem(_message.Message):
     ttl_ms: int
     context: bytes
     request_session: int
-    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., put: _Optional[bytes] = ..., delete: bool = ..., increment: _Optional[int] = ..., add: _Optional[bytes] = ..., remove: _Optional[bytes] = ..., turn: bool = ..., expect_absent: bool = ..., expect_etag: _Optional[bytes] = ..., expect_value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., context: _Optional[bytes] = ..., request_session: _Optional[int] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., put: _Optional[bytes] = ..., delete: bool = ..., increment: _Optional[int] = ..., add: _Optional[bytes] = ..., remove: _Optional[bytes] = ..., turn: bool = ..., expect_absent: bool = ..., expect_etag: _Optional[bytes] = ..., expect_value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., context: _Optional[bytes] = ..., request_session: _Optional[int] = ..., keep_ttl: bool = ...) -> None: ...
 
 class BatchWriteReply(_message.Message):
     __slots__ = ("header", "results")
@@ -817,15 +825,27 @@ class BatchWriteResult(_message.Message):
     def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., etag: _Optional[bytes] = ..., total: _Optional[int] = ..., fence: _Optional[int] = ..., request_session: _Optional[int] = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ("items", "options")
+    __slots__ = ("items", "options", "function")
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    FUNCTION_FIELD_NUMBER: _ClassVar[int]
     items: _containers.RepeatedCompositeFieldContainer[TransactItem]
     options: RequestOptions
-    def __init__(self, items: _Optional[_Iterable[_Union[TransactItem, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+    function: FunctionRun
+    def __init__(self, items: _Optional[_Iterable[_Union[TransactItem, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., function: _Optional[_Union[FunctionRun, _Mapping]] = ...) -> None: ...
+
+class FunctionRun(_message.Message):
+    __slots__ = ("id", "earlier_runs", "run_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_RUNS_FIELD_NUMBER: _ClassVar[int]
+    RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    earlier_runs: int
+    run_ms: int
+    def __init__(self, id: _Optional[int] = ..., earlier_runs: _Optional[int] = ..., run_ms: _Optional[int] = ...) -> None: ...
 
 class TransactItem(_message.Message):
-    __slots__ = ("keyspace", "key", "sort", "field", "found", "etag", "value", "at_least", "put", "delete", "add", "ttl_ms", "read")
+    __slots__ = ("keyspace", "key", "sort", "field", "found", "etag", "value", "at_least", "put", "delete", "add", "ttl_ms", "read", "keep_ttl")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -839,6 +859,7 @@ class TransactItem(_message.Message):
     ADD_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort: bytes
@@ -852,7 +873,8 @@ class TransactItem(_message.Message):
     add: int
     ttl_ms: int
     read: bool
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., found: bool = ..., etag: _Optional[bytes] = ..., value: _Optional[bytes] = ..., at_least: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., add: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., read: bool = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., found: bool = ..., etag: _Optional[bytes] = ..., value: _Optional[bytes] = ..., at_least: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., add: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., read: bool = ..., keep_ttl: bool = ...) -> None: ...
 
 class TransactReply(_message.Message):
     __slots__ = ("header", "rows", "replayed", "written", "transaction_id")
@@ -1309,7 +1331,7 @@ class PipeReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ..., transact: _Optional[_Union[TransactReply, _Mapping]] = ..., query_index: _Optional[_Union[QueryIndexReply, _Mapping]] = ..., indexes: _Optional[_Union[IndexesReply, _Mapping]] = ..., batch_write: _Optional[_Union[BatchWriteReply, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel", "time_lead_ms")
+    __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel", "time_lead_ms", "supports_keep_ttl")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -1321,6 +1343,7 @@ class Hello(_message.Message):
     WAITING_MAX_FIELD_NUMBER: _ClassVar[int]
     SUPPORTS_CANCEL_FIELD_NUMBER: _ClassVar[int]
     TIME_LEAD_MS_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTS_KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     region: str
@@ -1332,7 +1355,8 @@ class Hello(_message.Message):
     waiting_max: int
     supports_cancel: bool
     time_lead_ms: int
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., server_hlc: _Optional[int] = ..., version: _Optional[str] = ..., in_flight_max: _Optional[int] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., waiting_max: _Optional[int] = ..., supports_cancel: bool = ..., time_lead_ms: _Optional[int] = ...) -> None: ...
+    supports_keep_ttl: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., server_hlc: _Optional[int] = ..., version: _Optional[str] = ..., in_flight_max: _Optional[int] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., waiting_max: _Optional[int] = ..., supports_cancel: bool = ..., time_lead_ms: _Optional[int] = ..., supports_keep_ttl: bool = ...) -> None: ...
 
 class Home(_message.Message):
     __slots__ = ("keyspace", "prefix", "regions")
