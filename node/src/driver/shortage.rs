@@ -109,6 +109,7 @@ mod tests {
                 },
                 expect: None,
                 write: Some(value),
+                versions: Vec::new(),
             };
             Command::Intent(row.clone(), IntentStep::Prepare(Box::new(prepare)))
         };

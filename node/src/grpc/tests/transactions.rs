@@ -142,6 +142,7 @@ async fn abandon(node: &Running, key: &[u8]) {
         },
         expect: None,
         write: Some(Some("uncommitted".into())),
+        versions: Vec::new(),
     };
     let command = Command::Intent(row(key), IntentStep::Prepare(Box::new(prepare)));
     let mut request = Request::new(
