@@ -14,13 +14,13 @@ use crate::constraints::{ACCOUNT, table_name};
 use crate::error::{Error, Result, outcome};
 use crate::native::{Native, at, lock};
 use crate::table::Table;
-use crate::write::Queues;
+use crate::write::Writers;
 
 /// The state that all requests share.
 pub(crate) struct Service {
     pub(crate) node: LocalNode,
     pub(crate) catalog: Arc<Catalog>,
-    pub(crate) queues: Arc<Queues>,
+    pub(crate) writers: Arc<Writers>,
 }
 
 pub(crate) struct Call<'a> {

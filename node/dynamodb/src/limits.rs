@@ -37,10 +37,8 @@ pub(crate) const STREAM_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The time limit of a request. It is below the timeouts of the AWS SDKs, so that a client learns whether its write was applied.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(10);
-/// The writes to one item that are committed together.
-pub(crate) const COMBINED_WRITES_MAX: usize = 100;
-/// The writes that may wait for one item. More could not be committed within their time limit.
-pub(crate) const QUEUED_WRITES_MAX: usize = 2000;
+/// The records in one version of a stream row. Only stored format 4 writes more than one. Sequence numbers depend on this number.
+pub(crate) const STREAM_ROW_RECORDS_MAX: usize = 100;
 
 /// The maps and sets in one request. A small one takes about 50 times more memory than its JSON. DynamoDB has no such limit.
 pub(crate) const COLLECTIONS_MAX: usize = 250_000;

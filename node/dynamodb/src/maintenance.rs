@@ -24,7 +24,7 @@ use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
 use crate::native::{Native, Page, Swap, Version, at, lock, value_of};
 use crate::table::{Address, Status, Table, decode};
-use crate::write::{Change, Mutation, Queues};
+use crate::write::{Change, Mutation, Writers};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const JOBS_AT_ONCE: usize = 4;
@@ -59,7 +59,7 @@ const EXPIRY_AGE_MAX_S: u64 = 5 * 365 * 86_400;
 pub(crate) struct Maintenance {
     node: LocalNode,
     catalog: Arc<Catalog>,
-    queues: Arc<Queues>,
+    writers: Arc<Writers>,
     /// The names of the jobs that are running or waiting on this node.
     started: Mutex<BTreeSet<String>>,
     turns: Semaphore,
@@ -67,11 +67,11 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     /// Runs until the future is dropped.
-    pub(crate) async fn run(node: LocalNode, catalog: Arc<Catalog>, queues: Arc<Queues>) {
+    pub(crate) async fn run(node: LocalNode, catalog: Arc<Catalog>, writers: Arc<Writers>) {
         let this = Arc::new(Maintenance {
             node,
             catalog,
-            queues,
+            writers,
             started: Mutex::default(),
             turns: Semaphore::new(JOBS_AT_ONCE),
         });
@@ -274,7 +274,7 @@ impl Maintenance {
                 Change::Expire,
                 Some(condition.clone()),
             )?;
-            deletes.push(self.queues.write(&native, Arc::new(mutation)));
+            deletes.push(self.writers.write(&native, Arc::new(mutation)));
         }
         let mut errors = join_all(deletes).await.into_iter().filter_map(Result::err);
         errors

@@ -53,6 +53,16 @@ pub(crate) enum Swap {
     Stale(Option<Version>),
 }
 
+/// How a transaction uses a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    /// The row is read, and may be written.
+    Update,
+    /// The row may be written, and is not read. It appears as absent.
+    Replace,
+}
+
 /// A page of a scan or of an index query.
 pub(crate) struct Page {
     pub(crate) rows: Vec<v1::ScanRow>,
@@ -279,16 +289,20 @@ impl Native {
         Err(doubt.unwrap_or_else(Error::timed_out))
     }
 
-    /// Runs a transaction on rows, each with whether it may be written. Returns the values on which the transaction took effect.
+    /// Runs a transaction. Returns the values on which it took effect.
     pub(crate) async fn transact(
         &self,
-        rows: Vec<(Address, bool)>,
+        rows: Vec<(Address, Access)>,
         bytes: usize,
         evaluate: impl FnMut(&[Observed]) -> Verdict + Send + 'static,
     ) -> std::result::Result<(Vec<Observed>, v1::ReplyHeader), Failure> {
-        let rows = rows
-            .into_iter()
-            .map(|(it, may_write)| TransactionRow::new(&it.keyspace, it.key, it.sort, may_write));
+        let rows = rows.into_iter().map(|(it, access)| {
+            let row = TransactionRow::new(&it.keyspace, it.key, it.sort, access != Access::Read);
+            match access {
+                Access::Replace => row.unread(),
+                Access::Read | Access::Update => row,
+            }
+        });
         self.node
             .transact(
                 self.client.as_ref(),

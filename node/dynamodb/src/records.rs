@@ -1,7 +1,8 @@
 //! The stored form of stream records.
 //!
-//! A write to a table with a stream is a transaction that also replaces the item's *stream row* with the records of that write. Readers get
+//! A write to a table with a stream is a transaction that also replaces the item's *stream row* with the record of that write. Readers get
 //! every version of that row from the native change stream. The versions of one row are ordered, so the records of one item are too.
+//! Versions that commit together have the same time of writing, but each has its own log entry, whose time gives the sequence number.
 
 use std::borrow::Cow;
 use std::io::Read as _;

@@ -27,17 +27,17 @@ const STALENESS: &str = "x-hansa-max-staleness-ms";
 
 /// Creates a node's endpoint, and starts its background tasks on the current runtime.
 pub fn start(node: LocalNode) -> Arc<dyn Endpoint> {
-    let (catalog, queues) = (Catalog::new(node.clone()), Arc::default());
+    let (catalog, writers) = (Catalog::new(node.clone()), Arc::default());
     tokio::spawn(Arc::clone(&catalog).keep_lease());
     tokio::spawn(Maintenance::run(
         node.clone(),
         Arc::clone(&catalog),
-        Arc::clone(&queues),
+        Arc::clone(&writers),
     ));
     Arc::new(Service {
         node,
         catalog,
-        queues,
+        writers,
     })
 }
 

@@ -1,20 +1,30 @@
-//! Writes. A [`Mutation`] is a pure function of an item. `write/queue.rs` commits the mutations of single items, and
-//! `write/transaction.rs` commits several items together.
+//! Writes. A [`Mutation`] is a pure function of an item.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `write/single.rs` | Committing one item by a compare-and-set or by a transaction |
+//! | `write/format_4.rs` | Hot items in a cluster that still writes stored format 4 |
+//! | `write/writers.rs` | The choice among these ways |
+//! | `write/transaction.rs` | Committing several items together |
 
-mod queue;
+mod format_4;
+mod single;
 pub(crate) mod transaction;
+mod writers;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::unstable::transaction::Write;
 use serde_json::json;
 
-pub(crate) use self::queue::Queues;
+pub(crate) use self::writers::Writers;
 use crate::error::{CONDITION_FAILED, Error, Result, ensure, invalid_parameter};
 use crate::expression::{Condition, Update};
 use crate::item::{Item, size_of};
-use crate::records::Record;
+use crate::limits::STREAM_RETENTION;
+use crate::records::{self, Record};
 use crate::table::{Address, Table, decode, encode};
 
 pub(crate) enum Change {
@@ -51,6 +61,7 @@ pub(crate) struct Images {
 }
 
 /// The writes that a mutation needs.
+#[derive(Default)]
 struct Effect {
     /// The new value of the item's row.
     value: Option<Bytes>,
@@ -60,6 +71,15 @@ struct Effect {
 
 fn image_of(value: Option<&Bytes>) -> Result<Option<Arc<Item>>> {
     value.map(|it| decode(it).map(Arc::new)).transpose()
+}
+
+/// The write to the stream row for the `record` of an effect.
+fn stream_write(record: Vec<u8>) -> Result<Option<Write>> {
+    if record.is_empty() {
+        return Ok(None);
+    }
+    let packed = records::pack(record)?;
+    Ok(Some(Write::new(Some(packed), Some(STREAM_RETENTION))))
 }
 
 impl Mutation {

@@ -29,7 +29,7 @@ def eventually(condition, what):
 class Cluster(contextlib.ExitStack):
     """A cluster with one node per region, after `hansa dynamodb init`."""
 
-    def __init__(self, directory, *, secure=False, regions=REGIONS, durable=False):
+    def __init__(self, directory, *, secure=False, regions=REGIONS, durable=False, options=()):
         super().__init__()
         self.regions = regions
         assert "HANSA_BINARY" in os.environ, "set HANSA_BINARY to the path of the hansa program"
@@ -37,6 +37,7 @@ class Cluster(contextlib.ExitStack):
         self.directory = directory
         self.secure = secure
         self.durable = durable
+        self.options = options
         self.addresses = {}
         self.processes = {}
         # The developer's own settings and contexts must not reach the nodes or the commands.
@@ -95,7 +96,7 @@ class Cluster(contextlib.ExitStack):
         command += [] if self.durable else ["--engine", "memory"]
         command += ["--listen", self.address(region, "client"), "--peer-listen", self.address(region, "peer")]
         command += ["--dynamodb-listen", self.address(region, "dynamodb"), "--metrics-listen", "off"]
-        command += ["--certs", "certs" if self.secure else "off"]
+        command += ["--certs", "certs" if self.secure else "off", *self.options]
         path = self.directory / f"{region}.log"
         with path.open("wb") as log:
             process = subprocess.Popen(

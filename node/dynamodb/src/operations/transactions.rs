@@ -21,6 +21,7 @@ use crate::constraints::Constraints;
 use crate::error::{Result, invalid, outcome};
 use crate::item::size_of;
 use crate::limits::TRANSACTION_ITEMS_MAX;
+use crate::native::Access;
 use crate::table::{Address, Table};
 use crate::write::Mutation;
 use crate::write::transaction::{Transaction, check_size, error_of, unless_canceled};
@@ -102,7 +103,7 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Read>) -> Result<R
     let addresses = unless_canceled(addresses)?;
     check_distinct(addresses.iter(), DUPLICATES)?;
     let admitted = admit_all(call, tables.iter().map(|it| (&**it, vec![Verb::Get])))?;
-    let rows = addresses.into_iter().map(|it| (it, false)).collect();
+    let rows = addresses.into_iter().map(|it| (it, Access::Read)).collect();
     let read = call
         .native
         .transact(rows, 0, |values| Verdict::Commit(vec![None; values.len()]))
@@ -247,7 +248,8 @@ pub(super) async fn write(call: &Call<'_>, mut request: Request<Write>) -> Resul
         token_rows,
         digest,
     });
-    let (committed, header) = end_all(admitted, transaction.commit(&call.native, bytes).await)?;
+    let committed = transaction.commit(&call.service.writers, &call.native, bytes);
+    let (committed, header) = end_all(admitted, committed.await)?;
     call.note(&header);
     consumed.transactional = Some(if committed.is_replay {
         "ReadCapacityUnits"

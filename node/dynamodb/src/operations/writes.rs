@@ -170,7 +170,7 @@ pub(super) async fn commit(
     let (images, header) = end(
         admitted?,
         call.service
-            .queues
+            .writers
             .write(&call.native, Arc::clone(mutation))
             .await,
     )?;

@@ -11,12 +11,11 @@ use hansa_node::unstable::endpoint::Failure;
 use hansa_proto::v1::ReplyHeader;
 use serde_json::{Value as Json, json};
 
-use super::{Change, Images, Mutation, image_of};
+use super::{Change, Images, Mutation, Writers, image_of, stream_write};
 use crate::error::{Error, Result, ensure, invalid};
 use crate::item::size_of;
-use crate::limits::{CLIENT_TOKEN_LASTS, STREAM_RETENTION, TRANSACTION_BYTES_MAX};
-use crate::native::Native;
-use crate::records;
+use crate::limits::{CLIENT_TOKEN_LASTS, TRANSACTION_BYTES_MAX};
+use crate::native::{Access, Native};
 use crate::table::Address;
 
 pub(crate) struct Transaction {
@@ -149,11 +148,7 @@ impl Transaction {
             .zip(effects)
             .filter(|it| has_stream_row(it.0))
         {
-            let packed = effect
-                .filter(|it| !it.record.is_empty())
-                .map(|it| records::pack(it.record))
-                .transpose()?;
-            writes.push(packed.map(|it| Write::new(Some(it), Some(STREAM_RETENTION))));
+            writes.push(stream_write(effect.unwrap_or_default().record)?);
         }
         writes.resize(
             values.len(),
@@ -172,23 +167,32 @@ impl Transaction {
     /// `bytes` is the size of the request. An error of the evaluation commits nothing, which confirms the values that caused it.
     pub(crate) async fn commit(
         self: &Arc<Transaction>,
+        writers: &Writers,
         native: &Native,
         bytes: usize,
     ) -> Result<(Outcome, ReplyHeader)> {
-        let items = self
+        let _writers: Vec<_> = self
             .mutations
             .iter()
-            .map(|it| (it.address.clone(), !matches!(it.change, Change::Check)));
+            .filter(|it| !matches!(it.change, Change::Check))
+            .map(|it| writers.enter(&it.address))
+            .collect();
+        let items = self.mutations.iter().map(|it| match it.change {
+            Change::Check => (it.address.clone(), Access::Read),
+            _ => (it.address.clone(), Access::Update),
+        });
         let further = self
             .mutations
             .iter()
             .filter(|it| has_stream_row(it))
             .filter_map(|it| it.table.stream_address(&it.address, &native.node.cluster()))
-            .chain(self.token_rows.iter().cloned());
-        let (rows, this) = (
-            items.chain(further.map(|it| (it, true))).collect(),
-            Arc::clone(self),
-        );
+            .map(|it| (it, Access::Replace))
+            .chain(
+                self.token_rows
+                    .iter()
+                    .map(|it| (it.clone(), Access::Update)),
+            );
+        let (rows, this) = (items.chain(further).collect(), Arc::clone(self));
         let verdict = move |values: &[Observed]| {
             Verdict::Commit(
                 this.evaluate(values)

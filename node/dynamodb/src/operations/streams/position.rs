@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::rows::encode;
 use crate::error::{Result, invalid};
-use crate::limits::COMBINED_WRITES_MAX;
+use crate::limits::STREAM_ROW_RECORDS_MAX;
 
 /// The range of a sequence number's lower part. That part has a hash of the item's key, and the record's position in its stream row.
 const PER_TIMESTAMP: u128 = 10u128.pow(18);
@@ -26,7 +26,7 @@ impl Sequence {
     }
 
     pub(super) fn of(value: &LoggedValue, position: usize) -> Sequence {
-        let of_row = u128::from(value.row_hash) * COMBINED_WRITES_MAX as u128 % PER_TIMESTAMP;
+        let of_row = u128::from(value.row_hash) * STREAM_ROW_RECORDS_MAX as u128 % PER_TIMESTAMP;
         Sequence(u128::from(value.logged) * PER_TIMESTAMP + of_row + position as u128)
     }
 

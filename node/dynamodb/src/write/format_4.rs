@@ -1,0 +1,134 @@
+//! Keeps hot items usable until the cluster switches to stored format 5.
+//!
+//! In format 4, the core commits one transaction on an item at a time, which allows about five a second across regions. The mutations
+//! that wait for an item therefore form a *batch*, which is one transaction that writes only the last value.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_proto::v1::ReplyHeader;
+use tokio::sync::oneshot;
+
+use super::single::commit_by_transaction;
+use super::{Effect, Images, Mutation};
+use crate::error::{Error, Result, VALIDATION};
+use crate::item::Item;
+use crate::limits::{STORED_BYTES_MAX, STREAM_ROW_RECORDS_MAX};
+use crate::native::{Native, lock};
+
+/// A mutation with less time left is rejected, because the outcome of its batch would probably be unknown.
+const TIME_TO_COMMIT: Duration = Duration::from_secs(2);
+
+/// The pause after several mutations have committed, in which their clients can join the next batch.
+const PAUSE: Duration = Duration::from_millis(20);
+
+struct Waiting {
+    mutation: Arc<Mutation>,
+    native: Native,
+    reply_to: oneshot::Sender<Result<(Images, ReplyHeader)>>,
+}
+
+/// The batches of one item.
+#[derive(Default)]
+pub(super) struct Batches {
+    waiting: Mutex<Vec<Waiting>>,
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Batches {
+    pub(super) async fn commit(
+        self: Arc<Self>,
+        native: &Native,
+        mutation: Arc<Mutation>,
+    ) -> Result<(Images, ReplyHeader)> {
+        let (reply_to, reply) = oneshot::channel();
+        {
+            let mut waiting = lock(&self.waiting);
+            if waiting.is_empty() {
+                // The task outlives a client that disconnects, because other clients depend on it.
+                tokio::spawn(Arc::clone(&self).take_turn());
+            }
+            waiting.push(Waiting {
+                mutation,
+                native: native.clone(),
+                reply_to,
+            });
+        }
+        reply
+            .await
+            .map_err(|_| Error::internal("the node stopped before the write had completed"))?
+    }
+
+    async fn take_turn(self: Arc<Self>) {
+        let _turn = self.turn.lock().await;
+        let mut waiting = std::mem::take(&mut *lock(&self.waiting));
+        let is_contended = waiting.len() > 1;
+        while !waiting.is_empty() {
+            commit_batch(&mut waiting).await;
+        }
+        if is_contended {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Answers and removes at least one mutation.
+async fn commit_batch(waiting: &mut Vec<Waiting>) {
+    for late in waiting.extract_if(.., |it| {
+        it.reply_to.is_closed() || it.native.time_left() < TIME_TO_COMMIT
+    }) {
+        // Here and below, an error means that the client has stopped waiting.
+        let _ = late.reply_to.send(Err(Error::timed_out()));
+    }
+    let Some(first) = waiting.first() else { return };
+    let (native, first) = (first.native.clone(), Arc::clone(&first.mutation));
+    let batch: Vec<_> = waiting
+        .iter()
+        .take(STREAM_ROW_RECORDS_MAX)
+        .map(|it| Arc::clone(&it.mutation))
+        .take_while(|it| it.table.enabled_stream() == first.table.enabled_stream())
+        .collect();
+    let count = batch.len();
+    let committed = commit_by_transaction(&native, &first, move |old| Ok(apply(&batch, old)));
+    let results: Vec<Result<(Images, ReplyHeader)>> = match committed.await {
+        Ok((results, header)) => results
+            .into_iter()
+            .map(|it| it.map(|images| (images, header.clone())))
+            .collect(),
+        // Only the first mutation can have a record that is too large.
+        Err(error) if error.kind == VALIDATION => vec![Err(error)],
+        Err(error) => vec![Err(error); count],
+    };
+    for (answered, result) in waiting.drain(..results.len()).zip(results) {
+        let _ = answered.reply_to.send(result);
+    }
+}
+
+/// Returns the results of the first mutations that fit into a stream row, and their combined effect. There is at least one result.
+fn apply(
+    batch: &[Arc<Mutation>],
+    mut item: Option<Arc<Item>>,
+) -> (Vec<Result<Images>>, Option<Effect>) {
+    let (mut results, mut combined, mut bytes) = (Vec::new(), None::<Effect>, 0);
+    for mutation in batch {
+        let (images, effect) = match mutation.apply(item.clone()) {
+            Ok((images, Some(effect))) => (images, effect),
+            unchanged => {
+                results.push(unchanged.map(|it| it.0));
+                continue;
+            }
+        };
+        // The values count too, which limits the images in memory.
+        bytes += effect.record.len() + effect.value.as_ref().map_or(0, Bytes::len);
+        if bytes > STORED_BYTES_MAX && !results.is_empty() {
+            break;
+        }
+        let all = combined.get_or_insert_default();
+        all.value = effect.value;
+        all.record.extend(effect.record);
+        item.clone_from(&images.new);
+        results.push(Ok(images));
+    }
+    (results, combined)
+}
