@@ -10,6 +10,7 @@ mod conflicts;
 mod defaults;
 mod faces;
 mod fields;
+mod groups;
 mod index_values;
 mod indexes;
 mod keep_ttl;

@@ -16,7 +16,7 @@ use crate::access::rules::Rules;
 use crate::json::Messages;
 use crate::service::request::serve::RequestContext;
 
-const MORE_KEYSPACES: &str = r#"
+pub(super) const MORE_KEYSPACES: &str = r#"
 [[keyspaces]]
 name = "de"
 type = "register"
@@ -38,7 +38,7 @@ async fn start() -> Running {
 }
 
 /// Builds a request. Items without a keyspace are in `profiles`.
-fn request(mut items: Value) -> v1::TransactRequest {
+pub(super) fn request(mut items: Value) -> v1::TransactRequest {
     for item in items.as_array_mut().unwrap() {
         item.as_object_mut()
             .unwrap()
@@ -62,7 +62,7 @@ fn many(count: usize, mut item: Value) -> Value {
 }
 
 /// Sends a request, as the user `ada` if the node has access rules.
-async fn send(
+pub(super) async fn send(
     node: &Running,
     request: v1::TransactRequest,
 ) -> Result<v1::TransactReply, Box<v1::Error>> {
@@ -81,25 +81,25 @@ async fn send(
     }
 }
 
-async fn commit(node: &Running, items: Value) -> v1::TransactReply {
+pub(super) async fn commit(node: &Running, items: Value) -> v1::TransactReply {
     send(node, request(items)).await.unwrap()
 }
 
 /// Returns the reason and the field of the error.
-async fn rejection(node: &Running, items: Value) -> String {
+pub(super) async fn rejection(node: &Running, items: Value) -> String {
     let error = send(node, request(items)).await.unwrap_err();
     assert_eq!(error.applied(), v1::Applied::No);
     format!("{} {}", error.reason, error.field)
 }
 
-fn text(row: &v1::BatchRow) -> &str {
+pub(super) fn text(row: &v1::BatchRow) -> &str {
     match &row.content {
         Some(v1::batch_row::Content::Value(value)) => str::from_utf8(value).unwrap(),
         _ => "absent",
     }
 }
 
-async fn read(node: &Running, keyspace: &str, key: &str) -> String {
+pub(super) async fn read(node: &Running, keyspace: &str, key: &str) -> String {
     let reply = commit(
         node,
         json!([{"keyspace": keyspace, "key": key, "read": true}]),
@@ -160,7 +160,7 @@ async fn abandon(node: &Running, key: &[u8]) {
 }
 
 #[tokio::test]
-async fn transactions_on_the_same_rows_take_turns() {
+async fn transactions_on_the_same_rows_need_one_attempt_each() {
     let node = start().await;
     let forward = request(json!([{"key": "a", "add": 1}, {"key": "de/b", "add": -1}]));
     let mut backward = forward.clone();
