@@ -57,7 +57,8 @@ fn drive(play: &mut Play, node: NodeId, process: &mut Process) -> Option<Transac
                 }
             }
             Next::Sleep(time) => cluster.run_until(cluster.now + time),
-            Next::Reply(result, _) => return result.unwrap().id,
+            Next::Attempt(..) | Next::Released(_) => {}
+            Next::Reply(_, result) => return result.unwrap().id,
             Next::Done => return None,
         }
     }

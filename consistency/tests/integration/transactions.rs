@@ -92,6 +92,7 @@ fn every_region_gets_a_fifth_of_the_commits_with_etag_conditions() {
             condition: Some(Condition::Etag(etag)),
             change: Some(ItemChange::Add(1)),
             ttl: None,
+            keeps_ttl: false,
             read: false,
         };
         let items: Vec<Item> = rows.iter().zip(etags).map(item).collect();
@@ -353,6 +354,7 @@ fn a_failed_cleanup_does_not_hide_an_earlier_attempt_in_doubt() {
         condition: None,
         change: Some(ItemChange::Delete),
         ttl: None,
+        keeps_ttl: false,
         read: false,
     };
     let call = Call::new(vec![item.target()], Duration::from_secs(60));
@@ -372,7 +374,9 @@ fn a_failed_cleanup_does_not_hide_an_earlier_attempt_in_doubt() {
                 }
             }
             Command::Intent(_, IntentStep::Finish { claim: Some(_), .. }) => return unknown,
-            Command::Intent(..) => Answer::Intent(IntentAnswer::Absent),
+            Command::Intent(_, step) if *step != IntentStep::Read => {
+                Answer::Intent(IntentAnswer::Absent)
+            }
             _ => Answer::Read {
                 found: Found::Nothing,
                 etag: Bytes::new(),
@@ -385,9 +389,9 @@ fn a_failed_cleanup_does_not_hide_an_earlier_attempt_in_doubt() {
     let failed = loop {
         results = match process.resume(Duration::ZERO, results) {
             Next::Send(requests) => requests.iter().map(&mut respond).collect(),
-            Next::Sleep(_) => Vec::new(),
-            Next::Reply(result, _) => break result.unwrap_err(),
-            Next::Done => panic!("the call ended without a reply"),
+            Next::Sleep(_) | Next::Attempt(..) => Vec::new(),
+            Next::Reply(_, result) => break result.unwrap_err(),
+            Next::Released(_) | Next::Done => panic!("the call ended without a reply"),
         };
     };
     assert_eq!((prepares, failed.refusal.applied), (4, Applied::Maybe));

@@ -38,6 +38,7 @@
 //! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
 //! compare_etags NAME NAME                  prints `same` or `different`, or `empty` if the second etag is empty
 //! merge_token SESSION OTHER                merges the token of OTHER into that of SESSION
+//! receipts on|off                          whether outcomes end with their receipt and latency; the default is `on`
 //! tick TIME                                advances time
 //! cut A>B, cut A-B                         silently drops messages, in one direction or both
 //! down A-B, isolate NODE, heal             breaks connections and notifies both ends; restores all links
@@ -146,6 +147,7 @@ pub(crate) struct Play {
     saved: Option<(Row, State)>,
     /// The newest server clock value any reply carried.
     last_hlc: Hlc,
+    shows_receipts: bool,
 }
 
 impl Play {
@@ -173,6 +175,7 @@ impl Play {
             readers: Readers::new(),
             saved: None,
             last_hlc: Hlc::ZERO,
+            shows_receipts: true,
         }
     }
 
@@ -232,6 +235,15 @@ impl Play {
             "sizes" | "suspend" | "step" | "proceed" => {
                 steps::run(&mut self.cluster, self.size, &words)
             }
+            "queue" => {
+                self.cluster.processes.uses_queues = words::switch(words.at(1));
+                Vec::new()
+            }
+            "receipts" => {
+                self.shows_receipts = words::switch(words.at(1));
+                Vec::new()
+            }
+            "versions" | "writers" => vec![transactions::describe_etags(&words, &self.etags)],
             "save" => self.save(&words),
             "compare_etags" => {
                 let result = match &self.etags[words.at(2)] {
@@ -397,11 +409,13 @@ impl Play {
                 let id = self.cluster.ask(node, request);
                 return self.await_outcome(id, words, Level::Strong, deadline);
             }
+            ["transact", ..] => {
+                let own = ["function", "earlier_runs", "run_time", "restricted"];
+                words.allow(&[&options[..], &own].concat());
+                let (id, options) = self.transact(node, words, &plain);
+                return self.await_outcome(id, words, Level::Strong, options.deadline);
+            }
             _ => words.allow(&options),
-        }
-        if plain.first() == Some(&"transact") {
-            let (id, options) = self.transact(node, words, &plain);
-            return self.await_outcome(id, words, Level::Strong, options.deadline);
         }
         let command = match plain[..] {
             ["merge"] => Ok(self.merge(words.named("of"))),
@@ -465,8 +479,7 @@ impl Play {
 
     /// Starts a transaction. Also returns a request that has its options.
     fn transact(&mut self, node: NodeId, words: &Words<'_>, plain: &[&str]) -> (OpId, Request) {
-        let items =
-            transactions::items(plain, words.named("ttl").map(words::duration), &self.etags);
+        let items = transactions::items(words, plain, &self.etags);
         let options = self.with_options(words, Command::Get(items[0].row.clone()));
         let usual = Call::new(items.iter().map(Item::target).collect(), options.deadline);
         let topology = &self.cluster.topology;
@@ -481,6 +494,8 @@ impl Play {
             request_id: options.request_id,
             may_be_retry: options.retry_of.is_some(),
             needs_etags: words.named("etag").is_some(),
+            function: transactions::function_run(words),
+            is_restricted: words.named("restricted") == Some("yes"),
             record_ttl: words
                 .named("record_ttl")
                 .map_or(usual.record_ttl, words::duration),
@@ -665,7 +680,10 @@ impl Play {
             .results
             .remove(&id)
             .unwrap_or_default();
-        let line = render::outcome(result, &details, *at - open.asked_at, open.level);
+        let mut line = render::outcome(result, &details, *at - open.asked_at, open.level);
+        if let Some(end) = line.rfind(" | ").filter(|_| !self.shows_receipts) {
+            line.truncate(end);
+        }
         match &open.label {
             Some(label) => format!("{label}: {line}"),
             None => line,

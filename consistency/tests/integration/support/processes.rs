@@ -1,13 +1,18 @@
 //! Runs the coordinators and recoveries of transactions on the cluster's nodes. A *step* is one request that such a process sends to its
 //! replica. A test can stall single steps.
+//!
+//! By default, each call has a queue of its own, so that the calls of one node compete like those of different nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::{NodeId, OpId, Row};
+use hansa_consistency::replica::inspection;
 use hansa_consistency::unstable::transaction::{
-    Abandoned, AttemptIds, Call, Item, KeptClaims, Next, Observed, Process, TransactionId, evaluate,
+    Abandoned, AttemptIds, Call, Committed, Failed, Item, KeptClaims, ManualQueue, Next, Observed,
+    Process, TransactionId, evaluate,
 };
 use hansa_consistency::unstable::{Event, Reason, Refusal, Reply, Request};
 
@@ -23,6 +28,15 @@ pub(crate) struct Processes {
     /// The IDs that each node reuses for its next call.
     ids: BTreeMap<NodeId, AttemptIds>,
     kept_claims: BTreeMap<NodeId, KeptClaims>,
+    /// Whether new calls enter the queue of their node, as on a real node.
+    pub(crate) uses_queues: bool,
+    queues: BTreeMap<NodeId, ManualQueue>,
+    /// The items of the calls that have no reply yet.
+    items: BTreeMap<OpId, Vec<Item>>,
+    /// The replies of the calls that have ended.
+    pub(crate) replies: BTreeMap<OpId, Result<Committed, Failed>>,
+    /// The number of attempts in which each call has taken part.
+    pub(crate) attempts: BTreeMap<OpId, usize>,
     /// The etags that each call has written, or found when a condition failed.
     pub(crate) etags: BTreeMap<OpId, Vec<Bytes>>,
     pub(super) stalls: Vec<StepPattern>,
@@ -38,7 +52,6 @@ pub(crate) struct Processes {
 struct Running {
     node: NodeId,
     process: Process,
-    items: Vec<Item>,
     recovers: Option<TransactionId>,
     /// The results of the current steps, in the order of sending.
     results: BTreeMap<OpId, Option<Result<Reply, Refusal>>>,
@@ -114,6 +127,7 @@ impl Processes {
         self.stalls.retain(|it| it.node != node);
         self.stalled.retain(|it| it.node != node);
         self.ids.remove(&node);
+        self.queues.remove(&node);
         self.kept_claims.remove(&node);
     }
 }
@@ -122,15 +136,42 @@ impl Cluster {
     /// Starts a call. Its outcome has the returned ID.
     pub(crate) fn transact(&mut self, node: NodeId, mut call: Call, items: Vec<Item>) -> OpId {
         let (id, evaluated) = (self.fresh_op(), items.clone());
-        if items.iter().any(Item::is_optimistic) {
-            call.kept_claims = Some(self.processes.kept_claims.entry(node).or_default().clone());
+        let replica = self.machines[&node].replica.as_ref();
+        let topology = replica.map_or(&self.topology, inspection::topology);
+        call.describe(topology, self.format() >= FORMAT_5);
+        let (processes, rules) = (&mut self.processes, self.rules);
+        if call.function.is_some() || items.iter().any(Item::is_optimistic) {
+            call.kept_claims = Some(processes.kept_claims.entry(node).or_default().clone());
         }
-        let ids = self.processes.ids.remove(&node).unwrap_or_default();
-        let evaluator = move |values: &[Observed]| evaluate(&evaluated, values);
-        let process = Process::transact(call, ids, evaluator, id.0, self.rules);
-        self.spawn(id, node, process).items = items;
+        processes.items.insert(id, items);
+        let new_queue = || ManualQueue::new(rules);
+        let queue = match processes.uses_queues {
+            true => processes
+                .queues
+                .entry(node)
+                .or_insert_with(new_queue)
+                .clone(),
+            false => new_queue(),
+        };
+        let logic = move |values: &[Observed]| evaluate(&evaluated, values);
+        if let Some(group) = queue.push(id.0, call, logic) {
+            let ids = processes.ids.remove(&node).unwrap_or_default();
+            self.spawn(id, node, queue.coordinate(group, ids, id.0));
+        }
         self.run_until(self.now);
         id
+    }
+
+    /// Starts the groups whose rows have become free.
+    fn start_waiting_groups(&mut self, node: NodeId) {
+        let Some(queue) = self.processes.queues.get(&node).cloned() else {
+            return;
+        };
+        for group in queue.start() {
+            let id = self.fresh_op();
+            let ids = self.processes.ids.remove(&node).unwrap_or_default();
+            self.spawn(id, node, queue.coordinate(group, ids, id.0));
+        }
     }
 
     /// Starts a recovery, unless the node already runs one for this attempt.
@@ -151,7 +192,6 @@ impl Cluster {
         self.processes.running.entry(id).or_insert(Running {
             node,
             process,
-            items: Vec::new(),
             recovers: None,
             results: BTreeMap::new(),
             wake: Some(self.now),
@@ -160,38 +200,59 @@ impl Cluster {
 
     /// Resumes one process that is due, and returns whether there was one.
     pub(super) fn resume_process(&mut self) -> bool {
-        let (now, processes) = (self.now, &mut self.processes);
-        let mut running = processes.running.iter_mut();
-        let Some((&id, running)) = running.find(|it| it.1.wake.is_some_and(|at| at <= now)) else {
+        let now = self.now;
+        let mut running = self.processes.running.iter();
+        let Some((&id, _)) = running.find(|it| it.1.wake.is_some_and(|at| at <= now)) else {
             return false;
         };
+        while self.advance_process(id) {}
+        true
+    }
+
+    /// Carries out the next action of a process, and returns whether the process must continue before any other event.
+    fn advance_process(&mut self, id: OpId) -> bool {
+        let (now, processes) = (self.now, &mut self.processes);
+        let running = processes.running.get_mut(&id).expect("a process");
         let (node, results) = (running.node, std::mem::take(&mut running.results));
-        match running
-            .process
-            .resume(now, results.into_values().flatten().collect())
-        {
+        let results = results.into_values().flatten().collect();
+        match running.process.resume(now, results) {
             Next::Send(requests) => self.send_steps(id, node, requests),
             Next::Sleep(time) => running.wake = Some(now + time),
-            Next::Reply(result, ids) => {
+            Next::Attempt(call, _) => {
+                *processes.attempts.entry(OpId(call)).or_default() += 1;
+                return true;
+            }
+            Next::Reply(call, result) => {
+                self.end_call(OpId(call), *result);
+                return true;
+            }
+            Next::Released(ids) => {
                 processes.ids.insert(node, ids);
-                let etags = match &*result {
-                    Ok(it) => (0..running.items.len()).map(|at| it.etag(at)).collect(),
-                    Err(it) => it
-                        .items
-                        .iter()
-                        .filter_map(|it| Some(it.current.clone()?.etag))
-                        .collect(),
-                };
-                processes.etags.insert(id, etags);
-                processes
-                    .results
-                    .insert(id, render::transaction(&running.items, &result));
-                let result = (*result).map(|it| it.reply).map_err(|it| it.refusal);
-                self.outcomes.insert(id, (now, result));
+                self.start_waiting_groups(node);
             }
             Next::Done => drop(processes.running.remove(&id)),
         }
-        true
+        false
+    }
+
+    fn end_call(&mut self, id: OpId, result: Result<Committed, Failed>) {
+        let processes = &mut self.processes;
+        let items = processes.items.remove(&id).expect("one reply to each call");
+        let etags = match &result {
+            Ok(it) => (0..items.len()).map(|at| it.etag(at)).collect(),
+            Err(it) => it
+                .items
+                .iter()
+                .filter_map(|it| Some(it.current.clone()?.etag))
+                .collect(),
+        };
+        processes.etags.insert(id, etags);
+        processes
+            .results
+            .insert(id, render::transaction(&items, &result));
+        processes.replies.insert(id, result.clone());
+        let result = result.map(|it| it.reply).map_err(|it| it.refusal);
+        self.outcomes.insert(id, (self.now, result));
     }
 
     fn send_steps(&mut self, process: OpId, node: NodeId, requests: Vec<Request>) {

@@ -6,8 +6,14 @@
 //!      register KEY                    like `get`, but the rows that are only read become the owners of their unique values
 //!      etag=NAME                       makes the call need etags, and saves that of the first item
 //!      record_ttl=TIME                 the record's time to live; also: session, id, retry, within, ttl and &LABEL
+//!      keep_ttl=yes                    each `put` and `add` keeps the expiry of the value that it replaces
+//!      function=ID run_time=TIME       commits a run of the function with this ID, which took so long; also: earlier_runs=N
+//!      restricted=yes                  the call has a keyspace that is restricted to some regions
+//! queue on|off                         whether later calls enter their node's queue, which combines them; the default is `off`
+//! versions ETAG..                      prints the strong version of each saved etag
+//! writers ETAG..                       prints the number of distinct transactions that have written the saved etags
 //! stall STEP NODE KEY                  holds back the steps of that node's coordinators and recoveries, until the node crashes
-//!                                      STEP is get, validate, claim, prepare, publish, inspect, decide, finish or withdraw
+//!                                      STEP is get, validate, claim, prepare, publish, inspect, decide, finish, settle or withdraw
 //!                                      KEY can be `record`, or can be omitted to select all rows
 //! pass STEP NODE KEY                   sends the stalled steps, and keeps stalling later ones
 //! resume STEP NODE KEY                 sends the stalled steps, and ends the stall
@@ -21,7 +27,7 @@
 //! published NODE                       lists the rows of the node's log entries that have a transaction's tag
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -32,7 +38,10 @@ use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::unstable::transaction::{Condition, Item, ItemChange};
+use hansa_consistency::unstable::transaction::{
+    Condition, FunctionRun, Item, ItemChange, TransactionNumber,
+};
+use hansa_consistency::version::Stamp;
 
 use super::cluster::Cluster;
 use super::processes::{Rows, Step, StepPattern};
@@ -41,10 +50,12 @@ use super::words::{self, ClusterSize, Words};
 
 /// Parses the parts of a `transact` command.
 pub(super) fn items(
+    words: &Words<'_>,
     plain: &[&str],
-    ttl: Option<Duration>,
     etags: &BTreeMap<String, Bytes>,
 ) -> Vec<Item> {
+    let ttl = words.named("ttl").map(words::duration);
+    let keeps_ttl = words.named("keep_ttl") == Some("yes");
     let mut items: Vec<Item> = Vec::new();
     for part in plain.split(|word| *word == ":").skip(1) {
         let row = words::row(part[1], None).expect("a key");
@@ -58,15 +69,14 @@ pub(super) fn items(
                 condition: None,
                 change: None,
                 ttl: None,
+                keeps_ttl: false,
                 read: false,
             });
         }
         let item = &mut items[at];
         match *part {
             ["get" | "register", _] => item.read = true,
-            ["put", _, value] => {
-                (item.change, item.ttl) = (Some(ItemChange::Put(words::bytes(value))), ttl)
-            }
+            ["put", _, value] => item.change = Some(ItemChange::Put(words::bytes(value))),
             ["delete", _] => item.change = Some(ItemChange::Delete),
             ["add", _, amount] => {
                 item.change = Some(ItemChange::Add(amount.parse().expect("a number")))
@@ -74,8 +84,37 @@ pub(super) fn items(
             ["if", _, word] => item.condition = Some(condition(word, etags)),
             _ => panic!("not a part of a transaction: {part:?}"),
         }
+        if matches!(part[0], "put" | "add") {
+            (item.ttl, item.keeps_ttl) = (ttl, keeps_ttl);
+        }
     }
     items
+}
+
+/// Parses the options that describe a function's run.
+pub(super) fn function_run(words: &Words<'_>) -> Option<FunctionRun> {
+    Some(FunctionRun {
+        id: words.number("function")? as u64,
+        earlier_runs: words.number("earlier_runs").unwrap_or(0) as u32,
+        time: words
+            .named("run_time")
+            .map_or(Duration::ZERO, words::duration),
+    })
+}
+
+/// Runs the command `versions` or `writers`.
+pub(super) fn describe_etags(words: &Words<'_>, saved: &BTreeMap<String, Bytes>) -> String {
+    words.allow(&[]);
+    let etags = words.from(1).iter().map(|name| &saved[*name]);
+    if words.at(0) == "writers" {
+        let writers = etags.filter_map(|it| TransactionNumber::of_etag(it));
+        return format!("{} distinct", writers.collect::<BTreeSet<_>>().len());
+    }
+    let version = |etag: &Bytes| match Stamp::version_and_time(etag) {
+        Some((version, _)) => version.to_string(),
+        None => "empty".to_owned(),
+    };
+    etags.map(version).collect::<Vec<_>>().join(" ")
 }
 
 fn condition(word: &str, etags: &BTreeMap<String, Bytes>) -> Condition {

@@ -98,6 +98,12 @@ pub(crate) fn duration(word: &str) -> Duration {
     }
 }
 
+/// Parses `on` or `off`.
+pub(crate) fn switch(word: &str) -> bool {
+    assert!(matches!(word, "on" | "off"), "neither on nor off: {word}");
+    word == "on"
+}
+
 /// Parses a node name: `a` to `c` with one node per region, or `a1` to `c3` with three.
 pub(crate) fn node(word: &str, per_region: u16) -> NodeId {
     let mut letters = word.bytes();
