@@ -8,9 +8,10 @@
 //! `Repeated`, the writer uses a ballot that it reserved during its previous write. On a contended key, one node *combines* the writes of
 //! several nodes in its own proposals.
 //!
-//! `overload.rs` tests contention between slow nodes.
+//! `overload.rs` tests contention between slow nodes. `sale.rs` tests transactions that write the same rows.
 
 mod overload;
+mod sale;
 
 use std::time::Duration;
 

@@ -1,0 +1,341 @@
+//! A sale, in which buyers in three regions check out the same products. The cluster has the round trips of `hansa demo`.
+//!
+//! Run these tests with `--nocapture` to see the rates and latencies.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::key::{NodeId, OpId, Row};
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::record::RequestId;
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::transaction::{
+    Call, Committed, Condition, Failed, FunctionRun, Item, ItemChange,
+};
+use hansa_consistency::unstable::{Answer, Command, Reason, Request};
+
+use crate::support::cluster::Cluster;
+use crate::support::words;
+
+/// The default deadline of the SDKs.
+const DEADLINE: Duration = Duration::from_secs(5);
+const PLENTY: i64 = 100_000;
+
+struct Buyer {
+    node: NodeId,
+    open: Option<Checkout>,
+}
+
+struct Checkout {
+    id: OpId,
+    started: Duration,
+    products: Vec<usize>,
+}
+
+/// A checkout that has committed.
+struct Purchase {
+    node: NodeId,
+    ended: Duration,
+    took: Duration,
+    attempts: usize,
+}
+
+/// Closed-loop buyers: each starts its next checkout within a millisecond of the previous reply.
+struct Sale {
+    cluster: Cluster,
+    buyers: Vec<Buyer>,
+    /// For each product, the stock that the replies imply.
+    stock: Vec<i64>,
+    purchases: Vec<Purchase>,
+    failures: Vec<Reason>,
+    is_open: bool,
+    calls: u64,
+    chance: u64,
+}
+
+fn product(number: usize) -> Row {
+    words::row(&format!("locks/product{number}"), None).unwrap()
+}
+
+fn item(row: Row, condition: Option<Condition>, change: ItemChange) -> Item {
+    Item {
+        row,
+        condition,
+        change: Some(change),
+        ttl: None,
+        keeps_ttl: false,
+        read: false,
+    }
+}
+
+impl Sale {
+    fn new(buyers: u16, products: usize, stock: i64) -> Sale {
+        let mut cluster = Cluster::new(Rules::default(), 3, 1);
+        cluster.processes.uses_queues = true;
+        for number in 0..products {
+            let put = Command::Put(product(number), stock.to_string().into());
+            let request = Request::new(put, Level::Strong, cluster.now + DEADLINE);
+            cluster.ask(NodeId(0), request);
+        }
+        cluster.run_until(cluster.now + Duration::from_millis(500));
+        let buyer = |number: u16| Buyer {
+            node: NodeId(number % 3),
+            open: None,
+        };
+        Sale {
+            cluster,
+            buyers: (0..buyers).map(buyer).collect(),
+            stock: vec![stock; products],
+            purchases: Vec::new(),
+            failures: Vec::new(),
+            is_open: true,
+            calls: 0,
+            chance: 1,
+        }
+    }
+
+    fn random_below(&mut self, limit: usize) -> usize {
+        self.chance = (self.chance.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
+        (self.chance >> 33) as usize % limit
+    }
+
+    /// Starts a transaction that has these items and also writes a new order.
+    fn transact(
+        &mut self,
+        node: NodeId,
+        mut items: Vec<Item>,
+        function: Option<FunctionRun>,
+        deadline: Duration,
+    ) -> OpId {
+        self.calls += 1;
+        let order = words::row(&format!("locks/order{}", self.calls), None).unwrap();
+        items.push(item(order, None, ItemChange::Put("order".into())));
+        let call = Call {
+            request_id: Some(RequestId {
+                session: self.calls,
+                seq: 1,
+                issued: Hlc::from_ms(self.cluster.now_at(node).wall_ms),
+            }),
+            function,
+            ..Call::new(items.iter().map(Item::target).collect(), deadline)
+        };
+        self.cluster.transact(node, call, items)
+    }
+
+    /// Buys two products in a third of the checkouts, and otherwise one.
+    fn start_checkout(&mut self, node: NodeId) -> Checkout {
+        let (started, count) = (self.cluster.now, self.stock.len());
+        let mut products = vec![self.random_below(count)];
+        if count > 1 && self.random_below(3) == 0 {
+            let second = (products[0] + 1 + self.random_below(count - 1)) % count;
+            products.push(second);
+        }
+        let take = |it: &usize| {
+            item(
+                product(*it),
+                Some(Condition::AtLeast(1)),
+                ItemChange::Add(-1),
+            )
+        };
+        let items = products.iter().map(take).collect();
+        Checkout {
+            id: self.transact(node, items, None, started + DEADLINE),
+            started,
+            products,
+        }
+    }
+
+    fn take_reply(&mut self, id: OpId) -> Option<Result<Committed, Failed>> {
+        self.cluster.processes.replies.remove(&id)
+    }
+
+    /// Returns the checkout if it is still running.
+    fn poll(&mut self, node: NodeId, checkout: Checkout) -> Option<Checkout> {
+        let (ended, took) = (self.cluster.now, self.cluster.now - checkout.started);
+        match self.take_reply(checkout.id) {
+            None => {
+                assert!(took < DEADLINE * 2, "a checkout at {node:?} has no reply");
+                return Some(checkout);
+            }
+            Some(Err(failed)) => self.failures.push(failed.refusal.reason),
+            Some(Ok(_)) => {
+                for product in checkout.products {
+                    self.stock[product] -= 1;
+                }
+                self.purchases.push(Purchase {
+                    node,
+                    ended,
+                    took,
+                    attempts: self.cluster.processes.attempts[&checkout.id],
+                });
+            }
+        }
+        None
+    }
+
+    /// Advances time by a millisecond.
+    fn step(&mut self) {
+        for at in 0..self.buyers.len() {
+            let (node, open) = (self.buyers[at].node, self.buyers[at].open.take());
+            let open = open.and_then(|it| self.poll(node, it));
+            let open = open.or_else(|| self.is_open.then(|| self.start_checkout(node)));
+            self.buyers[at].open = open;
+        }
+        self.cluster
+            .run_until(self.cluster.now + Duration::from_millis(1));
+    }
+
+    fn run(&mut self, time: Duration) {
+        let end = self.cluster.now + time;
+        while self.cluster.now < end {
+            self.step();
+        }
+    }
+
+    /// A product's value and etag.
+    fn read(&mut self, node: NodeId, number: usize, level: Level) -> (Found, Bytes) {
+        let end = self.cluster.now + DEADLINE;
+        let id = self.cluster.ask(
+            node,
+            Request::new(Command::Get(product(number)), level, end),
+        );
+        self.cluster.run_until_answered(id, end);
+        match self.cluster.outcomes.remove(&id).unwrap().1.unwrap().answer {
+            Answer::Read { found, etag, .. } => (found, etag),
+            other => panic!("{other:?} is not a value"),
+        }
+    }
+
+    /// Waits for the running checkouts, and checks that the stored stock matches the replies.
+    fn close(&mut self) {
+        self.is_open = false;
+        while self.buyers.iter().any(|it| it.open.is_some()) {
+            self.step();
+        }
+        for number in 0..self.stock.len() {
+            let expected = Found::Value(self.stock[number].to_string().into());
+            let found = self.read(NodeId(0), number, Level::Strong).0;
+            assert_eq!(found, expected, "failures: {:?}", self.failures);
+        }
+    }
+
+    /// Runs the whole sale, and prints its figures. Returns each region's checkouts per second until the sale closed.
+    fn measure(&mut self, time: Duration) -> [f64; 3] {
+        self.run(time);
+        let closed = self.cluster.now;
+        self.close();
+        let title = format!(
+            "{} buyers of {} products",
+            self.buyers.len(),
+            self.stock.len()
+        );
+        let rates = [0, 1, 2].map(|region| {
+            let own = self.purchases.iter().filter(|it| it.node == NodeId(region));
+            let rate = own.clone().filter(|it| it.ended <= closed).count() as f64 / time.as_secs_f64();
+            let attempts: usize = own.clone().map(|it| it.attempts).sum();
+            let mut took: Vec<Duration> = own.map(|it| it.took).collect();
+            took.sort_unstable();
+            println!(
+                "{title}, region {region}: {rate:.1}/s, median {:?}, longest {:?}, {:.2} attempts each",
+                took.get(took.len() / 2).copied().unwrap_or_default(),
+                took.last().copied().unwrap_or_default(),
+                attempts as f64 / took.len().max(1) as f64,
+            );
+            rate
+        });
+        println!(
+            "{title}: {:.1}/s, {} failures, {} recoveries",
+            rates.iter().sum::<f64>(),
+            self.failures.len(),
+            self.cluster.processes.recoveries,
+        );
+        rates
+    }
+
+    /// Buys the first product like an SDK's function that takes `time` for each run. Returns the time until it has committed.
+    fn run_function(&mut self, node: NodeId, time: Duration) -> Duration {
+        let (started, deadline) = (self.cluster.now, self.cluster.now + DEADLINE);
+        let mut etag = self.read(node, 0, Level::Eventual).1;
+        let mut run = FunctionRun {
+            id: u64::from(node.0),
+            earlier_runs: 0,
+            time,
+        };
+        loop {
+            self.run(time);
+            let runs = run.earlier_runs + 1;
+            assert!(
+                self.cluster.now < deadline,
+                "{node:?} ran out of time in run {runs}"
+            );
+            let take = item(product(0), Some(Condition::Etag(etag)), ItemChange::Add(-1));
+            let id = self.transact(node, vec![take], Some(run), deadline);
+            let reply = loop {
+                if let Some(reply) = self.take_reply(id) {
+                    break reply;
+                }
+                assert!(
+                    self.cluster.now < deadline,
+                    "{node:?} has no reply to run {runs}"
+                );
+                self.step();
+            };
+            let Err(failed) = reply else {
+                self.stock[0] -= 1;
+                let (took, buyers) = (self.cluster.now - started, self.buyers.len());
+                println!("function at {node:?} among {buyers} buyers: {took:?}, {runs} runs");
+                return took;
+            };
+            assert_eq!(
+                failed.refusal.reason,
+                Reason::ConditionFailed,
+                "{node:?}, run {runs}"
+            );
+            // The next run gets the row from the error.
+            etag = failed.items[0].current.clone().unwrap().etag;
+            run.earlier_runs = runs;
+        }
+    }
+}
+
+#[test]
+fn thirty_buyers_of_three_products_succeed_in_every_region() {
+    let mut sale = Sale::new(30, 3, PLENTY);
+    let rates = sale.measure(Duration::from_secs(8));
+    let total: f64 = rates.iter().sum();
+    assert!(sale.failures.is_empty(), "{:?}", sale.failures);
+    assert!(total >= 25.0, "{rates:?}");
+    assert!(rates.iter().all(|it| it * 5.0 >= total), "{rates:?}");
+    assert_eq!(sale.cluster.processes.recoveries, 0);
+}
+
+#[test]
+fn three_hundred_buyers_of_one_product_reach_150_checkouts_a_second() {
+    let mut sale = Sale::new(300, 1, PLENTY);
+    let rates = sale.measure(Duration::from_secs(4));
+    assert!(sale.failures.is_empty(), "{:?}", sale.failures);
+    assert!(rates.iter().sum::<f64>() >= 150.0, "{rates:?}");
+    assert_eq!(sale.cluster.processes.recoveries, 0);
+}
+
+#[test]
+fn a_product_sells_out_exactly() {
+    let mut sale = Sale::new(60, 1, 25);
+    sale.step();
+    sale.close();
+    assert_eq!(sale.stock, [0]);
+    assert_eq!(sale.failures, [Reason::ConditionFailed; 35]);
+}
+
+#[test]
+fn a_slow_function_commits_among_faster_buyers() {
+    for (buyers, products, node) in [(30, 3, 0), (30, 3, 1), (30, 3, 2), (300, 1, 2)] {
+        let mut sale = Sale::new(buyers, products, PLENTY);
+        sale.run(Duration::from_millis(500));
+        let took = sale.run_function(NodeId(node), Duration::from_millis(400));
+        assert!(took < DEADLINE, "{took:?}");
+        sale.close();
+        assert!(sale.failures.is_empty(), "{:?}", sale.failures);
+    }
+}
