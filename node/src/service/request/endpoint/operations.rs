@@ -24,17 +24,18 @@ use crate::residency::permits;
 use crate::service::request::regional::name_level;
 use crate::service::request::serve::{about, header_of};
 
-/// An endpoint stores items in a larger form than that in which it limits them, and also reads their previous stream records.
+/// An endpoint stores items in a larger form than that in which it limits them.
 const READ_BYTES_MAX: usize = 6 * TRANSACTION_BYTES_MAX;
 
 type Evaluate = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;
 
-/// A register that a transaction reads.
+/// A register of a transaction.
 #[derive(Clone, Debug)]
 pub struct TransactionRow {
     keyspace: String,
     key: Bytes,
     sort: Bytes,
+    is_read: bool,
     may_write: bool,
 }
 
@@ -45,7 +46,16 @@ impl TransactionRow {
             keyspace: keyspace.to_owned(),
             key,
             sort,
+            is_read: true,
             may_write,
+        }
+    }
+
+    /// Makes the transaction independent of the row's value. The row then appears as absent.
+    pub fn unread(self) -> TransactionRow {
+        TransactionRow {
+            is_read: false,
+            ..self
         }
     }
 }
@@ -99,6 +109,11 @@ impl LocalNode {
     /// The value for `issued_hlc` in a new request ID.
     pub fn issued_hlc(&self) -> u64 {
         self.0.hlc().0
+    }
+
+    /// Whether the cluster is known to write stored format 5, in which transactions on the same row commit together.
+    pub fn writes_format_5(&self) -> bool {
+        self.0.writes_format_5()
     }
 
     /// Runs a read, a write, a scan or an index query in a keyspace without parts. The request waits in the queue of `client`.
@@ -155,7 +170,7 @@ impl LocalNode {
                     .row(&it.key, &it.sort, None, None)?;
                 targets.push(Target {
                     row,
-                    reads: true,
+                    reads: it.is_read,
                     writes: it.may_write,
                 });
             }
