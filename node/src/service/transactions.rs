@@ -117,38 +117,29 @@ impl Edge {
         accepted: &Arc<Accepted>,
     ) -> Result<Committed, Failure> {
         let (member, mut reply) = NodeMember::new(self, Arc::clone(&call), Arc::clone(accepted));
-        let (queue, mut result) = (&self.transactions.queue, None);
-        match queue.push(member) {
-            Queued::Started(group) => self.spawn_group(group),
-            Queued::Waiting(ticket) => {
-                result = timeout_at(self.start_by(&call), &mut reply).await.ok();
-                if result.is_none()
-                    && let Some((_, index)) = queue.cancel(ticket)
-                {
-                    self.start_waiting_groups();
-                    self.metrics
-                        .transactions
-                        .count_call(Reason::Contended.name());
-                    return Err(contended(&call, index));
-                }
+        let ticket = match self.transactions.queue.push(member) {
+            Queued::Started(group) => {
+                self.spawn_group(group);
+                None
+            }
+            Queued::Waiting(ticket) => Some(ticket),
+        };
+        let left = call.deadline.saturating_sub(self.driver.monotonic());
+        // A full group returns members to the queue, so a call can still be there at its deadline.
+        for limit in [self.start_by(&call), Instant::now() + left + REPLY_GRACE] {
+            if let Ok(result) = timeout_at(limit, &mut reply).await {
+                let message = "internal error: the transaction's task ended without a result";
+                return result.unwrap_or_else(|_| Err(Failure::internal(message)));
+            }
+            if let Some((_, index)) = ticket.and_then(|it| self.transactions.queue.cancel(it)) {
+                self.start_waiting_groups();
+                let counts = &self.metrics.transactions;
+                counts.count_call(Reason::Contended.name());
+                return Err(contended(&call, index));
             }
         }
-        if result.is_none() {
-            let left = call.deadline.saturating_sub(self.driver.monotonic());
-            result = timeout_at(Instant::now() + left + REPLY_GRACE, reply)
-                .await
-                .ok();
-        }
-        match result {
-            Some(Ok(result)) => result,
-            Some(Err(_)) => Err(Failure::internal(
-                "internal error: the transaction's task ended without a result",
-            )),
-            None => Err(Failure::from_refusal(
-                self.names().cluster(),
-                call.timed_out(),
-            )),
-        }
+        let cluster = self.names().cluster();
+        Err(Failure::from_refusal(cluster, call.timed_out()))
     }
 
     fn start_waiting_groups(self: &Arc<Edge>) {

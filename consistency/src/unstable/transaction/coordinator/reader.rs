@@ -32,22 +32,7 @@ impl<'a, H: Host> Reader<'a, H> {
     }
 
     pub(super) async fn read(&mut self, wanted: &[Wanted<'_>]) -> Vec<Result<Observed, Refusal>> {
-        let get = |(row, call): &Wanted<'_>| {
-            // A session read can wait for another region.
-            let level = match call.region {
-                Some(_) => Level::Eventual,
-                None => Level::Session,
-            };
-            Request {
-                context: call.context.clone(),
-                ..Request::new(Command::Get((*row).clone()), level, call.deadline)
-            }
-        };
-        let results = self.steps.send(wanted.iter().map(get).collect()).await;
-        let mut values: Vec<_> = results
-            .into_iter()
-            .map(|it| it.and_then(observed))
-            .collect();
+        let mut values = self.read_nearest(wanted).await;
         // The replica that finds a newer version logs it, but a read-only region may not receive that entry for a long time.
         let mut outdated: BTreeMap<&Row, Vec<usize>> = BTreeMap::new();
         for (at, ((row, _), value)) in wanted.iter().zip(&mut values).enumerate() {
@@ -75,6 +60,34 @@ impl<'a, H: Host> Reader<'a, H> {
             }
         }
         values
+    }
+
+    /// Calls without a session share one read of each row.
+    async fn read_nearest(&mut self, wanted: &[Wanted<'_>]) -> Vec<Result<Observed, Refusal>> {
+        let (mut requests, mut shared) = (Vec::<Request>::new(), BTreeMap::new());
+        let mut request_for = |(row, call): &Wanted<'_>| {
+            let at = match call.context.is_empty() {
+                true => *shared.entry((*row).clone()).or_insert(requests.len()),
+                false => requests.len(),
+            };
+            // A session read can wait for another region.
+            let level = match call.region {
+                Some(_) => Level::Eventual,
+                None => Level::Session,
+            };
+            match requests.get_mut(at) {
+                Some(request) => request.deadline = request.deadline.max(call.deadline),
+                None => requests.push(Request {
+                    context: call.context.clone(),
+                    ..Request::new(Command::Get((*row).clone()), level, call.deadline)
+                }),
+            }
+            at
+        };
+        let positions: Vec<usize> = wanted.iter().map(&mut request_for).collect();
+        let results = self.steps.send(requests).await.into_iter();
+        let values: Vec<_> = results.map(|it| it.and_then(observed)).collect();
+        positions.into_iter().map(|at| values[at].clone()).collect()
     }
 
     /// Reads rows at level strong. A locked row gives `None`.
