@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, OpId};
+use hansa_consistency::replica::inspection;
 use hansa_consistency::unstable::transaction::{
-    Abandoned, AttemptIds, IntentStep, KeptClaims, Next, Observed, Process, TransactionId,
+    Abandoned, AttemptIds, Call, Group, IntentStep, KeptClaims, ManualMember, ManualQueue, Next,
+    Observed, Process, TransactionId,
 };
 use hansa_consistency::unstable::{Command, Event, Reason, Refusal, Reply, Request};
 
@@ -19,7 +21,10 @@ use crate::sim::world::{CLIENT_US, Scheduled, World};
 pub(super) struct Hosts {
     processes: BTreeMap<u64, Hosted>,
     started: u64,
-    /// The sources of attempt IDs that no call is using.
+    /// The calls that have no reply yet, by their numbers in the queues. Calls and processes share one sequence of numbers.
+    calls: BTreeMap<u64, CallId>,
+    queues: BTreeMap<Host, ManualQueue>,
+    /// The sources of attempt IDs that no group is using.
     free_ids: BTreeMap<Host, Vec<AttemptIds>>,
     kept_claims: BTreeMap<Host, KeptClaims>,
 }
@@ -49,7 +54,7 @@ impl Host {
 
 #[derive(Clone, Copy, Debug)]
 enum Role {
-    Coordinator(CallId),
+    Coordinator,
     Recovery(TransactionId),
 }
 
@@ -58,11 +63,18 @@ struct Hosted {
     host: Host,
     role: Role,
     process: Process,
+    /// The members of a coordinator's latest attempt in order, each as its request and its ID in that attempt.
+    members: Vec<(usize, TransactionId)>,
     /// The results of the current round so far.
     results: Vec<Option<Result<Reply, Refusal>>>,
 }
 
 impl Hosts {
+    fn queue(&mut self, world: &World, host: Host) -> ManualQueue {
+        let new = || ManualQueue::new(world.rules());
+        self.queues.entry(host).or_insert_with(new).clone()
+    }
+
     /// Describes a process that has not ended.
     pub(super) fn unfinished(&self, world: &World) -> Option<String> {
         let running = self
@@ -81,51 +93,13 @@ impl Transactions {
         let Some(host) = Host::of(world, node) else {
             return;
         };
-        let seed = self.random.below(u64::MAX);
-        let (role, process) = match event {
+        match event {
             HostEvent::Step(number, request) => {
-                return world.deliver(
-                    node,
-                    Event::Request {
-                        id: OpId(number),
-                        request,
-                    },
-                );
+                let id = OpId(number);
+                world.deliver(node, Event::Request { id, request });
             }
-            HostEvent::Resume(process) => return self.resume(world, process),
-            HostEvent::Call(id, mut call) => {
-                call.deadline += world.nodes[&node].now(world.now_us).monotonic;
-                world.monitor_transaction(self.hosts.started + 1, node, &call);
-                if id.request.is_multiple_of(3) {
-                    call.kept_claims =
-                        Some(self.hosts.kept_claims.entry(host).or_default().clone());
-                }
-                let ids = self
-                    .hosts
-                    .free_ids
-                    .entry(host)
-                    .or_default()
-                    .pop()
-                    .unwrap_or_default();
-                let process = match &self.regional {
-                    Some(regional) => Process::transact(
-                        call,
-                        ids,
-                        regional.evaluator(id.request),
-                        seed,
-                        world.rules(),
-                    ),
-                    None => {
-                        let operation = match &self.creation {
-                            Some(creation) => creation.transaction(id.request),
-                            None => self.requests[id.request].operation.clone(),
-                        };
-                        let evaluator = move |values: &[Observed]| operation.evaluate(values);
-                        Process::transact(call, ids, evaluator, seed, world.rules())
-                    }
-                };
-                (Role::Coordinator(id), process)
-            }
+            HostEvent::Resume(process) => self.resume(world, process),
+            HostEvent::Call(id, call) => self.enqueue(world, host, id, call),
             HostEvent::Recover(attempt) => {
                 let is_same = |it: &Hosted| {
                     it.host == host && matches!(it.role, Role::Recovery(id) if id == attempt.id)
@@ -133,78 +107,139 @@ impl Transactions {
                 if self.hosts.processes.values().any(is_same) {
                     return;
                 }
-                (
-                    Role::Recovery(attempt.id),
-                    Process::recover(attempt, seed, world.rules()),
-                )
+                let role = Role::Recovery(attempt.id);
+                let process = Process::recover(attempt, self.random.below(u64::MAX), world.rules());
+                self.spawn(world, host, role, process);
+            }
+        }
+    }
+
+    /// Adds a call to the queue of its node.
+    fn enqueue(&mut self, world: &mut World, host: Host, id: CallId, mut call: Call) {
+        let node = &world.nodes[&host.node];
+        let Some(replica) = &node.replica else { return };
+        call.deadline += node.now(world.now_us).monotonic;
+        call.describe(
+            inspection::topology(replica),
+            world.now_us >= world.profile.upgraded_us,
+        );
+        if id.request.is_multiple_of(3) {
+            call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());
+        }
+        self.hosts.started += 1;
+        let number = self.hosts.started;
+        self.hosts.calls.insert(number, id);
+        world.monitor_transaction(number, host.node, &call);
+        let queue = self.hosts.queue(world, host);
+        let group = match &self.regional {
+            Some(regional) => queue.push(number, call, regional.evaluator(id.request)),
+            None => {
+                let operation = match &self.creation {
+                    Some(creation) => creation.transaction(id.request),
+                    None => self.requests[id.request].operation.clone(),
+                };
+                let evaluator = move |values: &[Observed]| operation.evaluate(values);
+                queue.push(number, call, evaluator)
             }
         };
+        if let Some(group) = group {
+            self.coordinate(world, host, group);
+        }
+    }
+
+    /// Starts the groups whose rows have become free.
+    fn start_waiting_groups(&mut self, world: &mut World, host: Host) {
+        for group in self.hosts.queue(world, host).start() {
+            self.coordinate(world, host, group);
+        }
+    }
+
+    fn coordinate(&mut self, world: &mut World, host: Host, group: Group<ManualMember>) {
+        let ids = self.hosts.free_ids.entry(host).or_default().pop();
+        let (queue, seed) = (self.hosts.queue(world, host), self.random.below(u64::MAX));
+        let process = queue.coordinate(group, ids.unwrap_or_default(), seed);
+        self.spawn(world, host, Role::Coordinator, process);
+    }
+
+    fn spawn(&mut self, world: &mut World, host: Host, role: Role, process: Process) {
+        let hosted = Hosted {
+            host,
+            role,
+            process,
+            members: Vec::new(),
+            results: Vec::new(),
+        };
         self.hosts.started += 1;
-        let results = Vec::new();
-        self.hosts.processes.insert(
-            self.hosts.started,
-            Hosted {
-                host,
-                role,
-                process,
-                results,
-            },
-        );
+        self.hosts.processes.insert(self.hosts.started, hosted);
         self.resume(world, self.hosts.started);
     }
 
+    /// Runs a process until it waits or ends.
     fn resume(&mut self, world: &mut World, number: u64) {
-        let Some(hosted) = self
-            .hosts
-            .processes
-            .get_mut(&number)
-            .filter(|it| it.host.is_running(world))
-        else {
-            return;
-        };
-        let (host, role) = (hosted.host, hosted.role);
-        let now = world.nodes[&host.node].now(world.now_us).monotonic;
-        let results = hosted.results.drain(..).flatten().collect();
-        match hosted.process.resume(now, results) {
-            Next::Send(requests) => {
-                hosted.results = vec![None; requests.len()];
-                self.observe_round(world, host.node, role, &requests);
-                self.send_round(world, number, host.node, requests);
-            }
-            Next::Sleep(time) => world.schedule_at_host(
-                time.as_micros() as u64,
-                host.node,
-                HostEvent::Resume(number),
-            ),
-            Next::Reply(result, ids) => {
-                let failed = Result::as_ref(&result).err();
-                world.monitor_transaction_reply(number, failed.map(|it| &it.refusal));
-                self.hosts.free_ids.entry(host).or_default().push(ids);
-                if let Role::Coordinator(call) = role {
+        let mut members = Vec::new();
+        while let Some(hosted) = self.hosts.processes.get_mut(&number)
+            && hosted.host.is_running(world)
+        {
+            let host = hosted.host;
+            let now = world.nodes[&host.node].now(world.now_us).monotonic;
+            let results = hosted.results.drain(..).flatten().collect();
+            match hosted.process.resume(now, results) {
+                Next::Send(requests) => {
+                    hosted.results = vec![None; requests.len()];
+                    if !members.is_empty() {
+                        hosted.members = members;
+                    }
+                    let (role, members) = (hosted.role, hosted.members.clone());
+                    self.observe_round(world, host.node, role, &members, &requests);
+                    return self.send_round(world, number, host, requests);
+                }
+                Next::Sleep(time) => {
+                    let event = HostEvent::Resume(number);
+                    return world.schedule_at_host(time.as_micros() as u64, host.node, event);
+                }
+                Next::Attempt(member, id) => members.push((self.hosts.calls[&member].request, id)),
+                Next::Reply(member, result) => {
+                    let failed = Result::as_ref(&result).err();
+                    world.monitor_transaction_reply(member, failed.map(|it| &it.refusal));
+                    let Some(call) = self.hosts.calls.remove(&member) else {
+                        self.violations
+                            .push(format!("T3: a call got a second reply: {result:?}"));
+                        continue;
+                    };
                     world.schedule(
                         CLIENT_US,
                         Scheduled::Client(ClientEvent::Reply(call, result)),
                     );
                 }
-                self.resume(world, number);
+                Next::Released(ids) => {
+                    self.hosts.free_ids.entry(host).or_default().push(ids);
+                    self.start_waiting_groups(world, host);
+                }
+                Next::Done => drop(self.hosts.processes.remove(&number)),
             }
-            Next::Done => drop(self.hosts.processes.remove(&number)),
         }
     }
 
     /// Records prepares and decisions, and plans hasty recoveries.
-    fn observe_round(&mut self, world: &mut World, host: NodeId, role: Role, requests: &[Request]) {
+    fn observe_round(
+        &mut self,
+        world: &mut World,
+        host: NodeId,
+        role: Role,
+        members: &[(usize, TransactionId)],
+        requests: &[Request],
+    ) {
         let mut is_recovered = None;
         for request in requests {
             match (role, &request.command) {
-                (Role::Coordinator(call), Command::Intent(row, IntentStep::Prepare(prepare)))
+                (Role::Coordinator, Command::Intent(row, IntentStep::Prepare(prepare)))
                     if !prepare.is_recall() =>
                 {
                     world
                         .invariants
                         .transactions
-                        .sent(call.request, row, prepare);
-                    self.observe_unique_prepare(world, call.request, row, prepare);
+                        .sent(members[0].0, row, prepare);
+                    self.observe_unique_prepare(world, members[0].0, row, prepare);
                     let chance = self.settings.faults.hasty_recovery;
                     if *is_recovered.get_or_insert_with(|| self.strikes(world, chance))
                         && self.random.chance(1500 / requests.len() as u64)
@@ -242,11 +277,12 @@ impl Transactions {
         &mut self,
         world: &mut World,
         process: u64,
-        node: NodeId,
+        host: Host,
         mut requests: Vec<Request>,
     ) {
         let faults = self.settings.faults;
-        if self.strikes(world, faults.abandon) {
+        let is_abandoned = self.strikes(world, faults.abandon);
+        if is_abandoned {
             self.hosts.processes.remove(&process);
             requests.retain(|_| self.random.chance(700));
         }
@@ -271,7 +307,10 @@ impl Transactions {
                 (number, stalls) = (world.next_operation(), self.random.chance(500));
             }
             let delay_us = if stalls { self.delay_us() } else { 0 };
-            world.schedule_at_host(delay_us, node, HostEvent::Step(number, request));
+            world.schedule_at_host(delay_us, host.node, HostEvent::Step(number, request));
+        }
+        if is_abandoned {
+            self.start_waiting_groups(world, host);
         }
     }
 

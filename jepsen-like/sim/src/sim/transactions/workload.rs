@@ -89,6 +89,7 @@ pub(super) fn read(row: Row) -> Item {
         condition: None,
         change: None,
         ttl: None,
+        keeps_ttl: false,
         read: true,
     }
 }
