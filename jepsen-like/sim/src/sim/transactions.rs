@@ -2,7 +2,7 @@
 //!
 //! The nodes run the core's coordinator and recovery. The run has all faults and checks of its shape, and the history of its transactions
 //! goes to the checkers in [`hansa_jepsen_check::transactions`]. A *request* is one transaction of a client, with one request ID. The client
-//! sends it in one or more *calls*, and each call makes *attempts* to lock all rows.
+//! sends it in one or more *calls*. Each node has one queue, which combines calls into *groups*. A group makes *attempts* to lock all rows.
 //!
 //! | Invariant | Statement | File |
 //! | --- | --- | --- |
@@ -13,13 +13,16 @@
 //! | T5 | After 30 quiet seconds, no intent, coordinator or recovery remains, and every region can commit. | `end.rs` |
 //! | T6 | A backup has the bank's total at every time, unless its restore reports a problem. A tag counts the rows that backups get. | `restores.rs`, `ledger.rs` |
 //! | T7 | An intent with a write shares its row only with superseded intents. | `ledger.rs` |
+//! | T8 | A member whose writes commit has its own record in the same attempt. By T2, the record then exists only with the writes. | `ledger/attempt.rs` |
+//! | T9 | The members' writes to a row have increasing strong versions in member order, and first reach a log in that order. | `ledger.rs`, `ledger/attempt.rs` |
+//! | T10 | A write with `keeps_ttl` has the expiry of the live value that it replaces. | `ledger/attempt.rs` |
 //!
 //! # Reading order
 //!
 //! 1. `setup.rs`: the parameters of a run.
 //! 2. `workload.rs`: the rows and operations of the list-append and bank workloads.
 //! 3. `clients.rs`: calls and retries.
-//! 4. `hosts.rs`: the coordinators and recoveries on the nodes, and their faults.
+//! 4. `hosts.rs`: the queues, coordinators and recoveries on the nodes, and their faults.
 //! 5. The files in the table, and `report.rs`, which counts the events that the runs must reach.
 //! 6. `unique.rs`: the workload and the further invariants of unique indexes.
 //! 7. `creation.rs`: the creation of a unique index, with its own clients and invariants.

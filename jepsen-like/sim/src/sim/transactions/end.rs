@@ -119,7 +119,7 @@ fn finish_global(world: &mut World) {
     check_attempts(world);
 }
 
-/// Checks T2 once all attempts have ended.
+/// Checks T2 and T8 once all attempts have ended.
 fn check_attempts(world: &mut World) {
     if await_quiet(world) {
         world.with_transactions(|it, world| {
@@ -128,8 +128,9 @@ fn check_attempts(world: &mut World) {
                 .extend(world.invariants.transactions.incomplete());
             // After rebalancing or a data loss, the simulator can count a value as chosen that was not.
             if world.profile.move_us == 0 && !world.drawn.lost_data {
-                it.violations
-                    .extend(world.invariants.transactions.wrongly_aborted());
+                let ledger = &world.invariants.transactions;
+                it.violations.extend(ledger.wrongly_aborted());
+                it.violations.extend(ledger.unrecorded());
             }
         });
     }
@@ -243,6 +244,9 @@ pub(in crate::sim) fn report(
         violations.extend(found.map(|it| ("unique_creation".to_owned(), it)));
         transactions.counts.merge(&world.barriers.counts);
         transactions.counts.add(Count::CreationRun);
+    }
+    for _ in 0..ledger.group_count() {
+        transactions.counts.add(Count::Group);
     }
     let mut history = History::default();
     for (number, request) in transactions.requests.into_iter().enumerate() {

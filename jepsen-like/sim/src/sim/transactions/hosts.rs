@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::key::{NodeId, OpId};
+use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::unstable::transaction::{
     Abandoned, AttemptIds, Call, Group, IntentStep, KeptClaims, ManualMember, ManualQueue, Next,
@@ -12,6 +12,7 @@ use hansa_consistency::unstable::transaction::{
 };
 use hansa_consistency::unstable::{Command, Event, Reason, Refusal, Reply, Request};
 
+use super::ledger::Member;
 use super::report::Count;
 use super::{CallId, ClientEvent, HostEvent, Receiver, Transactions};
 use crate::sim::world::{CLIENT_US, Scheduled, World};
@@ -21,8 +22,8 @@ use crate::sim::world::{CLIENT_US, Scheduled, World};
 pub(super) struct Hosts {
     processes: BTreeMap<u64, Hosted>,
     started: u64,
-    /// The calls that have no reply yet, by their numbers in the queues. Calls and processes share one sequence of numbers.
-    calls: BTreeMap<u64, CallId>,
+    /// The calls that have no reply yet and their records, by their numbers in the queues. Calls and processes share one sequence of numbers.
+    calls: BTreeMap<u64, (CallId, Option<Row>)>,
     queues: BTreeMap<Host, ManualQueue>,
     /// The sources of attempt IDs that no group is using.
     free_ids: BTreeMap<Host, Vec<AttemptIds>>,
@@ -63,10 +64,22 @@ struct Hosted {
     host: Host,
     role: Role,
     process: Process,
-    /// The members of a coordinator's latest attempt in order, each as its request and its ID in that attempt.
-    members: Vec<(usize, TransactionId)>,
+    /// The members of a coordinator's latest attempt in order.
+    members: Vec<Member>,
     /// The results of the current round so far.
     results: Vec<Option<Result<Reply, Refusal>>>,
+}
+
+/// The row of a call's record in stored format 4, unless the call is regional. This does not use the core's function.
+fn record_of(call: &Call) -> Option<Row> {
+    let id = call.request_id.filter(|_| call.region.is_none())?;
+    let lowest = call.targets.iter().map(|it| &it.row).min()?;
+    let name = [
+        &b"\0transaction"[..],
+        &id.session.to_be_bytes(),
+        &id.seq.to_be_bytes(),
+    ];
+    Some(Row::internal(lowest.shard(), &name.concat()))
 }
 
 impl Hosts {
@@ -128,7 +141,7 @@ impl Transactions {
         }
         self.hosts.started += 1;
         let number = self.hosts.started;
-        self.hosts.calls.insert(number, id);
+        self.hosts.calls.insert(number, (id, record_of(&call)));
         world.monitor_transaction(number, host.node, &call);
         let queue = self.hosts.queue(world, host);
         let group = match &self.regional {
@@ -197,11 +210,18 @@ impl Transactions {
                     let event = HostEvent::Resume(number);
                     return world.schedule_at_host(time.as_micros() as u64, host.node, event);
                 }
-                Next::Attempt(member, id) => members.push((self.hosts.calls[&member].request, id)),
+                Next::Attempt(member, id) => {
+                    let (CallId { request, .. }, record) = self.hosts.calls[&member].clone();
+                    members.push(Member {
+                        request,
+                        id,
+                        record,
+                    });
+                }
                 Next::Reply(member, result) => {
                     let failed = Result::as_ref(&result).err();
                     world.monitor_transaction_reply(member, failed.map(|it| &it.refusal));
-                    let Some(call) = self.hosts.calls.remove(&member) else {
+                    let Some((call, _)) = self.hosts.calls.remove(&member) else {
                         self.violations
                             .push(format!("T3: a call got a second reply: {result:?}"));
                         continue;
@@ -226,7 +246,7 @@ impl Transactions {
         world: &mut World,
         host: NodeId,
         role: Role,
-        members: &[(usize, TransactionId)],
+        members: &[Member],
         requests: &[Request],
     ) {
         let mut is_recovered = None;
@@ -235,11 +255,15 @@ impl Transactions {
                 (Role::Coordinator, Command::Intent(row, IntentStep::Prepare(prepare)))
                     if !prepare.is_recall() =>
                 {
-                    world
-                        .invariants
-                        .transactions
-                        .sent(members[0].0, row, prepare);
-                    self.observe_unique_prepare(world, members[0].0, row, prepare);
+                    world.invariants.transactions.sent(members, row, prepare);
+                    // Only the first write to a row can depend on the stored value.
+                    let first = prepare
+                        .versions
+                        .first()
+                        .map_or(prepare.owner.tag, |it| it.tag);
+                    if let Some(member) = members.iter().find(|it| it.id == first.id) {
+                        self.observe_unique_prepare(world, member.request, row, prepare);
+                    }
                     let chance = self.settings.faults.hasty_recovery;
                     if *is_recovered.get_or_insert_with(|| self.strikes(world, chance))
                         && self.random.chance(1500 / requests.len() as u64)

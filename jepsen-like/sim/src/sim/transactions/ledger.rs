@@ -1,10 +1,13 @@
-//! Follows every attempt through the votes and the logs, and checks T1 to T3, T7 and the tags. It does not rely on the decisions of
+//! Follows every attempt through the votes and the logs, and checks T1 to T3, T7 to T10 and the tags. It does not rely on the decisions of
 //! coordinators.
 //!
 //! An attempt is *committed* once one of its writes has left its intent: the write is in a log entry, or in the state of a proposal.
-//! The attempt still locks all of its rows at that moment, so the order of these moments is a serial order of the transactions.
+//! The attempt still locks all of its rows at that moment. The order of these moments, and the order of the members within each attempt,
+//! is therefore a serial order of the transactions.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod attempt;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
@@ -17,18 +20,21 @@ use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, T
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, STAMP_BYTES};
 
+pub(super) use self::attempt::Member;
+use self::attempt::{Attempt, Execution, PreparedRow};
+
 /// All attempts of a run.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Ledger {
     attempts: BTreeMap<TransactionId, Attempt>,
-    /// The intents in each proposal that is not chosen yet, with the versions that they write. The version of a check is empty.
-    proposals: BTreeMap<(Row, Ballot), Vec<(TransactionId, Bytes)>>,
-    /// The attempt of each version in an intent. A prepare gets another version in each ballot that executes it.
-    writers: BTreeMap<(Row, Bytes), TransactionId>,
-    /// The attempt that has committed the writes of each request.
-    commits: BTreeMap<usize, TransactionId>,
-    /// The same attempts in their serial order, each with the value of `clock` at its commit.
-    serial_order: Vec<(TransactionId, Hlc)>,
+    /// The intents in each proposal that is not chosen yet.
+    proposals: BTreeMap<(Row, Ballot), Vec<(TransactionId, Execution)>>,
+    /// The attempt and the execution of each version in an intent.
+    writers: BTreeMap<(Row, Bytes), (TransactionId, Execution)>,
+    /// The position in `serial_order` of each request whose writes are committed.
+    commits: BTreeMap<usize, usize>,
+    /// The committed members, each with its attempt and the value of `clock` at its commit.
+    serial_order: Vec<(Member, TransactionId, Hlc)>,
     /// The highest timestamp of a log entry.
     pub(super) clock: Hlc,
     pub(super) violations: Vec<String>,
@@ -43,35 +49,23 @@ pub(super) struct Commit<'a> {
     pub(super) writes: Vec<(&'a Row, Option<Bytes>, Hlc)>,
 }
 
-#[derive(Debug, Default)]
-struct Attempt {
-    request: usize,
-    /// Includes the record.
-    rows: BTreeMap<Row, PreparedRow>,
-}
-
-#[derive(Debug, Default)]
-struct PreparedRow {
-    /// Whether this is a write of a client's row.
-    is_written: bool,
-    value: Option<Bytes>,
-    /// The earliest expiry time that any execution of the prepare gave the value.
-    expires_at: Option<Hlc>,
-    /// The versions in the attempt's chosen intents. There can be several, because a quorum of an earlier topology also counts.
-    chosen: BTreeSet<Bytes>,
-    /// The version that has left the intent.
-    committed: Option<Bytes>,
-    is_published: bool,
-}
-
 impl Ledger {
     /// Records a prepare that a coordinator is about to send.
-    pub(super) fn sent(&mut self, request: usize, row: &Row, prepare: &Prepare) {
+    pub(super) fn sent(&mut self, members: &[Member], row: &Row, prepare: &Prepare) {
         let attempt = self.attempts.entry(prepare.owner.tag.id).or_default();
-        attempt.request = request;
-        let prepared = attempt.rows.entry(row.clone()).or_default();
-        prepared.is_written = prepare.write.is_some() && !row.is_internal();
-        prepared.value = prepare.write.clone().flatten();
+        if attempt.members.is_empty() {
+            attempt.members = members.to_vec();
+        }
+        attempt
+            .rows
+            .entry(prepare.owner.record.clone())
+            .or_default();
+        attempt.rows.insert(row.clone(), PreparedRow::new(prepare));
+        if !attempt.is_in_member_order(row) {
+            self.violations.push(format!(
+                "T9: the writes of {prepare:?} to {row:?} are not in the order of {members:?}"
+            ));
+        }
     }
 
     /// Records the value of a ballot.
@@ -80,20 +74,22 @@ impl Ledger {
             return;
         }
         for intent in value.intents() {
-            let (id, etag) = (intent.owner.tag.id, intent.write.as_ref().map(State::etag));
-            self.writers
-                .extend(etag.clone().map(|it| ((row.clone(), it), id)));
+            let id = intent.owner.tag.id;
+            let execution: Execution = intent.states().map(|it| it.1.etag()).collect();
+            for etag in &execution {
+                let writer = (id, execution.clone());
+                self.writers.insert((row.clone(), etag.clone()), writer);
+            }
             self.proposals
                 .entry((row.clone(), ballot))
                 .or_default()
-                .push((id, etag.unwrap_or_default()));
-            let prepared = self
-                .attempts
-                .get_mut(&id)
-                .and_then(|it| it.rows.get_mut(row));
-            if let (Some(prepared), Some(write)) = (prepared, &intent.write) {
-                let earliest = prepared.expires_at.get_or_insert(write.expires_at());
-                *earliest = write.expires_at().min(*earliest);
+                .push((id, execution));
+            let attempt = self.attempts.get_mut(&id);
+            if let Some(prepared) = attempt.and_then(|it| it.rows.get_mut(row))
+                && let Some(problem) = prepared.executed(intent, value.state.as_ref())
+            {
+                self.violations
+                    .push(format!("{problem}: {ballot:?} of {row:?} has {intent:?}"));
             }
         }
         self.check_version(row, &value.etag(), "merged");
@@ -114,7 +110,7 @@ impl Ledger {
 
     /// Records that a quorum has accepted a ballot.
     pub(in crate::sim) fn chosen(&mut self, row: &Row, ballot: Ballot) {
-        for (id, etag) in self
+        for (id, execution) in self
             .proposals
             .remove(&(row.clone(), ballot))
             .unwrap_or_default()
@@ -124,7 +120,7 @@ impl Ledger {
                 .get_mut(&id)
                 .and_then(|it| it.rows.get_mut(row))
             {
-                prepared.chosen.insert(etag);
+                prepared.chosen.insert(execution);
             }
         }
     }
@@ -140,34 +136,41 @@ impl Ledger {
         {
             self.clock = self.clock.max(entry.hlc);
             for change in &entry.changes {
-                let writer = self.check_version(&change.row, &change.state.etag(), "logged");
-                let Some(tag) = entry.transaction() else {
-                    continue;
-                };
-                self.violations.extend(self.miscounted(tag, &change.row));
-                let attempt = self
-                    .attempts
-                    .get_mut(&tag.id)
-                    .filter(|_| writer == Some(tag.id));
-                match attempt.and_then(|it| it.rows.get_mut(&change.row)) {
-                    Some(prepared) => prepared.is_published = true,
-                    None => self.violations.push(format!(
-                        "T1: {change:?} has the tag of attempt {}, which did not write it",
-                        tag.id
-                    )),
+                let etag = change.state.etag();
+                self.check_version(&change.row, &etag, "logged");
+                if let Some(tag) = entry.transaction() {
+                    self.published(tag, &change.row, etag);
                 }
             }
         }
     }
 
-    /// Describes a tag that does not count the client's written rows in the keyspace of `row`.
-    fn miscounted(&self, tag: TransactionTag, row: &Row) -> Option<String> {
-        let rows = self.attempts.get(&tag.id)?.rows.iter();
-        let written = rows
-            .filter(|it| it.1.is_written && it.0.shard().keyspace == row.shard().keyspace)
-            .count();
-        (usize::from(tag.rows) != written)
-            .then(|| format!("T6: {row:?} has {tag:?}, but a backup gets {written} rows"))
+    /// Records a version in a log entry with a tag. Recovery can log all versions of an intent again.
+    fn published(&mut self, tag: TransactionTag, row: &Row, etag: Bytes) {
+        let writer = self.writers.get(&(row.clone(), etag.clone()));
+        let found = writer.and_then(|(id, execution)| {
+            let at = execution.iter().position(|it| *it == etag)?;
+            let attempt = self.attempts.get_mut(id)?;
+            let miscounted = attempt.miscounted(tag, row);
+            let writes = &mut attempt.rows.get_mut(row)?.writes;
+            writes
+                .get_mut(at)
+                .filter(|it| it.id == tag.id)?
+                .is_published = true;
+            Some((miscounted, writes[..at].iter().all(|it| it.is_published)))
+        });
+        let Some((miscounted, is_in_order)) = found else {
+            return self.violations.push(format!(
+                "T1: version {etag:x} of {row:?} has the tag of transaction {}, which did not write it",
+                tag.id
+            ));
+        };
+        self.violations.extend(miscounted);
+        if !is_in_order {
+            self.violations.push(format!(
+                "T9: version {etag:x} of {row:?} was published before the version of an earlier member"
+            ));
+        }
     }
 
     /// Checks a version outside an intent, and returns the attempt that wrote it, if any. `event` is the verb for a violation.
@@ -179,38 +182,51 @@ impl Ledger {
     ) -> Option<TransactionId> {
         // The etag of an expired value has a suffix.
         let etag = etag.slice(..etag.len().min(STAMP_BYTES));
-        let id = *self.writers.get(&(row.clone(), etag.clone()))?;
-        let attempt = self.attempts.get_mut(&id)?;
-        let (request, prepared) = (attempt.request, attempt.rows.get_mut(row)?);
-        let mut report = |invariant: &str, problem: String| {
-            self.violations.push(format!(
-                "{invariant}: version {etag:x} of {row:?} from attempt {id} of request {request} was {event}, but {problem}"
-            ));
-        };
-        match prepared.committed.replace(etag.clone()) {
-            Some(known) if known == etag => return Some(id),
-            Some(known) => report("T1", format!("the same write has version {known:x}")),
-            None if !prepared.chosen.contains(&etag) => {
-                report("T1", "its intent was not chosen".to_owned())
+        let (id, execution) = self.writers.get(&(row.clone(), etag.clone()))?;
+        let (id, attempt) = (*id, self.attempts.get_mut(id)?);
+        let prepared = attempt.rows.get_mut(row)?;
+        if prepared.committed.as_ref() == Some(execution) {
+            return Some(id);
+        }
+        let mut problems = Vec::new();
+        match prepared.committed.replace(execution.clone()) {
+            Some(known) => problems.push(format!("the same prepare has the versions {known:?}")),
+            None if !prepared.chosen.contains(execution) => {
+                problems.push("its intent was not chosen".to_owned());
             }
             None => {}
         }
         if let Some((other, _)) = attempt.rows.iter().find(|it| it.1.chosen.is_empty()) {
-            report("T1", format!("the prepare of {other:?} was not chosen"));
+            problems.push(format!("the prepare of {other:?} was not chosen"));
         }
-        if attempt.rows.values().any(|it| it.is_written) {
-            let first = *self.commits.entry(request).or_insert_with(|| {
-                self.serial_order.push((id, self.clock));
-                id
-            });
-            if first != id {
-                report(
-                    "T3",
-                    format!("attempt {first} has already committed the request"),
-                );
-            }
+        for problem in problems {
+            self.violations.push(format!(
+                "T1: version {etag:x} of {row:?} from attempt {id} of the requests {:?} was {event}, but {problem}",
+                attempt.requests()
+            ));
+        }
+        if !std::mem::replace(&mut attempt.is_committed, true) {
+            self.commit(id);
         }
         Some(id)
+    }
+
+    /// Appends the members of an attempt to the serial order.
+    fn commit(&mut self, id: TransactionId) {
+        let attempt = &self.attempts[&id];
+        self.violations
+            .extend(attempt.unrecorded(|it| !it.writes.is_empty()));
+        for member in attempt.writers() {
+            if let Some(at) = self.commits.get(&member.request) {
+                self.violations.push(format!(
+                    "T3: request {} is committed as {} and as {}",
+                    member.request, self.serial_order[*at].0.id, member.id
+                ));
+                continue;
+            }
+            self.commits.insert(member.request, self.serial_order.len());
+            self.serial_order.push((member.clone(), id, self.clock));
+        }
     }
 
     /// Checks the ID in the reply to a request with writes, and returns the written rows and their versions.
@@ -219,26 +235,29 @@ impl Ledger {
         request: usize,
         id: Option<TransactionId>,
     ) -> Vec<(Row, Bytes)> {
-        let committed = self.commits.get(&request).copied();
-        let Some(id) = id.filter(|_| id == committed) else {
+        let commit = self.commits.get(&request).map(|at| &self.serial_order[*at]);
+        let committed = commit.map(|it| it.0.id);
+        let Some((member, attempt, _)) = commit.filter(|_| id == committed) else {
             self.violations.push(format!(
                 "T3: request {request} was acknowledged as {id:?}, but committed as {committed:?}"
             ));
             return Vec::new();
         };
-        self.violations.extend(self.unpublished(id));
-        let written = self.attempts[&id].rows.iter().filter(|it| it.1.is_written);
-        written
-            .filter_map(|(row, it)| Some((row.clone(), it.committed.clone()?)))
-            .collect()
+        let attempt = &self.attempts[attempt];
+        self.violations.extend(attempt.unpublished(member));
+        let written = attempt.writes_of(member.id).filter_map(|(row, at, _)| {
+            let execution = attempt.rows[row].committed.as_ref()?;
+            Some((row.clone(), execution.get(at)?.clone()))
+        });
+        written.collect()
     }
 
-    /// All writes of the attempt that has committed this version. Empty if a transaction did not write it.
+    /// The last version of each row in the attempt that has committed this version. Empty if a transaction did not write it.
     pub(in crate::sim) fn committed_with(&self, row: &Row, etag: &Bytes) -> Vec<(&Row, &Bytes)> {
-        let id = self.writers.get(&(row.clone(), etag.clone()));
-        let attempt = id.and_then(|it| self.attempts.get(it));
+        let writer = self.writers.get(&(row.clone(), etag.clone()));
+        let attempt = writer.and_then(|it| self.attempts.get(&it.0));
         let rows = attempt.into_iter().flat_map(|it| &it.rows);
-        rows.filter_map(|(row, it)| Some((row, it.committed.as_ref()?)))
+        rows.filter_map(|(row, it)| Some((row, it.committed.as_ref()?.last()?)))
             .collect()
     }
 
@@ -246,15 +265,22 @@ impl Ledger {
         self.serial_order.len()
     }
 
+    /// The number of committed attempts with several members.
+    pub(super) fn group_count(&self) -> usize {
+        let attempts = self.attempts.values();
+        attempts
+            .filter(|it| it.is_committed && it.members.len() > 1)
+            .count()
+    }
+
     /// The commits in their serial order.
     pub(super) fn commits(&self) -> impl Iterator<Item = Commit<'_>> {
-        self.serial_order.iter().map(|(id, clock)| {
-            let Attempt { request, rows } = &self.attempts[id];
-            let written = rows.iter().filter(|it| it.1.is_written);
-            let writes = written
-                .map(|(row, it)| (row, it.value.clone(), it.expires_at.unwrap_or(Hlc::ZERO)));
+        self.serial_order.iter().map(|(member, attempt, clock)| {
+            let writes = self.attempts[attempt]
+                .writes_of(member.id)
+                .map(|(row, _, it)| (row, it.value.clone(), it.expires_at.unwrap_or(Hlc::ZERO)));
             Commit {
-                request: *request,
+                request: member.request,
                 clock: *clock,
                 writes: writes.collect(),
             }
@@ -265,32 +291,27 @@ impl Ledger {
         self.commits.contains_key(&request)
     }
 
-    /// Describes a committed attempt that has not published all of its writes.
+    /// Describes a committed member that has not published all of its writes.
     pub(super) fn incomplete(&self) -> Option<String> {
-        self.commits.values().find_map(|it| self.unpublished(*it))
+        let mut commits = self.serial_order.iter();
+        commits.find_map(|(member, attempt, _)| self.attempts[attempt].unpublished(member))
+    }
+
+    /// Describes a committed member whose record has not left its intent.
+    pub(super) fn unrecorded(&self) -> Option<String> {
+        let mut committed = self.attempts.values().filter(|it| it.is_committed);
+        committed.find_map(|it| it.unrecorded(|record| record.committed.is_some()))
     }
 
     /// Describes an attempt that has not committed although all of its prepares were chosen.
     pub(super) fn wrongly_aborted(&self) -> Option<String> {
         let is_wrong = |attempt: &Attempt| {
-            attempt
-                .rows
-                .values()
-                .all(|it| !it.chosen.is_empty() && it.committed.is_none())
+            !attempt.is_committed && attempt.rows.values().all(|it| !it.chosen.is_empty())
         };
-        let (id, Attempt { request, .. }) = self.attempts.iter().find(|it| is_wrong(it.1))?;
+        let (id, attempt) = self.attempts.iter().find(|it| is_wrong(it.1))?;
         Some(format!(
-            "T2: attempt {id} of request {request} was aborted, although all of its prepares were chosen"
-        ))
-    }
-
-    fn unpublished(&self, id: TransactionId) -> Option<String> {
-        let Attempt { request, rows } = self.attempts.get(&id)?;
-        let (row, _) = rows
-            .iter()
-            .find(|it| it.1.is_written && !it.1.is_published)?;
-        Some(format!(
-            "T2: attempt {id} of request {request} is committed, but has not published {row:?}"
+            "T2: attempt {id} of the requests {:?} was aborted, although all of its prepares were chosen",
+            attempt.requests()
         ))
     }
 }

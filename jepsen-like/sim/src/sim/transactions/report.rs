@@ -21,6 +21,7 @@ pub enum Count {
     Run,
     Finished,
     Committed,
+    Group,
     ReadOnly,
     Plain,
     ConditionFailed,
@@ -53,10 +54,11 @@ pub enum Count {
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
-const EVENTS: [(Count, &str, u64); 16] = [
+const EVENTS: [(Count, &str, u64); 17] = [
     (Count::Run, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Committed, "commits under faults", 100),
+    (Count::Group, "committed groups of 2 or more", 0),
     (Count::ReadOnly, "read-only transactions under faults", 20),
     (Count::Plain, "plain strong operations", 20),
     (Count::ConditionFailed, "failed conditions", 0),
@@ -73,10 +75,11 @@ const EVENTS: [(Count, &str, u64); 16] = [
 ];
 
 /// The same for runs with unique indexes.
-const UNIQUE_EVENTS: [(Count, &str, u64); 13] = [
+const UNIQUE_EVENTS: [(Count, &str, u64); 14] = [
     (Count::UniqueRun, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Committed, "commits under faults", 100),
+    (Count::Group, "committed groups of 2 or more", 0),
     (Count::ReadOnly, "read-only transactions under faults", 20),
     (Count::NotUnique, "rejected duplicates", 20),
     (Count::Registered, "registrations", 10),
@@ -90,12 +93,13 @@ const UNIQUE_EVENTS: [(Count, &str, u64); 13] = [
 ];
 
 /// The same for runs that create a unique index.
-const CREATION_EVENTS: [(Count, &str, u64); 17] = [
+const CREATION_EVENTS: [(Count, &str, u64); 18] = [
     (Count::CreationRun, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Ready, "ready indexes", 40),
     (Count::ReadySnapshot, "snapshots of a ready index", 5),
     (Count::Committed, "commits", 100),
+    (Count::Group, "committed groups of 2 or more", 0),
     (Count::Unknown, "unknown outcomes", 10),
     (Count::NotUnique, "rejected duplicates", 10),
     (Count::OutdatedPlan, "outdated plans", 10),
