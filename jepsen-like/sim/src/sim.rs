@@ -352,11 +352,17 @@ fn simulate_with_report(
         converge(&mut world, deadline);
     }
     // The repair test damages rows at any node, but after rebalancing not every node holds them. It also removes rows without
-    // their index entries, so runs with indexes have their own damage.
+    // their index entries, so runs with indexes have their own damage. A row without a second replica cannot be repaired.
     let replicas = usize::from(world.profile.regions) * usize::from(world.profile.replicas);
     let has_indexes =
         setup.indexes.is_some() || setup.transactions.is_some_and(|it| it.creates_index());
-    let is_uniform = world.profile.move_us == 0 && !has_indexes && world.nodes.len() == replicas;
+    let has_sole_replicas = setup
+        .transactions
+        .is_some_and(|it| it.loses_narrow_region());
+    let is_uniform = world.profile.move_us == 0
+        && !has_indexes
+        && !has_sole_replicas
+        && world.nodes.len() == replicas;
     let unrepaired = match converged && is_uniform && !setup.differs {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),

@@ -206,6 +206,9 @@ impl Focus {
             Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
             // Small sizes make some queries fail by design, which the progress check would report.
             Focus::Outages => return outages::setup(profile(&[Shape::Busy]), seed, random),
+            Focus::Transactions if seed % 11 == 5 && shape.is_none_or(|it| it == Shape::Busy) => {
+                return transactions::setup_lost_region(profile(&[Shape::Busy]), random);
+            }
             Focus::Transactions => transactions::setup(profile(&transactions::SHAPES), random),
             Focus::Unique => transactions::setup_unique(profile(&transactions::SHAPES), random),
             Focus::UniqueCreation => {
@@ -227,8 +230,9 @@ impl Focus {
         if setup.indexes.is_some() {
             setup.sizes.shrink_index_work(random);
         }
-        if setup.transactions.is_some() {
+        if let Some(settings) = &mut setup.transactions {
             setup.sizes.shrink_transaction_work(random);
+            settings.vary_calls(setup.profile.load_us, random);
         }
         setup
     }

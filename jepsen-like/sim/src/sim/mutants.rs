@@ -339,6 +339,13 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::RecoveryDoesNotPublish
         | Mutant::RestoreByLogTime
         | Mutant::RestoreDoesNotCount
+        | Mutant::MemberSeesOldValue
+        | Mutant::MembersShareVersion
+        | Mutant::EarlierVersionsNotPublished
+        | Mutant::MemberHasNoRecord
+        | Mutant::MemberRecordLacksWrites
+        | Mutant::NarrowRowsPreparedLate
+        | Mutant::RecoveryNeedsNarrowRows
         | Mutant::IntentsNotRecovered => Some(Focus::Transactions),
         Mutant::RegionalRaisesVersion
         | Mutant::RegionalKeepsClock

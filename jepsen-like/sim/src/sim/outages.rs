@@ -25,7 +25,7 @@ const BEGINS_US: u64 = 4_000_000;
 const LOAD_US: u64 = 22_000_000;
 
 /// The time from the end of the load until all faults heal, in microseconds.
-const HEALS_AFTER_US: u64 = 4_000_000;
+pub(super) const HEALS_AFTER_US: u64 = 4_000_000;
 
 /// The number of regions, and the number of replicas in a region that has several.
 const SIZE: usize = 3;
@@ -61,7 +61,7 @@ fn turn_of(seed: u64) -> u64 {
 }
 
 /// Gives a profile a light load, and no random faults.
-fn adapt(profile: &mut Profile) {
+pub(super) fn adapt(profile: &mut Profile) {
     (profile.regions, profile.processes) = (SIZE as u8, 3);
     (profile.load_us, profile.think_us) = (LOAD_US, 300_000);
     (profile.upgraded_us, profile.stays_connected) = (0, false);
@@ -70,6 +70,14 @@ fn adapt(profile: &mut Profile) {
 }
 
 impl Outage {
+    /// Kills the first node at this time, in microseconds.
+    pub(super) fn first_node_down(at_us: u64) -> Outage {
+        Outage {
+            actions: vec![(at_us, Action::Kill(0))],
+            ..Outage::default()
+        }
+    }
+
     /// Adds the further nodes of the sparse regions.
     pub(super) fn add_nodes(&self, topology: &mut Topology) {
         let fresh = (topology.nodes().count() as u16..).map(NodeId);

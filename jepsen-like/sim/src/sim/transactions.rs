@@ -16,6 +16,7 @@
 //! | T8 | A member whose writes commit has its own record in the same attempt. By T2, the record then exists only with the writes. | `ledger/attempt.rs` |
 //! | T9 | The members' writes to a row have increasing strong versions in member order, and first reach a log in that order. | `ledger.rs`, `ledger/attempt.rs` |
 //! | T10 | A write with `keeps_ttl` has the expiry of the live value that it replaces. | `ledger/attempt.rs` |
+//! | T11 | Ten seconds after the only region of a keyspace has died, no transaction on that keyspace locks a row of another keyspace. | `lost_region.rs` |
 //!
 //! # Reading order
 //!
@@ -33,6 +34,7 @@ mod creation;
 mod end;
 mod hosts;
 mod ledger;
+mod lost_region;
 mod regional;
 mod replies;
 mod report;
@@ -54,6 +56,7 @@ pub(super) use self::creation::{BarrierMonitor, listed_indexes};
 pub(super) use self::end::{finish, report};
 use self::hosts::Hosts;
 pub(super) use self::ledger::Ledger;
+pub(super) use self::lost_region::setup_lost_region;
 use self::regional::Regional;
 use self::replies::SessionRead;
 pub use self::report::{Count, Counts, Report};
@@ -106,6 +109,8 @@ pub(crate) enum ClientEvent {
     Timeout(CallId),
     /// The actors of the creation of a unique index take their turns.
     Tick,
+    /// The rows that a lost region does not store must be free.
+    CheckFreeRows,
 }
 
 /// A scheduled event at a node. It waits while the node is paused.
@@ -138,6 +143,10 @@ impl World {
         for client in 0..settings.clients {
             let start_us = random.between(300_000, 900_000);
             self.schedule(start_us, Scheduled::Client(ClientEvent::Act(client)));
+        }
+        if let Some(lost_us) = settings.narrow_lost_us {
+            let check = Scheduled::Client(ClientEvent::CheckFreeRows);
+            self.schedule(lost_us + lost_region::FREE_WITHIN_US, check);
         }
         let creation = settings.creation.map(|it| Creation::begin(self, seed, it));
         self.transactions = Some(Box::new(Transactions {
@@ -189,6 +198,7 @@ impl World {
                 }
             }
             ClientEvent::Timeout(call) => it.retry(world, call, "no reply"),
+            ClientEvent::CheckFreeRows => it.check_free_rows(world),
         });
     }
 
@@ -234,10 +244,15 @@ impl World {
 }
 
 impl Transactions {
-    /// Decides whether a fault with this probability occurs. Faults start after the workload's opening, and end with the load.
+    /// Decides whether a fault with this probability occurs. Faults start after the workload's opening, and end with the load or with
+    /// the loss of a narrow region.
     fn strikes(&mut self, world: &World, permille: u64) -> bool {
         self.workload.is_open
-            && world.now_us < world.profile.load_us
+            && world.now_us
+                < self
+                    .settings
+                    .narrow_lost_us
+                    .unwrap_or(world.profile.load_us)
             && self.random.chance(permille)
     }
 

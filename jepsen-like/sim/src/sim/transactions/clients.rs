@@ -6,7 +6,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{Call, Item};
+use hansa_consistency::unstable::transaction::{Call, FunctionRun, Item, ItemChange};
 use hansa_consistency::unstable::{Command, Request};
 use hansa_jepsen_check::transactions::{Access, Outcome};
 
@@ -23,6 +23,8 @@ const CALLS_MAX: u32 = 3;
 const DEADLINE_US: (u64, u64) = (800_000, 3_000_000);
 /// The deadline of a call after the load, in microseconds.
 const FINAL_DEADLINE_US: u64 = 5_000_000;
+/// The time after which clients that share a node switch to the next one, in microseconds.
+const SHARED_NODE_US: u64 = 2_500_000;
 /// The session number of the first client. Ordinary clients have lower numbers.
 const FIRST_SESSION: u64 = 5000;
 
@@ -84,7 +86,12 @@ impl Transactions {
         if world.now_us >= world.profile.load_us {
             return;
         }
-        if self.random.chance(300) || !world.topology().has(self.clients[client].node) {
+        if self.settings.shares_node && self.random.chance(800) {
+            self.clients[client].node = NodeId((world.now_us / SHARED_NODE_US % 3) as u16);
+        } else if self.random.chance(300) {
+            self.clients[client].node = self.any_node(world);
+        }
+        if !world.topology().has(self.clients[client].node) {
             self.clients[client].node = self.any_node(world);
         }
         // Concurrent openings would only delay each other.
@@ -131,12 +138,17 @@ impl Transactions {
         &mut self,
         world: &mut World,
         client: usize,
-        operation: Operation,
+        mut operation: Operation,
         method: Method,
     ) -> usize {
         let (number, sender) = (self.requests.len(), &mut self.clients[client]);
         let node = world.nodes.get(&sender.node);
         let id = sender.sdk.current_request_id(node, world.now_us);
+        if number % 4 == 1 && world.now_us >= self.settings.format_5_from_us {
+            for item in &mut operation.items {
+                item.keeps_ttl = matches!(item.change, Some(ItemChange::Put(_)));
+            }
+        }
         let writes = operation.items.iter().filter(|it| it.change.is_some());
         for item in writes.filter(|_| matches!(method, Method::Transact)) {
             world.note_transaction_sent(&item.row);
@@ -203,6 +215,13 @@ impl Transactions {
                 // A node computes the digest from the items, so it is equal in all calls of a request.
                 call.digest = number as u64 + 1;
                 call.needs_etags = number.is_multiple_of(2);
+                if self.settings.has_function && request.client == 1 {
+                    call.function = Some(FunctionRun {
+                        id: 1,
+                        earlier_runs: (number % 3) as u32,
+                        time: Duration::from_micros(self.random.below(self.settings.think_us)),
+                    });
+                }
                 if let (Some(unique), Some(action)) = (&self.unique, request.operation.action) {
                     call.unique = unique.indexes_of(action).to_vec();
                     call.registers_owners = matches!(action, Action::Register(_));

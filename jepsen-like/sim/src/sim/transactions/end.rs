@@ -1,12 +1,12 @@
 //! The end of a run: waits for all recoveries, commits in every region (T5), and compares the final values with the commits (T2, T3).
 
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::Standing;
 use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
+use hansa_consistency::unstable::transaction::{Intent, TRANSACTION_ITEMS_MAX};
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, History, Outcome, Transaction};
 
 use super::clients::{ClientRequest, Method};
@@ -16,6 +16,7 @@ use super::setup::collects_early;
 use super::unique::Unique;
 use super::workload::Operation;
 use super::{Ledger, Report, Transactions, creation};
+use crate::sim::node::Node;
 use crate::sim::stores::{await_cleanup, find_record};
 use crate::sim::world::World;
 
@@ -167,24 +168,28 @@ fn activity(world: &World) -> Option<String> {
             regional.find(|it| it.status == Status::Open)?
         ))
     });
+    let intent = |node: &Node| stored_intent(world, node, |_, _| true);
     open.or_else(|| transactions.hosts.unfinished(world))
-        .or_else(|| stored_intent(world))
+        .or_else(|| world.nodes.values().find_map(intent))
 }
 
-/// Describes an intent on a voter's disk. The replicas' own counts would hide an intent that they have overlooked.
-fn stored_intent(world: &World) -> Option<String> {
-    world.nodes.values().find_map(|node| {
-        find_record(&node.disk, Family::Slot, &[], |key, record| {
-            let (row, _) = layout::slot_row(key).filter(|it| it.1 == layout::ACCEPTED)?;
-            let accepted = Accepted::from_slot_record(record).ok()?;
-            // A replica that has become read-only keeps its last votes, which lock nothing.
-            let is_voter = || world.topology().voters(row.shard()).contains(node.id);
-            let intent = accepted.value.intents().first().filter(|_| is_voter())?;
-            Some(format!(
-                "node {} still has an intent on {row:?}: {intent:?}",
-                node.id.0
-            ))
-        })
+/// Describes a matching intent on a voter's disk. The replicas' own counts would hide an intent that they have overlooked.
+pub(super) fn stored_intent(
+    world: &World,
+    node: &Node,
+    matches: impl Fn(&Row, &Intent) -> bool,
+) -> Option<String> {
+    find_record(&node.disk, Family::Slot, &[], |key, record| {
+        let (row, _) = layout::slot_row(key).filter(|it| it.1 == layout::ACCEPTED)?;
+        let accepted = Accepted::from_slot_record(record).ok()?;
+        // A replica that has become read-only keeps its last votes, which lock nothing.
+        let is_voter = || world.topology().voters(row.shard()).contains(node.id);
+        let mut intents = accepted.value.intents().iter();
+        let intent = intents.find(|it| matches(&row, it) && is_voter())?;
+        Some(format!(
+            "node {} still has an intent on {row:?}: {intent:?}",
+            node.id.0
+        ))
     })
 }
 

@@ -134,9 +134,9 @@ impl Transactions {
         call.deadline += node.now(world.now_us).monotonic;
         call.describe(
             inspection::topology(replica),
-            world.now_us >= world.profile.upgraded_us,
+            world.now_us >= self.settings.format_5_from_us,
         );
-        if id.request.is_multiple_of(3) {
+        if id.request.is_multiple_of(3) || call.function.is_some() {
             call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());
         }
         self.hosts.started += 1;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::Row;
+use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::port::Write;
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::StrongValue;
@@ -259,6 +259,15 @@ impl Ledger {
         let rows = attempt.into_iter().flat_map(|it| &it.rows);
         rows.filter_map(|(row, it)| Some((row, it.committed.as_ref()?.last()?)))
             .collect()
+    }
+
+    pub(super) fn uses_keyspace(&self, attempt: TransactionId, keyspace: KeyspaceId) -> bool {
+        let mut rows = self
+            .attempts
+            .get(&attempt)
+            .into_iter()
+            .flat_map(|it| it.rows.keys());
+        rows.any(|it| it.shard().keyspace == keyspace)
     }
 
     pub(super) fn commit_count(&self) -> usize {

@@ -35,6 +35,7 @@ pub enum Count {
     AccountCollected,
     RestoreWhole,
     RestoreStopped,
+    LostRegion,
     UniqueRun,
     NotUnique,
     Registered,
@@ -54,7 +55,7 @@ pub enum Count {
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
-const EVENTS: [(Count, &str, u64); 17] = [
+const EVENTS: [(Count, &str, u64); 18] = [
     (Count::Run, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Committed, "commits under faults", 100),
@@ -72,6 +73,7 @@ const EVENTS: [(Count, &str, u64); 17] = [
     (Count::AccountCollected, "collected accounts", 0),
     (Count::RestoreWhole, "restored times", 5),
     (Count::RestoreStopped, "restores that reported a problem", 0),
+    (Count::LostRegion, "runs that lost a narrow region", 0),
 ];
 
 /// The same for runs with unique indexes.

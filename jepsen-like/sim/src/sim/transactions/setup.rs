@@ -61,6 +61,9 @@ pub(in crate::sim) const REGIONAL_SHAPES: [Shape; 17] = [
     Shape::Busy,
 ];
 
+/// The number of clients that share a node. A group usually needs one running call and two waiting calls.
+const SHARING_CLIENTS: usize = 5;
+
 /// The parameters of the transactions in a run.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Settings {
@@ -83,6 +86,14 @@ pub(in crate::sim) struct Settings {
     pub(super) faults: Faults,
     /// Whether the last region does not store the second keyspace, so that its nodes forward steps.
     forwards: bool,
+    /// The time at which the first region dies, in microseconds. If present, only that region stores the second keyspace.
+    pub(super) narrow_lost_us: Option<u64>,
+    /// The time from which coordinators use stored format 5, in microseconds. The replicas always accept it.
+    pub(super) format_5_from_us: u64,
+    /// Whether most requests start at one node, so that groups form.
+    pub(super) shares_node: bool,
+    /// Whether the requests of the second client are runs of a function.
+    pub(super) has_function: bool,
 }
 
 /// The probabilities of the faults that only transactions have, in permille.
@@ -163,6 +174,10 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
             impatience: pick(&[20, 200]),
         },
         forwards: profile.regions > 2 && profile.move_us == 0 && pick(&[0, 0, 0, 1]) == 1,
+        narrow_lost_us: None,
+        format_5_from_us: 0,
+        shares_node: false,
+        has_function: false,
     };
     Setup {
         sizes,
@@ -227,6 +242,26 @@ pub(super) fn collects_early(profile: &Profile) -> bool {
 }
 
 impl Settings {
+    /// Draws the stored format of the coordinators, and the features that the clients use.
+    pub(in crate::sim) fn vary_calls(&mut self, load_us: u64, random: &mut Random) {
+        self.format_5_from_us = match random.below(8) {
+            0 => u64::MAX,
+            1 => load_us / 2,
+            _ => 0,
+        };
+        self.has_function = random.chance(300);
+        self.shares_node = random.chance(400) && !self.is_regional && !self.creates_index();
+        if self.shares_node {
+            // More clients pause longer, so that the run has about as many requests.
+            self.think_us = self.think_us * SHARING_CLIENTS as u64 / self.clients as u64;
+            (self.clients, self.keys) = (SHARING_CLIENTS, self.keys.min(4));
+        }
+    }
+
+    pub(in crate::sim) fn loses_narrow_region(&self) -> bool {
+        self.narrow_lost_us.is_some()
+    }
+
     /// Has enough clients that each region keeps trying, and slows them down so that they rarely contend.
     pub(in crate::sim) fn for_outage(self) -> Settings {
         Settings {
@@ -257,7 +292,9 @@ impl Settings {
             }
             None => (ValueType::Map, Mixing::StrongWins),
         };
-        if self.forwards {
+        if self.loses_narrow_region() {
+            second.regions.truncate(1);
+        } else if self.forwards {
             second.regions.pop();
         }
         if self.is_regional {

@@ -32,6 +32,8 @@ fn assert_reaches(focus: Focus, needed: &[Count]) {
 fn transactions_commit_and_recover_in_both_workloads() {
     let needed = [
         Count::Committed,
+        Count::Group,
+        Count::LostRegion,
         Count::Plain,
         Count::RecoveryCommitted,
         Count::RecoveryAborted,
