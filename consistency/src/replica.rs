@@ -195,6 +195,8 @@ enum Timer {
     Range(JobId),
     /// The pause of a request that met the lock of a transaction has ended.
     Locked(JobId),
+    /// The finish of a transaction has waited long enough for another operation on its row.
+    Deferred(Row, JobId),
     /// Searches for intents whose transactions need recovery.
     Intents,
     /// Checks whether the logs of any writer in this region need a seal, which is a decision about where those logs end.

@@ -44,7 +44,11 @@ pub(crate) const CLAIM_MS: u64 = 2000;
 /// intents within about five round trips.
 pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
 
-/// The upper limit of that timeout, in milliseconds, for large transactions and slow links.
+/// Milliseconds after its prepare until which an intent's finish can wait for another operation on its row. The rest of the cleanup must
+/// end before the intent times out.
+pub(crate) const FINISH_DEFERRAL_MS: u64 = INTENT_TIMEOUT_MS * 2 / 5;
+
+/// The upper limit of an intent's timeout, in milliseconds, for large transactions and slow links.
 pub(crate) const INTENT_TIMEOUT_MS_MAX: u64 = 20_000;
 
 /// Milliseconds after which an acceptor starts another recovery of the same intent, at the earliest.

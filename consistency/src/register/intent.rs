@@ -229,8 +229,11 @@ pub enum IntentAnswer {
     Prepared(Bytes),
     /// An intent or a claim blocked the read or the prepare.
     Locked {
-        /// The strong version that the row will probably have when the requests that go first have written it.
+        /// The strong version that the row will probably have when the requests that go first have written it once each.
         turn: u32,
+        /// The number of transactions among those requests that have no intent yet. Each can be a group that writes many versions. It is
+        /// zero before stored format 5.
+        groups: u32,
     },
     /// The prepare found another etag.
     Stale,
@@ -485,9 +488,14 @@ impl Encode for IntentAnswer {
                 out.u8(0);
                 out.bytes(etag);
             }
-            IntentAnswer::Locked { turn } => {
+            IntentAnswer::Locked { turn, groups: 0 } => {
                 out.u8(1);
                 out.number((*turn).into());
+            }
+            IntentAnswer::Locked { turn, groups } => {
+                out.u8(6);
+                out.number((*turn).into());
+                out.number((*groups).into());
             }
             IntentAnswer::Stale => out.u8(2),
             IntentAnswer::Held {
@@ -510,6 +518,7 @@ impl Encode for IntentAnswer {
             0 => IntentAnswer::Prepared(input.bytes("etag")?),
             1 => IntentAnswer::Locked {
                 turn: input.small("strong version")?,
+                groups: 0,
             },
             2 => IntentAnswer::Stale,
             3 => IntentAnswer::Held {
@@ -519,6 +528,10 @@ impl Encode for IntentAnswer {
             },
             4 => IntentAnswer::Absent,
             5 => IntentAnswer::Forgotten,
+            6 => IntentAnswer::Locked {
+                turn: input.small("strong version")?,
+                groups: input.small("number of groups")?,
+            },
             _ => return Err(DecodeError::Malformed { what }),
         })
     }

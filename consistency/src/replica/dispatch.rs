@@ -321,6 +321,11 @@ impl Replica {
                 self.continue_index_pass(turn, may_backfill);
             }
             Timer::Locked(id) => self.serve(turn, id),
+            Timer::Deferred(row, id) => {
+                if self.end_deferral(&row, id) {
+                    self.serve(turn, id);
+                }
+            }
             Timer::Intents => self.report_abandoned_intents(turn),
             Timer::Seals => self.on_seal_timer(turn),
             Timer::Chain => self.advance_chain(turn),

@@ -74,7 +74,7 @@
 //! 11. `reach.rs`: quorum reachability, timeouts and early errors.
 //! 12. `stored.rs`: the stored records of accepted values and their request IDs.
 //! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
-//! 14. `intents.rs`: the locks of transactions.
+//! 14. `intents.rs` and `deferred.rs`: the locks of transactions.
 //! 15. `ranges.rs`: strong scans and index queries.
 //! 16. `regional.rs`: keyspaces in which each region has its own quorums.
 //! 17. `barrier.rs`: the writes that are in progress when a unique index is created.
@@ -84,6 +84,7 @@ pub(super) mod answer;
 mod barrier;
 pub(super) mod combining;
 pub(super) mod coordinator;
+mod deferred;
 pub(super) mod delegation;
 pub(super) mod dependencies;
 pub(super) mod group;
@@ -125,6 +126,8 @@ pub(super) struct StrongState {
     ranges: ranges::RangeReads,
     unsettled: recovery::Unsettled,
     intents: intents::HeldIntents,
+    /// The finish that waits for the next batch of each row.
+    deferred: BTreeMap<Row, JobId>,
     settling: barrier::Settling,
     /// Tracks the writes that must be durable before each Paxos message may be sent.
     dependencies: dependencies::Dependencies,

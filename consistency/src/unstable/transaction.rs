@@ -36,7 +36,8 @@
 //! | `coordinator/validation.rs` | Transactions without writes |
 //! | `coordinator/replies.rs`, `coordinator/etags.rs`, `coordinator/errors.rs` | The replies to the members |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
-//! | `contention.rs` | Waiting for rows that other requests use, and keeping a turn for a function's next run |
+//! | `turns.rs` | Waiting for rows that other requests use |
+//! | `contention.rs` | Keeping a turn for a function's next run |
 //! | `record.rs` | The name and the value of a record |
 //! | `steps.rs` | Sending steps, and combining their receipts |
 //! | `items.rs` | The conditions and changes of the `Transact` API |
@@ -50,6 +51,7 @@ mod process;
 mod queue;
 mod record;
 mod steps;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,11 +3,11 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `write/single.rs` | Committing one item by a compare-and-set or by a transaction |
-//! | `write/format_4.rs` | Hot items in a cluster that still writes stored format 4 |
+//! | `write/batches.rs` | Hot items in regional tables, and in stored format 4 |
 //! | `write/writers.rs` | The choice among these ways |
 //! | `write/transaction.rs` | Committing several items together |
 
-mod format_4;
+mod batches;
 mod single;
 pub(crate) mod transaction;
 mod writers;

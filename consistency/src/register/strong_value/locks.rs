@@ -133,6 +133,13 @@ impl StrongValue {
         self.intents().get(self.locks.position(id)?)
     }
 
+    /// Whether the intent of a committed attempt blocks nothing once its value is published, and leaves room for the next group.
+    pub(crate) fn can_keep_committed(&self, id: TransactionId) -> bool {
+        self.intent(id).is_some_and(|it| it.write.is_some())
+            && self.locks.has_capacity(INTENT_BYTES_MAX / 2)
+            && self.intents().len() < INTENTS_MAX / 2
+    }
+
     /// Whether the row can no longer tell if an attempt was prepared.
     pub(crate) fn may_have_forgotten(&self, id: TransactionId) -> bool {
         id.started < self.dedup_watermark
@@ -157,11 +164,12 @@ impl StrongValue {
     }
 
     /// The answer to a step that this value has blocked.
-    pub(crate) fn locked(&self, step: Option<&IntentStep>) -> IntentAnswer {
-        let ahead = match step {
-            Some(IntentStep::Prepare(it)) => self.locks.ahead_of(Some(it.priority)).count(),
-            _ => 0,
+    pub(crate) fn locked(&self, step: Option<&IntentStep>, has_groups: bool) -> IntentAnswer {
+        let ahead: Vec<&Claim> = match step {
+            Some(IntentStep::Prepare(it)) => self.locks.ahead_of(Some(it.priority)).collect(),
+            _ => Vec::new(),
         };
+        let groups = ahead.iter().filter(|it| has_groups && it.is_transaction);
         let states = self
             .intents()
             .iter()
@@ -169,7 +177,8 @@ impl StrongValue {
             .chain(&self.state);
         let version = states.map(State::strong_version).max().unwrap_or(0);
         IntentAnswer::Locked {
-            turn: version.saturating_add(ahead as u32),
+            turn: version.saturating_add(ahead.len() as u32),
+            groups: groups.count() as u32,
         }
     }
 

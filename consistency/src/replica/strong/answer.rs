@@ -73,7 +73,7 @@ impl Replica {
             let answer =
                 match self.may_have_lost(row.shard(), step, value) && *outcome == Outcome::Read {
                     true => Ok(Answer::Intent(IntentAnswer::Forgotten)),
-                    false => answer(job, outcome, proposal, &context),
+                    false => answer(job, outcome, proposal, &context, self.writes_format_5()),
                 };
             let result = answer.map(|answer| Reply {
                 answer,
@@ -300,6 +300,7 @@ fn answer(
     outcome: &Outcome,
     proposal: &GroupProposal,
     context: &Context,
+    has_groups: bool,
 ) -> Result<Answer, Refusal> {
     let step = step_of(&job.request.command);
     match outcome {
@@ -309,7 +310,7 @@ fn answer(
             }
             Some(step) => Ok(step_answer(step, &proposal.value)),
         },
-        Outcome::Locked => Ok(Answer::Intent(proposal.value.locked(step))),
+        Outcome::Locked => Ok(Answer::Intent(proposal.value.locked(step, has_groups))),
         Outcome::Done { etag, .. } if step.is_some() => {
             Ok(Answer::Intent(IntentAnswer::Prepared(etag.clone())))
         }

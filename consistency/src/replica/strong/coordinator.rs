@@ -108,7 +108,7 @@ impl Replica {
         }
         if only_queries {
             self.begin_read(turn, id, row);
-        } else {
+        } else if !self.defer_finish(turn, id, &row) {
             self.enqueue(turn, id, row);
         }
     }
@@ -130,6 +130,7 @@ impl Replica {
             self.refuse(turn, id, Reason::Overloaded, why);
             return;
         }
+        coordinator.queue.extend(self.strong.deferred.remove(&row));
         coordinator.queue.push_back(id);
         self.next_group(turn, &row);
     }

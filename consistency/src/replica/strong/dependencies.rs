@@ -227,6 +227,7 @@ impl StrongState {
     /// The state at startup, for a store with this clock bound and this store sequence.
     pub(crate) fn open(clock_bound: Hlc, sequence: u64) -> StrongState {
         StrongState {
+            deferred: Default::default(),
             queueing: Default::default(),
             coordinators: Default::default(),
             owners: Default::default(),

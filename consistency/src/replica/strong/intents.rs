@@ -60,6 +60,8 @@ struct HeldIntent {
     active_at: Duration,
     /// Whether the row's ballots count as work on the attempt. They do not while other requests use the row or wait for it.
     counts_ballots: bool,
+    /// Whether other requests wait for the row.
+    is_contended: bool,
     /// When the wait for a refresh ends, if one has begun since the last report.
     refresh_ends: Option<Duration>,
 }
@@ -145,6 +147,13 @@ impl HeldIntents {
         Vec::new()
     }
 
+    /// When an intent was accepted, if other requests wait for its row and its attempt has not been reported.
+    pub(super) fn contended_since(&self, row: &Row, id: TransactionId) -> Option<Duration> {
+        let held = self.rows.get(row)?.iter().find(|it| it.id == id)?;
+        let is_first_wait = held.timeout < Duration::from_millis(INTENT_REPEAT_MS);
+        (held.is_contended && is_first_wait).then_some(held.since)
+    }
+
     /// The rows in a range that have intents.
     pub(super) fn rows_in(&self, range: &KeyRange) -> impl Iterator<Item = &Row> {
         self.rows.range(range.rows()).map(|(row, _)| row)
@@ -195,12 +204,14 @@ impl Replica {
                 since: now,
                 active_at: Duration::ZERO,
                 counts_ballots: false,
+                is_contended: false,
                 refresh_ends: None,
             });
             held.counts_ballots = !value.has_claims()
                 && (value.has_pending_write() || *row == owner.record)
                 && !self.rules.broken(Mutant::RecoveryIgnoresOtherNodes);
-            if value.has_claims() {
+            held.is_contended = value.has_claims();
+            if held.is_contended {
                 // The latest promise was probably for the request that now waits.
                 held.active_at = Duration::ZERO;
             }

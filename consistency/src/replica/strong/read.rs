@@ -313,7 +313,7 @@ impl Replica {
         }
         self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
         let answer = match read_answer(job, value.state.as_ref(), read.moment) {
-            _ if is_locked => Answer::Intent(value.locked(None)),
+            _ if is_locked => Answer::Intent(value.locked(None, false)),
             Ok(answer) => answer,
             Err(refusal) => {
                 self.finish(turn, read.job, Err(refusal));

@@ -7,6 +7,7 @@
 //! Rows with a narrower quorum were prepared before the deciding record, so recovery decides without them. It frees the other rows before
 //! it sends a step to such a row.
 
+use std::collections::BTreeMap;
 use std::slice::from_ref;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::contention::{Claims, Offer};
 use super::record::is_record;
 use super::steps::Steps;
 use super::{Host, IntentAnswer, IntentStep, TransactionId};
-use crate::key::Row;
+use crate::key::{KeyspaceId, Row};
 use crate::limits::DEADLINE_DEFAULT_MS;
 use crate::limits::transactions::INTENT_TIMEOUT_MS;
 use crate::mutants::Mutant;
@@ -168,6 +169,33 @@ impl<H: Host> Steps<'_, H> {
         self.each_with(rows, step).await.map(drop)
     }
 
+    /// Publishes and finishes narrow rows, except for committed records. An unavailable keyspace does not stop the others.
+    async fn finish_narrow(
+        &mut self,
+        attempt: &Abandoned,
+        rows: &[Row],
+        commit: bool,
+    ) -> Result<(), Refusal> {
+        let mut keyspaces: BTreeMap<KeyspaceId, Vec<Row>> = BTreeMap::new();
+        for row in rows.iter().filter(|it| !commit || !is_record(it)) {
+            let rows = keyspaces.entry(row.shard().keyspace).or_default();
+            rows.push(row.clone());
+        }
+        let mut result = Ok(());
+        for rows in keyspaces.into_values() {
+            self.deadline = self.deadline.max(self.host.now() + self.extension);
+            let published = match commit {
+                true => self.publish_recovered(attempt.id, &rows, &[]).await,
+                false => Ok(()),
+            };
+            result = result.and(match published {
+                Ok(()) => self.finish(attempt, &rows, commit).await,
+                Err(refusal) => Err(refusal),
+            });
+        }
+        result
+    }
+
     /// Stores the decision in the deciding record, removes the intents from all rows, and finally removes that record's own intent.
     /// `narrow` has further rows, which are not published yet and may be unavailable.
     async fn conclude(
@@ -205,10 +233,8 @@ impl<H: Host> Steps<'_, H> {
         let waits = |row: &Row| commit && !narrow.is_empty() && is_record(row);
         let (mut last, first): (Vec<Row>, Vec<Row>) = attempt.rows.iter().cloned().partition(waits);
         self.finish(attempt, &first, commit).await?;
-        if commit {
-            self.publish_recovered(attempt.id, narrow, &[]).await?;
-        }
-        last.extend_from_slice(narrow);
+        self.finish_narrow(attempt, narrow, commit).await?;
+        last.extend(narrow.iter().filter(|it| commit && is_record(it)).cloned());
         self.finish(attempt, &last, commit).await?;
         if !commit {
             return Ok(Recovered::Released);

@@ -1,6 +1,7 @@
-//! Waiting for contended rows. Only speed and fairness depend on this file.
+//! Keeps a transaction's place in the queues of its rows while its client computes it again. Only speed and fairness depend on this file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -8,9 +9,6 @@ use super::steps::Steps;
 use super::{Call, Host, IntentStep, Priority, Target};
 use crate::key::Row;
 use crate::limits::transactions::{CLAIM_MS, RESERVED_RUN_MS_MAX};
-use crate::request::Level;
-use crate::unstable::{Answer, Command, Reply, Request};
-use crate::version::Stamp;
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 const RERUN_WITHIN: Duration = Duration::from_millis(250);
@@ -23,6 +21,9 @@ const SLOW_RUN: Duration = Duration::from_millis(100);
 
 /// The failed runs after which a fast function reserves its rows too.
 const RUNS_UNRESERVED: u32 = 2;
+
+/// The runs for which one reservation lasts. A function that keeps failing must not keep its rows from other writers.
+const RUNS_RESERVED: u32 = 3;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -66,6 +67,8 @@ struct Kept {
 #[derive(Debug)]
 pub(super) struct Reservation {
     function: u64,
+    /// The runs for which the claims were kept.
+    runs: AtomicU32,
     rows: Vec<Row>,
     all: Arc<Mutex<BTreeSet<Row>>>,
 }
@@ -89,7 +92,9 @@ impl KeptClaims {
         reservation: Option<Arc<Reservation>>,
     ) -> Option<Offer> {
         let run_time = call.function.map_or(Duration::ZERO, |it| it.time);
+        let run_time = run_time.min(Duration::from_millis(RESERVED_RUN_MS_MAX));
         let (heir, within) = match &reservation {
+            Some(it) if it.runs.fetch_add(1, Ordering::Relaxed) >= RUNS_RESERVED => return None,
             Some(it) => (Heir::Function(it.function), RERUN_WITHIN + run_time * 3 / 2),
             None => (Heir::Row(row.clone()), RERUN_WITHIN),
         };
@@ -133,6 +138,7 @@ impl KeptClaims {
         all.extend(rows.iter().cloned());
         let reservation = Reservation {
             function: run.id,
+            runs: AtomicU32::new(0),
             rows,
             all: Arc::clone(&self.reserved),
         };
@@ -188,41 +194,5 @@ impl<H: Host> Steps<'_, H> {
         }
         self.host.sleep(until.saturating_sub(self.host.now())).await;
         !offer.revoke()
-    }
-
-    /// Waits until the nearest replica shows the strong version after which this transaction has its turn. An earlier prepare would only
-    /// compete with the ballots of the requests that go first. Those requests may abort, so the wait has a limit.
-    pub(super) async fn wait_for_turn(&self, row: &Row, turn: u32) {
-        let began = self.host.now();
-        let Some(ahead) = self.writes_before(row, turn).await else {
-            return self.pause().await;
-        };
-        // The next attempt must also renew the transaction's claims in time.
-        let limit = (self.round_time * 2)
-            .saturating_mul(ahead)
-            .min(CLAIM_RENEWAL);
-        loop {
-            self.host
-                .sleep((self.round_time / 16).max(Duration::from_millis(1)))
-                .await;
-            let is_late = self.host.now() >= began + limit || !self.has_time_for(2);
-            if is_late || self.writes_before(row, turn).await.is_none() {
-                return;
-            }
-        }
-    }
-
-    /// The number of versions that the nearest replica lacks up to `turn`. `None` if it has them all, or cannot be read.
-    async fn writes_before(&self, row: &Row, turn: u32) -> Option<u32> {
-        let get = Request::new(Command::Get(row.clone()), Level::Eventual, self.deadline);
-        let Ok(Reply {
-            answer: Answer::Read { etag, .. },
-            ..
-        }) = self.host.send(vec![get]).await.pop()?
-        else {
-            return None;
-        };
-        let (version, _) = Stamp::version_and_time(&etag).unwrap_or_default();
-        (version < turn).then(|| turn - version)
     }
 }

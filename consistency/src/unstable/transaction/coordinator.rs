@@ -27,8 +27,10 @@ use super::contention::{CLAIM_RENEWAL, Claims};
 use super::queue::{Group, Ticket};
 use super::record::TransactionRecord;
 use super::steps::Steps;
+use super::turns::Turn;
 use super::{
-    AttemptIds, Call, Cleanup, Committed, Ended, Failed, Host, Member, Priority, TransactionId,
+    AttemptIds, Call, Cleanup, Committed, Ended, Failed, Host, IntentAnswer, Member, Priority,
+    TransactionId,
 };
 use crate::clock::Hlc;
 use crate::key::Row;
@@ -45,9 +47,11 @@ const VALIDATIONS_MAX: u32 = 8;
 /// Attempts after which no call joins. Each new member can bring another contended row, so a growing group might never commit.
 const OPEN_ATTEMPTS: u32 = 4;
 
-/// A group with this many members claims its contended rows before its first attempt, because a rejected attempt would waste two steps on
-/// each of its other rows.
-const PROBING_MEMBERS: usize = 2;
+/// The time for which the rows that a group has waited for count as contended.
+const CONTENTION_LASTS: Duration = Duration::from_millis(500);
+
+/// The locked rows that a coordinator watches while it waits.
+const TURNS_MAX: usize = 16;
 
 /// Serves the calls of a group, and replies to them. The caller then starts the groups that have waited for this one, and runs the cleanup.
 pub async fn coordinate<M: Member>(
@@ -65,7 +69,9 @@ pub async fn coordinate<M: Member>(
         ended: Vec::new(),
         own_record: None,
         priority: claims.as_ref().map(|it| it.priority),
-        turn: None,
+        turns: Vec::new(),
+        awaited: BTreeSet::new(),
+        missed_turns: 0,
         attempts: 0,
         doubts: 0,
         may_grow: true,
@@ -76,7 +82,10 @@ pub async fn coordinate<M: Member>(
         },
     };
     match coordinator.run().await {
-        Ok(Some(plan)) => coordinator.reply_to_all(plan).await,
+        Ok(Some(plan)) => {
+            coordinator.pass_on_hot_rows(&plan);
+            coordinator.reply_to_all(plan).await;
+        }
         Ok(None) => {}
         Err(refusal) => coordinator.dismiss(|_| Some(refusal.clone())),
     }
@@ -100,8 +109,12 @@ struct Coordinator<'a, H, M> {
     /// The group's own deciding record and the start of its first attempt, once an attempt has needed that record.
     own_record: Option<(TransactionRecord, Hlc)>,
     priority: Option<Priority>,
-    /// A row that the last attempt found locked, and the version to wait for.
-    turn: Option<(Row, u32)>,
+    /// The rows that the last round found locked.
+    turns: Vec<Turn>,
+    /// All rows whose turn the group has waited for.
+    awaited: BTreeSet<Row>,
+    /// The number of waits that ended before the predicted turn.
+    missed_turns: u32,
     attempts: u32,
     /// The number of attempts that may have committed.
     doubts: u32,
@@ -142,9 +155,11 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         let (mut validations, mut claimed_at) = (0, None);
         let mut needs_turn = self.group.reservation.is_some();
         self.admit();
-        let expected = std::mem::take(&mut self.group.contended);
-        if self.members.len() >= PROBING_MEMBERS && !expected.is_empty() {
-            self.probe(expected.into_iter().collect()).await;
+        let since = self.steps().host.now().saturating_sub(CONTENTION_LASTS);
+        let hot = self.group.hot_rows(since);
+        if !self.members.is_empty() && !hot.is_empty() {
+            // A rejected attempt would waste two steps on each of the members' other rows.
+            self.probe(hot).await;
             self.pause_for_turn().await;
         }
         loop {
@@ -193,18 +208,59 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         &mut self.reader.steps
     }
 
-    /// Waits for the turn that the last round has predicted. Returns whether a row was locked.
-    async fn pause_for_turn(&mut self) -> bool {
-        let Some((row, turn)) = self.turn.take() else {
-            return false;
-        };
-        self.group.contended.insert(row.clone());
-        // The rows of a regional keyspace have no strong versions to wait for.
-        match self.members.iter().any(|it| it.call.region.is_some()) {
-            true => self.steps().pause().await,
-            false => self.steps().wait_for_turn(&row, turn).await,
+    /// Notes an answer that may show a row as locked.
+    fn note_answer(&mut self, row: &Row, answer: &IntentAnswer) {
+        if let Some(turn) = Turn::of(row, answer) {
+            self.contended.insert(row.clone());
+            if self.turns.len() < TURNS_MAX {
+                self.turns.push(turn);
+            }
         }
-        true
+    }
+
+    /// Waits for the turns that the last round has predicted. Returns whether a row was locked.
+    async fn pause_for_turn(&mut self) -> bool {
+        let was_locked = !self.turns.is_empty();
+        while !self.turns.is_empty() {
+            let turns = std::mem::take(&mut self.turns);
+            // The rows of a regional keyspace have no strong versions to wait for.
+            if self.members.iter().any(|it| it.call.region.is_some()) {
+                self.steps().pause().await;
+                break;
+            }
+            let rows: Vec<Row> = turns.iter().map(|it| it.row.clone()).collect();
+            self.awaited.extend(rows.iter().cloned());
+            let timeouts = self.missed_turns;
+            if self.steps().wait_for_turns(turns, timeouts).await {
+                if self.group.is_hot() {
+                    // The previous node claims the rows again as soon as its clients return. A prepare now would reject that ballot.
+                    let steps = self.steps();
+                    steps.host.sleep(steps.trip_time / 6).await;
+                }
+                break;
+            }
+            self.missed_turns += 1;
+            // An attempt that comes too early is cheap for one member, but not for a group.
+            self.admit();
+            self.dismiss_unless_time_for(2);
+            if self.members.len() > 1 {
+                self.probe(rows).await;
+            }
+        }
+        was_locked
+    }
+
+    /// Tells the node's next group which rows other nodes are competing for.
+    fn pass_on_hot_rows(&mut self, plan: &Plan) {
+        if self.members.len() == 1 || self.awaited.is_empty() {
+            return;
+        }
+        let hot = plan.rows.iter().filter(|it| match it.writes.len() {
+            1 => self.awaited.contains(&it.row),
+            writers => writers > 1,
+        });
+        let rows = hot.map(|it| it.row.clone()).take(TURNS_MAX).collect();
+        self.group.pass_on(rows, self.reader.steps.host.now());
     }
 
     /// Adds the calls that have joined the group.

@@ -3,10 +3,14 @@
 //! A row belongs to at most one group of the node, so only one coordinator competes with other nodes for it. A call that needs such a row
 //! waits until that group admits it or ends. No call overtakes an earlier call that waits for the same row.
 //!
+//! Rows for which several nodes compete are *hot*. The nodes take turns on them, and each turn takes several round trips. The next group
+//! therefore takes all hot rows of the previous group, so that the node's calls keep sharing one turn.
+//!
 //! Only speed and fairness depend on who waits. Safety depends on the rules in [`Call::may_join`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use super::contention::{Claims, Reservation, lock};
 use super::{Call, Member};
@@ -14,6 +18,9 @@ use crate::key::Row;
 use crate::limits::transactions::{GROUP_MEMBERS_MAX, GROUP_ROWS_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
+
+/// The hot rows that a queue remembers. It forgets all of them when there are more.
+const HOT_ROWS_MAX: usize = 1024;
 
 /// The waiting calls of one node. Clones share them.
 pub struct Queue<M>(Arc<Mutex<State<M>>>);
@@ -30,10 +37,18 @@ struct State<M> {
     wanted: BTreeMap<Row, usize>,
     /// The group of each row.
     held: BTreeMap<Row, Ticket>,
-    /// The wanted rows for which their last group had to wait for another node.
-    contended: BTreeSet<Row>,
+    /// The hot rows that no group has taken yet.
+    hot: BTreeMap<Row, Arc<HotRows>>,
     /// Whether a waiting call may have become free to start.
     has_changed: bool,
+}
+
+/// The hot rows of one group.
+#[derive(Debug)]
+struct HotRows {
+    rows: Vec<Row>,
+    /// The time at which that group committed.
+    at: Duration,
 }
 
 struct Waiting<M> {
@@ -65,8 +80,8 @@ pub struct Group<M> {
     request_ids: BTreeSet<(u64, u32)>,
     members: usize,
     rows: usize,
-    /// The held rows for which this group or the previous one had to wait for another node.
-    pub(super) contended: BTreeSet<Row>,
+    /// The hot rows that the group has taken from earlier groups.
+    hot: Vec<Arc<HotRows>>,
     /// Present if the only member is a function that competes by claims, instead of waiting in the queue.
     pub(super) reservation: Option<Arc<Reservation>>,
     /// The claims of that function's previous run.
@@ -99,7 +114,7 @@ impl<M> Queue<M> {
             waiting: BTreeMap::new(),
             wanted: BTreeMap::new(),
             held: BTreeMap::new(),
-            contended: BTreeSet::new(),
+            hot: BTreeMap::new(),
             has_changed: false,
         })))
     }
@@ -132,6 +147,7 @@ impl<M> Queue<M> {
             } else if call.written_rows().all(is_free) {
                 let mut group = self.group(ticket, call);
                 group.take(state, ticket);
+                group.take_hot_rows(state, |_, row| passed.contains(row));
                 group.take_joining(state);
                 groups.push(group);
             } else {
@@ -151,7 +167,7 @@ impl<M> Queue<M> {
             request_ids: BTreeSet::new(),
             members: 0,
             rows: 0,
-            contended: BTreeSet::new(),
+            hot: Vec::new(),
             reservation: None,
             inherited: None,
         }
@@ -178,6 +194,7 @@ impl<M: Member> Queue<M> {
         }
         let mut group = self.group(ticket, Arc::clone(&call));
         group.add(state, ticket, Waiting { member, call });
+        group.take_hot_rows(state, |state, row| state.wanted.contains_key(row));
         Queued::Started(group)
     }
 }
@@ -207,10 +224,7 @@ impl<M> State<M> {
         for row in waiting.call.written_rows() {
             match self.wanted.get_mut(row) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => {
-                    self.wanted.remove(row);
-                    self.contended.remove(row);
-                }
+                _ => drop(self.wanted.remove(row)),
             }
         }
         Some(waiting)
@@ -236,6 +250,53 @@ impl<M> Group<M> {
     pub(super) fn give_back(&mut self, ticket: Ticket, member: M, call: Arc<Call>) {
         self.members = GROUP_MEMBERS_MAX;
         lock(&self.queue.0).insert(ticket, Waiting { member, call });
+    }
+
+    /// Whether the group has taken hot rows from an earlier group.
+    pub(super) fn is_hot(&self) -> bool {
+        !self.hot.is_empty()
+    }
+
+    /// The hot rows that the group holds, unless they were last written before `since`.
+    pub(super) fn hot_rows(&self, since: Duration) -> Vec<Row> {
+        let recent = self.hot.iter().filter(|it| it.at >= since);
+        let rows: BTreeSet<&Row> = recent.flat_map(|it| &it.rows).collect();
+        let held = rows.into_iter().filter(|it| self.held.contains(it));
+        held.cloned().collect()
+    }
+
+    /// Leaves hot rows to the next group that writes one of them.
+    pub(super) fn pass_on(&mut self, rows: Vec<Row>, at: Duration) {
+        if rows.is_empty() {
+            return;
+        }
+        let (hot, mut state) = (Arc::new(HotRows { rows, at }), lock(&self.queue.0));
+        if state.hot.len() >= HOT_ROWS_MAX {
+            state.hot.clear();
+        }
+        let entries = hot.rows.iter().map(|it| (it.clone(), Arc::clone(&hot)));
+        state.hot.extend(entries);
+    }
+
+    /// Takes the hot rows that were written together with a row of the first call, unless an earlier call waits for them.
+    fn take_hot_rows(
+        &mut self,
+        state: &mut State<M>,
+        is_awaited: impl Fn(&State<M>, &Row) -> bool,
+    ) {
+        for row in self.first.written_rows() {
+            let Some(hot) = state.hot.remove(row) else {
+                continue;
+            };
+            for other in &hot.rows {
+                if !state.held.contains_key(other) && !is_awaited(state, other) {
+                    state.hot.remove(other);
+                    state.held.insert(other.clone(), self.id);
+                    self.held.push(other.clone());
+                }
+            }
+            self.hot.push(hot);
+        }
     }
 
     /// Admits the waiting calls that write a row of this group, and that need no row of another group or of an earlier call.
@@ -265,11 +326,6 @@ impl<M> Group<M> {
     }
 
     fn take(&mut self, state: &mut State<M>, ticket: Ticket) {
-        if let Some(waiting) = state.waiting.get(&ticket) {
-            let rows = waiting.call.written_rows();
-            let contended = rows.filter(|it| state.contended.contains(it));
-            self.contended.extend(contended.cloned());
-        }
         if let Some(waiting) = state.remove(ticket) {
             self.add(state, ticket, waiting);
         }
@@ -294,13 +350,7 @@ impl<M> Drop for Group<M> {
         let mut state = lock(&self.queue.0);
         for row in self.held.drain(..) {
             state.held.remove(&row);
-            if state.wanted.contains_key(&row) {
-                state.has_changed = true;
-                match self.contended.contains(&row) {
-                    true => state.contended.insert(row),
-                    false => state.contended.remove(&row),
-                };
-            }
+            state.has_changed |= state.wanted.contains_key(&row);
         }
     }
 }

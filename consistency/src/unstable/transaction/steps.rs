@@ -28,6 +28,8 @@ pub(super) struct Steps<'a, H> {
     pub(super) window: usize,
     /// The duration of the last round.
     pub(super) round_time: Duration,
+    /// The duration of one round trip in the last round. A round takes several if its ballots meet others.
+    pub(super) trip_time: Duration,
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
     /// would wait for.
     pub(super) summary: Reply,
@@ -46,6 +48,7 @@ impl<'a, H: Host> Steps<'a, H> {
             extension: Duration::ZERO,
             window: usize::MAX,
             round_time: Duration::ZERO,
+            trip_time: Duration::ZERO,
             summary,
             recovered: BTreeMap::new(),
         }
@@ -80,6 +83,7 @@ impl<'a, H: Host> Steps<'a, H> {
                 summary.receipt.join(&reply.receipt);
             }
         }
+        self.trip_time = self.round_time / u32::from(trips.max(1));
         summary.receipt.wan_round_trips = summary.receipt.wan_round_trips.saturating_add(trips);
         results
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hansa_proto::v1::ReplyHeader;
 use tokio::time::Instant;
 
-use super::format_4::Batches;
+use super::batches::Batches;
 use super::single::{commit_by_swap, commit_by_transaction};
 use super::{Images, Mutation};
 use crate::error::Result;
@@ -70,7 +70,7 @@ impl Writers {
             return Ok(committed);
         }
         let shared = Arc::clone(&mutation);
-        if !native.node.writes_format_5() {
+        if mutation.table.is_regional || !native.node.writes_format_5() {
             return writer.batches().commit(native, shared).await;
         }
         commit_by_transaction(native, &mutation, move |old| shared.apply(old)).await

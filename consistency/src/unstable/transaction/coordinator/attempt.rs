@@ -126,6 +126,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let answers = self.send_prepares(&attempt, plan).await;
         self.attempts += 1;
         self.contended.clear();
+        self.turns.clear();
         for ((part, row), answer) in attempt.parts.iter().zip(&answers) {
             let mut read = Bytes::new();
             if let Part::Row(at) = *part {
@@ -284,7 +285,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             .iter()
             .map(|(part, row)| self.request(attempt, plan, *part, row));
         let mut first: Vec<Request> = requests.collect();
-        let rest = match self.steps().broken(Mutant::NarrowRowsPreparedLate) {
+        let mut rest = match self.steps().broken(Mutant::NarrowRowsPreparedLate) {
             true => Vec::new(),
             false => first.split_off(attempt.narrow),
         };
@@ -296,7 +297,9 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             )
         };
         if results.iter().all(is_prepared) {
-            results.extend(self.steps().send(rest).await);
+            let count = rest.len();
+            rest.extend(self.withdrawals(attempt));
+            results.extend(self.steps().send(rest).await.into_iter().take(count));
         } else if !rest.is_empty() {
             // Without its deciding record, the attempt can never commit.
             results = results
@@ -314,6 +317,21 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             answers.pop();
         }
         answers
+    }
+
+    /// The steps that withdraw the group's claims on rows that the attempt does not use. Other groups would wait for a write there. The
+    /// cleanup repeats them, so their results do not matter.
+    fn withdrawals(&self, attempt: &Attempt) -> Vec<Request> {
+        let claimed = self.cleanup.claims.iter().flat_map(|it| &it.rows);
+        let is_unused = |row: &&Row| attempt.parts.iter().all(|it| it.1 != **row);
+        let unused = claimed
+            .filter(|it| self.awaited.contains(it))
+            .filter(is_unused);
+        let withdraw = IntentStep::Withdraw(attempt.priority);
+        let steps = &self.reader.steps;
+        unused
+            .map(|it| steps.request(it, withdraw.clone()))
+            .collect()
     }
 
     fn request(&self, attempt: &Attempt, plan: &Plan, part: Part, row: &Row) -> Request {
@@ -336,6 +354,8 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                 context.clone_from(&self.members[planned.users[0]].call.context);
                 for user in &planned.users[1..] {
                     context.join(&self.members[*user].call.context);
+                    // One session's old mark and another's new position would report a loss. The reads have checked each session.
+                    context.set_loss_mark(self.reader.steps.summary.context.loss_mark());
                 }
             }
             Part::Record(member) => {
@@ -412,6 +432,14 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         if recovered == Recovered::Committed || self.is_recorded(attempt).await? {
             return Ok(true);
         }
+        if self.members.len() > 1 {
+            // Each further attempt with such a member would make the others wait for a recovery.
+            for (part, _) in errors.iter().filter(|it| is_old_retry(it.0, &it.1)) {
+                if let Part::Record(member) = part {
+                    self.members[*member].unknown_outcomes += DOUBTS_MAX;
+                }
+            }
+        }
         let mut by_member = self.errors_by_member(plan, errors);
         for participant in &mut self.members {
             participant.unknown_outcomes += u32::from(by_member.contains_key(&participant.ticket));
@@ -453,7 +481,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             let users = match part {
                 Part::Row(at) => plan.rows[at].users.clone(),
                 Part::Record(member) => vec![member],
-                Part::OwnRecord => (0..self.members.len()).collect(),
+                Part::OwnRecord => self.users_of_own_record(plan),
             };
             for user in users {
                 by_member
@@ -462,6 +490,18 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             }
         }
         by_member
+    }
+
+    /// The members that need the keyspace of the group's own record. Without them, the next attempt can choose another record.
+    fn users_of_own_record(&self, plan: &Plan) -> Vec<usize> {
+        let keyspace = self.own_record.as_ref().map(|it| it.0.row.shard().keyspace);
+        let rows = plan.rows.iter();
+        let rows = rows.filter(|it| Some(it.row.shard().keyspace) == keyspace);
+        let users: Vec<usize> = rows.flat_map(|it| it.users.clone()).collect();
+        match users.is_empty() {
+            true => (0..self.members.len()).collect(),
+            false => users,
+        }
     }
 
     /// Replaces the intents of a rejected attempt with claims. No node can commit the attempt, so it needs no decision.
@@ -479,9 +519,10 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         for ((part, row), answer) in attempt.parts.iter().zip(answers) {
             match answer {
                 Ok(IntentAnswer::Stale) => drop(self.contended.insert(row.clone())),
-                Ok(IntentAnswer::Locked { turn }) => {
-                    self.contended.insert(row.clone());
-                    self.turn.get_or_insert((row.clone(), turn));
+                Ok(answer @ IntentAnswer::Locked { .. }) => self.note_answer(row, &answer),
+                // The watermark has rejected the record, so an earlier call may have committed.
+                Err(refusal) if refusal.applied == Applied::No && is_old_retry(*part, &refusal) => {
+                    errors.push((*part, too_old()));
                 }
                 // If a narrow row has an intent nevertheless, its acceptors remove it.
                 Err(refusal) if refusal.applied == Applied::No => errors.push((*part, refusal)),
@@ -531,12 +572,16 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let answers = self.recall(id, &rows).await;
         self.contended.clear();
         for (row, answer) in rows.into_iter().zip(answers) {
-            if let Ok(IntentAnswer::Locked { turn }) = answer {
-                self.contended.insert(row.clone());
-                self.turn.get_or_insert((row, turn));
+            if let Ok(answer) = answer {
+                self.note_answer(&row, &answer);
             }
         }
     }
+}
+
+/// Whether an error is that of a member's record whose request ID is older than the shard's watermark.
+fn is_old_retry(part: Part, refusal: &Refusal) -> bool {
+    matches!(part, Part::Record(_)) && refusal.reason == Reason::UnknownOutcome
 }
 
 fn new_versions(attempt: &Attempt, plan: &Plan, planned: &PlannedRow) -> Vec<NewVersion> {

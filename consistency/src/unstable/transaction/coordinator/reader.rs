@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::key::Row;
 use crate::request::{Found, Level};
+use crate::unstable::transaction::record::is_record;
 use crate::unstable::transaction::steps::{Steps, unexpected_answer};
 use crate::unstable::transaction::{Call, Host, IntentAnswer, IntentStep, Observed};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
@@ -78,6 +79,8 @@ impl<'a, H: Host> Reader<'a, H> {
             match requests.get_mut(at) {
                 Some(request) => request.deadline = request.deadline.max(call.deadline),
                 None => requests.push(Request {
+                    // An ID from the future must fail its own call here, and not the prepares of its whole group.
+                    request_id: call.recorded_id().filter(|_| is_record(row)),
                     context: call.context.clone(),
                     ..Request::new(Command::Get((*row).clone()), level, call.deadline)
                 }),

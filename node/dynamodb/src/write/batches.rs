@@ -1,7 +1,7 @@
-//! Keeps hot items usable until the cluster switches to stored format 5.
+//! Keeps hot items usable where the core forms no groups: in regional tables, and until the cluster switches to stored format 5.
 //!
-//! In format 4, the core commits one transaction on an item at a time, which allows about five a second across regions. The mutations
-//! that wait for an item therefore form a *batch*, which is one transaction that writes only the last value.
+//! The core then commits one transaction on an item at a time. The mutations that wait for an item therefore form a *batch*, which is one
+//! transaction that writes only the last value.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

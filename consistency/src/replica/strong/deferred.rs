@@ -1,0 +1,54 @@
+//! Defers the step that finishes a committed transaction on a contended row. Only speed depends on this file.
+//!
+//! The intent no longer blocks anything, and the next transaction is preparing the row in another region. A ballot for the finish would
+//! compete with that prepare, and make it take three round trips. The finish therefore joins this node's next batch for the row.
+
+use std::time::Duration;
+
+use crate::key::Row;
+use crate::limits::transactions::FINISH_DEFERRAL_MS;
+use crate::replica::pending::JobId;
+use crate::replica::step::Turn;
+use crate::replica::{Replica, Timer};
+use crate::unstable::Command;
+use crate::unstable::transaction::{IntentStep, TransactionId};
+
+impl Replica {
+    /// Defers a job if it is such a finish, and returns whether it did.
+    pub(super) fn defer_finish(&mut self, turn: &mut Turn<'_>, job: JobId, row: &Row) -> bool {
+        let Some(Command::Intent(
+            _,
+            IntentStep::Finish {
+                id, commit: true, ..
+            },
+        )) = self.jobs.get(&job).map(|it| &it.request.command)
+        else {
+            return false;
+        };
+        let Some(since) = self.strong.intents.contended_since(row, *id) else {
+            return false;
+        };
+        let until = since + Duration::from_millis(FINISH_DEFERRAL_MS);
+        if turn.now.monotonic >= until
+            || self.strong.deferred.contains_key(row)
+            || !self.is_harmless(turn, row, *id)
+        {
+            return false;
+        }
+        self.strong.deferred.insert(row.clone(), job);
+        self.set_timer(until, Timer::Deferred(row.clone(), job));
+        true
+    }
+
+    /// Whether an intent can stay without delaying other requests. A damaged record is left to the proposal.
+    fn is_harmless(&self, turn: &Turn<'_>, row: &Row, id: TransactionId) -> bool {
+        let accepted = self.load_accepted(turn, row).ok().flatten();
+        !self.topology.is_regional(row.shard().keyspace)
+            && accepted.is_some_and(|it| it.value.can_keep_committed(id))
+    }
+
+    /// Ends the wait of a finish. Returns `false` if the finish has already joined a batch.
+    pub(crate) fn end_deferral(&mut self, row: &Row, job: JobId) -> bool {
+        self.strong.deferred.get(row) == Some(&job) && self.strong.deferred.remove(row).is_some()
+    }
+}
