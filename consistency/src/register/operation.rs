@@ -317,7 +317,8 @@ mod tests {
         };
         let (plain_record, keeping_record) = (plain.to_record(), keeping.to_record());
         assert!(plain_record.starts_with(&plain.action.to_record()));
-        assert_eq!(keeping_record[0], KEEPS_TTL_TAG);
-        assert_eq!(keeping_record[1..], plain_record[..]);
+        // A record starts with its format version.
+        assert_eq!(keeping_record[1], KEEPS_TTL_TAG);
+        assert_eq!(keeping_record[2..], plain_record[1..]);
     }
 }

@@ -185,6 +185,10 @@ impl LocalNode {
                     Ok(evaluate(values))
                 })
                 .await?;
+            if committed.replayed {
+                let message = "the transaction has committed, but its results were lost; read its rows";
+                return Err(Failure::internal(message));
+            }
             let mut header = edge.header_at(v1::Level::Strong, &committed.reply);
             if let Some(id) = first {
                 name_level(&edge.names(), id, &mut header);
