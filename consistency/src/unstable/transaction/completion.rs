@@ -284,7 +284,7 @@ impl Cleanup {
     ///
     /// # Errors
     /// Fails if a step fails repeatedly. The acceptors then recover the attempt.
-    pub async fn run(self, host: &impl Host) -> Result<(), Refusal> {
+    pub async fn run(mut self, host: &impl Host) -> Result<(), Refusal> {
         let timeout = self
             .attempt
             .as_ref()
@@ -296,7 +296,15 @@ impl Cleanup {
                 steps.conclude(&attempt, &[], true).await?;
             }
             Some((attempt, Unfinished::Aborted)) => {
-                steps.each(&attempt.rows, attempt.finish(false)).await?;
+                // The claims keep other requests waiting too, so they go in the same round.
+                let (mut rows, locked) = (attempt.rows.clone(), attempt.rows.len());
+                let claims = self.claims.take();
+                rows.extend(claims.iter().flat_map(|it| it.rows.clone()));
+                let step = |at: usize| match &claims {
+                    Some(claims) if at >= locked => IntentStep::Withdraw(claims.priority),
+                    _ => attempt.finish(false),
+                };
+                steps.each_with(&rows, step).await?;
             }
             Some((attempt, Unfinished::InDoubt)) => {
                 steps.recover(&attempt).await?;

@@ -153,13 +153,17 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         if !errors.is_empty() {
             return self.resolve_doubt(&attempt, &whole, plan, errors).await;
         }
-        // The prepares have removed their claims. Other rows can have inherited claims, or those of members that have left.
-        let prepared: BTreeSet<&Row> = attempt.parts.iter().map(|it| &it.1).collect();
+        // Other rows can have inherited claims, or those of members that have left.
+        self.forget_claims(&attempt.parts.iter().map(|it| &it.1).collect());
+        self.publish(whole, plan).await.map(|()| true)
+    }
+
+    /// Records that successful prepares have removed the group's claims from these rows.
+    fn forget_claims(&mut self, prepared: &BTreeSet<&Row>) {
         self.cleanup.claims.take_if(|claims| {
             claims.rows.retain(|it| !prepared.contains(it));
             claims.rows.is_empty()
         });
-        self.publish(whole, plan).await.map(|()| true)
     }
 
     /// Chooses the IDs, the deciding record and the order of the prepares.
@@ -511,7 +515,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         plan: &Plan,
         answers: Vec<Answered>,
     ) -> Result<(), Refusal> {
-        let (mut locked, mut errors) = (Vec::new(), Vec::new());
+        let (mut locked, mut errors, mut prepared) = (Vec::new(), Vec::new(), BTreeSet::new());
         let sent: Vec<Row> = attempt.parts[..answers.len()]
             .iter()
             .map(|it| it.1.clone())
@@ -526,7 +530,11 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                 }
                 // If a narrow row has an intent nevertheless, its acceptors remove it.
                 Err(refusal) if refusal.applied == Applied::No => errors.push((*part, refusal)),
-                _ => locked.push(row.clone()),
+                Ok(_) => {
+                    prepared.insert(row);
+                    locked.push(row.clone());
+                }
+                Err(_) => locked.push(row.clone()),
             }
         }
         let is_retried = !self.contended.is_empty();
@@ -537,6 +545,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             self.remember_claims(attempt.priority, sent);
         }
         if self.members.is_empty() {
+            self.forget_claims(&prepared);
             return Ok(());
         }
         let finish = IntentStep::Finish {

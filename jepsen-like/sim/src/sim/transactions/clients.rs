@@ -19,10 +19,10 @@ use crate::sim::world::{CLIENT_US, LINK_BROKEN_US, Scheduled, World};
 
 /// The number of calls after which the outcome of a request stays unknown.
 const CALLS_MAX: u32 = 3;
-/// The range of the deadlines of calls during the load, in microseconds.
+/// The range of the deadlines of hurried calls, in microseconds.
 const DEADLINE_US: (u64, u64) = (800_000, 3_000_000);
-/// The deadline of a call after the load, in microseconds.
-const FINAL_DEADLINE_US: u64 = 5_000_000;
+/// The deadline of all other calls, which is the default of the SDKs, in microseconds.
+const DEFAULT_DEADLINE_US: u64 = 5_000_000;
 /// The time after which clients that share a node switch to the next one, in microseconds.
 const SHARED_NODE_US: u64 = 2_500_000;
 /// The session number of the first client. Ordinary clients have lower numbers.
@@ -173,9 +173,9 @@ impl Transactions {
 
     fn call(&mut self, world: &mut World, number: usize) {
         let faults = self.settings.faults;
-        let deadline_us = match world.now_us < world.profile.load_us {
+        let deadline_us = match self.settings.is_hurried && world.now_us < world.profile.load_us {
             true => self.random.between(DEADLINE_US.0, DEADLINE_US.1),
-            false => FINAL_DEADLINE_US,
+            false => DEFAULT_DEADLINE_US,
         };
         let stall_us = if self.strikes(world, faults.stall) {
             self.delay_us()

@@ -94,6 +94,8 @@ pub(in crate::sim) struct Settings {
     pub(super) shares_node: bool,
     /// Whether the requests of the second client are runs of a function.
     pub(super) has_function: bool,
+    /// Whether the calls of the load have deadlines that are too short to wait for several other transactions.
+    pub(super) is_hurried: bool,
 }
 
 /// The probabilities of the faults that only transactions have, in permille.
@@ -178,6 +180,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         format_5_from_us: 0,
         shares_node: false,
         has_function: false,
+        is_hurried: true,
     };
     Setup {
         sizes,
@@ -267,6 +270,7 @@ impl Settings {
         Settings {
             clients: 6,
             think_us: 1_000_000,
+            is_hurried: false,
             ..self
         }
     }

@@ -186,7 +186,8 @@ impl LocalNode {
                 })
                 .await?;
             if committed.replayed {
-                let message = "the transaction has committed, but its results were lost; read its rows";
+                let message =
+                    "the transaction has committed, but its results were lost; read its rows";
                 return Err(Failure::internal(message));
             }
             let mut header = edge.header_at(v1::Level::Strong, &committed.reply);
