@@ -1,6 +1,6 @@
 //! Prints the output of `hansa index list` and `hansa index verify`.
 
-use hansa_backup::indexes::{awaited, duplicates_problem, uniqueness_problem};
+use hansa_backup::indexes::{SavedIndex, awaited, duplicates_problem, uniqueness_problem};
 use hansa_client::admin::{IndexField, IndexInfo, IndexNode, IndexVerification};
 use serde_json::{Value as Json, json};
 
@@ -166,11 +166,25 @@ fn found_duplicates(nodes: &[IndexVerification]) -> u64 {
 /// The reasons why the rows violate a unique index. The listing may not show yet that the verification has started a check.
 fn violations(index: &IndexInfo, nodes: &[IndexVerification]) -> Vec<String> {
     let found = duplicates_problem(index, "this verification", found_duplicates(nodes));
+    let found = found.or_else(|| outdated_check(index, nodes));
     let mut all = Vec::from_iter(found.or_else(|| uniqueness_problem(index)));
     if requires_json(index) {
         all.extend(InvalidRows::of(nodes).problem(index));
     }
     all
+}
+
+/// The next step if the last check has found duplicates, and a complete verification has found none.
+fn outdated_check(index: &IndexInfo, nodes: &[IndexVerification]) -> Option<String> {
+    let is_clean = problem(nodes).is_none() && found_duplicates(nodes) == 0;
+    (is_clean && !index.checking && index.duplicates > 0).then(|| {
+        format!(
+            "this verification found no duplicates, but the index is not ready, because its last check found {}. Repeat the check \
+             with:\n  {}",
+            index.duplicates,
+            SavedIndex::of(index).command()
+        )
+    })
 }
 
 fn requires_json(index: &IndexInfo) -> bool {
@@ -276,5 +290,25 @@ mod tests {
         assert!(found[0].contains("found 3 duplicates"), "{found:?}");
         assert!(found[1].starts_with("2 rows are not valid JSON"));
         assert!(found[1].ends_with("ada --sort 7"), "{found:?}");
+    }
+
+    #[test]
+    fn verification_advises_deleting_duplicates_only_while_they_may_exist() {
+        let index = IndexInfo {
+            duplicates: 2,
+            ..IndexInfo::default()
+        };
+        for (duplicates, error, may_exist) in
+            [(0, "", false), (1, "", true), (0, "UNREACHABLE", true)]
+        {
+            let node = IndexVerification {
+                duplicates,
+                error: error.to_owned(),
+                ..IndexVerification::default()
+            };
+            let advice = violations(&index, &[node]).concat();
+            assert!(advice.contains("hansa index create"), "{advice}");
+            assert_eq!(advice.contains("delete those rows"), may_exist, "{advice}");
+        }
     }
 }
