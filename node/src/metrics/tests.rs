@@ -44,7 +44,8 @@ fn fill(metrics: &Metrics) {
     metrics.status(&status());
     metrics.set_time_lead(-90_500);
     metrics.count_batch_write_items("ok", 2);
-    metrics.transactions.count_call("committed", 1);
+    metrics.transactions.count_call("committed");
+    metrics.transactions.count_attempt();
     metrics.transactions.count_recovery("released");
     let progress = IndexProgress {
         id: IndexId {
