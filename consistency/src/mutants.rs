@@ -826,6 +826,8 @@ rules! {
     ProgressNotByKeyspace: Simulator, Script("a_stable_stream_does_not_wait_for_a_node_without_its_keyspace");
     /// A replica reports progress in a keyspace without waiting for the writes of other nodes.
     ProgressIgnoresWriters: Simulator, Script("a_stable_stream_waits_until_every_region_has_a_write");
+    /// A replica reports progress without waiting for the last writes of a force-removed node.
+    ProgressIgnoresRemovedNode: Script("a_stable_stream_waits_for_the_last_writes_of_a_removed_node");
     /// The stable timestamp waits for a replica that is far behind the majority of its region.
     StableWaitsForAll: Simulator, Script("a_stable_stream_continues_with_a_majority_of_each_region");
     /// The stable timestamp continues with the fastest replica of a region, without a majority.

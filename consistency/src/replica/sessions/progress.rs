@@ -21,7 +21,7 @@ impl Replica {
             return None;
         }
         let peers = self.peers.iter();
-        let writers = peers.filter(|(node, it)| !it.shared.is_empty() && !self.is_outdated(**node));
+        let writers = peers.filter(|(node, it)| !it.shared.is_empty() && self.counts_as_writer(**node));
         let theirs = writers.map(|(_, it)| it.known_everywhere());
         let uncommitted = self.logs.uncommitted().oldest().map(|it| Hlc(it.0 - 1));
         let promised = self
@@ -34,13 +34,21 @@ impl Replica {
         theirs.chain(own).min()
     }
 
+    /// Whether a report covers the writes of a node. A force-removed node still counts, because another replica may have more of its log.
+    fn counts_as_writer(&self, node: NodeId) -> bool {
+        match self.rules.broken(Mutant::ProgressIgnoresRemovedNode) {
+            true => !self.is_outdated(node),
+            false => !self.is_evicted(node),
+        }
+    }
+
     /// For each keyspace, the time up to which this node has applied all writes to the shards that it serves to readers.
     fn applied_by_keyspace(&self) -> BTreeMap<KeyspaceId, Hlc> {
         let mut applied = BTreeMap::new();
         for (shard, held) in self.shards.iter().filter(|it| self.reads_shard(*it.0)) {
             let writers = held.placement.writers().nodes();
             let counts = |it: &NodeId| {
-                !self.is_outdated(*it)
+                self.counts_as_writer(*it)
                     && (*it == self.me.node || !self.rules.broken(Mutant::ProgressIgnoresWriters))
             };
             let writers: Vec<NodeId> = writers.filter(counts).collect();

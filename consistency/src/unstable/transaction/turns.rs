@@ -17,6 +17,9 @@ use crate::version::Stamp;
 /// request must first see the previous write, and its own write must reach this region.
 const TRIPS_WITHOUT_WRITE: u32 = 4;
 
+/// The same limit if no group is ahead, so that the row only waits for the outcome of an intent.
+const TRIPS_WITHOUT_COMMIT: u32 = 2;
+
 /// A coordinator's place in the queue of a row.
 pub(super) struct Turn {
     pub(super) row: Row,
@@ -65,9 +68,12 @@ impl<H: Host> Steps<'_, H> {
             self.pause().await;
             return true;
         }
-        let patience = self.trip_time * (TRIPS_WITHOUT_WRITE << timeouts.min(8));
-        let (mut end, mut is_near) = (began + patience, false);
         let longest = turns.iter().map(|it| it.groups).max();
+        let patience = match longest {
+            Some(0) => self.trip_time * TRIPS_WITHOUT_COMMIT,
+            _ => self.trip_time * (TRIPS_WITHOUT_WRITE << timeouts.min(8)),
+        };
+        let (mut end, mut is_near) = (began + patience, false);
         // The next attempt must also renew the transaction's claims in time.
         while self.host.now() < end.min(began + CLAIM_RENEWAL) && self.has_time_for(2) {
             let interval = (self.trip_time / 16).max(Duration::from_millis(1));
