@@ -44,9 +44,12 @@ pub(crate) const CLAIM_MS: u64 = 2000;
 /// intents within about five round trips.
 pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
 
-/// Milliseconds after its prepare until which an intent's finish can wait for another operation on its row. The rest of the cleanup must
-/// end before the intent times out.
-pub(crate) const FINISH_DEFERRAL_MS: u64 = INTENT_TIMEOUT_MS * 2 / 5;
+/// The timeout in milliseconds for a group that takes turns with other nodes. Its finish should wait for the node's next turn.
+pub(crate) const INTENT_TIMEOUT_MS_HOT: u64 = 2900;
+
+/// Milliseconds before an intent's timeout at which its finish stops waiting for another operation on its row. The rest of the cleanup
+/// must fit into them.
+pub(crate) const FINISH_MARGIN_MS: u64 = 1200;
 
 /// The upper limit of an intent's timeout, in milliseconds, for large transactions and slow links.
 pub(crate) const INTENT_TIMEOUT_MS_MAX: u64 = 20_000;

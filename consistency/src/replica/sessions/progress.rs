@@ -21,7 +21,8 @@ impl Replica {
             return None;
         }
         let peers = self.peers.iter();
-        let writers = peers.filter(|(node, it)| !it.shared.is_empty() && self.counts_as_writer(**node));
+        let writers =
+            peers.filter(|(node, it)| !it.shared.is_empty() && self.counts_as_writer(**node));
         let theirs = writers.map(|(_, it)| it.known_everywhere());
         let uncommitted = self.logs.uncommitted().oldest().map(|it| Hlc(it.0 - 1));
         let promised = self

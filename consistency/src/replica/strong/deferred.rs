@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::key::Row;
-use crate::limits::transactions::FINISH_DEFERRAL_MS;
+use crate::limits::transactions::FINISH_MARGIN_MS;
 use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
@@ -25,10 +25,10 @@ impl Replica {
         else {
             return false;
         };
-        let Some(since) = self.strong.intents.contended_since(row, *id) else {
+        let Some(timeout) = self.strong.intents.timeout_if_contended(row, *id) else {
             return false;
         };
-        let until = since + Duration::from_millis(FINISH_DEFERRAL_MS);
+        let until = timeout.saturating_sub(Duration::from_millis(FINISH_MARGIN_MS));
         if turn.now.monotonic >= until
             || self.strong.deferred.contains_key(row)
             || !self.is_harmless(turn, row, *id)

@@ -147,11 +147,11 @@ impl HeldIntents {
         Vec::new()
     }
 
-    /// When an intent was accepted, if other requests wait for its row and its attempt has not been reported.
-    pub(super) fn contended_since(&self, row: &Row, id: TransactionId) -> Option<Duration> {
+    /// When an intent times out, if other requests wait for its row and its attempt has not been reported.
+    pub(super) fn timeout_if_contended(&self, row: &Row, id: TransactionId) -> Option<Duration> {
         let held = self.rows.get(row)?.iter().find(|it| it.id == id)?;
         let is_first_wait = held.timeout < Duration::from_millis(INTENT_REPEAT_MS);
-        (held.is_contended && is_first_wait).then_some(held.since)
+        (held.is_contended && is_first_wait).then_some(held.since + held.timeout)
     }
 
     /// The rows in a range that have intents.

@@ -267,6 +267,8 @@ pub struct Cleanup {
     pub(super) claims: Option<Claims>,
     /// Present if a rerun may inherit the claims.
     pub(super) offer: Option<Offer>,
+    /// Whether the group has waited for a row. Its finish is then likely to be deferred.
+    pub(super) is_contended: bool,
 }
 
 impl Cleanup {
@@ -277,7 +279,9 @@ impl Cleanup {
 
     /// Whether the cleanup only completes a committed attempt. Its duration then shows how long intents stay.
     pub fn follows_commit(&self) -> bool {
-        matches!(self.attempt, Some((_, Unfinished::Published(_)))) && self.offer.is_none()
+        matches!(self.attempt, Some((_, Unfinished::Published(_))))
+            && self.offer.is_none()
+            && !self.is_contended
     }
 
     /// Removes the intents and claims.

@@ -90,6 +90,7 @@ pub async fn coordinate<M: Member>(
         Err(refusal) => coordinator.dismiss(|_| Some(refusal.clone())),
     }
     coordinator.reply_with_etags().await;
+    coordinator.cleanup.is_contended = !coordinator.awaited.is_empty();
     Ended {
         members: coordinator.ended,
         cleanup: coordinator.cleanup,
@@ -230,7 +231,8 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             }
             let rows: Vec<Row> = turns.iter().map(|it| it.row.clone()).collect();
             self.awaited.extend(rows.iter().cloned());
-            let timeouts = self.missed_turns;
+            // The groups ahead of a hot group rarely abort, and a needless probe delays them.
+            let timeouts = self.missed_turns + u32::from(self.group.is_hot());
             if self.steps().wait_for_turns(turns, timeouts).await {
                 if self.group.is_hot() {
                     // The previous node claims the rows again as soon as its clients return. A prepare now would reject that ballot.
@@ -250,9 +252,14 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         was_locked
     }
 
+    /// Whether several calls have waited for another node, so that further calls are likely to follow.
+    fn takes_turns(&self) -> bool {
+        self.members.len() > 1 && !self.awaited.is_empty()
+    }
+
     /// Tells the node's next group which rows other nodes are competing for.
     fn pass_on_hot_rows(&mut self, plan: &Plan) {
-        if self.members.len() == 1 || self.awaited.is_empty() {
+        if !self.takes_turns() {
             return;
         }
         let hot = plan.rows.iter().filter(|it| match it.writes.len() {

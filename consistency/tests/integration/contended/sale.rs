@@ -302,7 +302,7 @@ impl Sale {
 #[test]
 fn thirty_buyers_of_three_products_succeed_in_every_region() {
     let mut sale = Sale::new(30, 3, PLENTY);
-    let rates = sale.measure(Duration::from_secs(8));
+    let rates = sale.measure(Duration::from_secs(15));
     let total: f64 = rates.iter().sum();
     assert!(sale.failures.is_empty(), "{:?}", sale.failures);
     assert!(total >= 25.0, "{rates:?}");

@@ -17,7 +17,8 @@ use crate::clock::Hlc;
 use crate::key::{KeyspaceId, RegionId, Row};
 use crate::limits::indexes::INTENT_MS_PER_OWNER;
 use crate::limits::transactions::{
-    INTENT_BYTES_PER_MS, INTENT_MS_PER_MEMBER, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_MAX,
+    INTENT_BYTES_PER_MS, INTENT_MS_PER_MEMBER, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_HOT,
+    INTENT_TIMEOUT_MS_MAX,
 };
 use crate::mutants::Mutant;
 use crate::record::RequestId;
@@ -273,7 +274,8 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let extra_ms = bytes as u64 / INTENT_BYTES_PER_MS
             + added_rows as u64 * INTENT_MS_PER_OWNER
             + (self.members.len() as u64 - 1) * INTENT_MS_PER_MEMBER;
-        let usual = Duration::from_millis(INTENT_TIMEOUT_MS + extra_ms);
+        let hot_ms = u64::from(self.takes_turns()) * INTENT_TIMEOUT_MS_HOT;
+        let usual = Duration::from_millis(hot_ms.max(INTENT_TIMEOUT_MS + extra_ms));
         let steps = &self.reader.steps;
         let left = steps.deadline.saturating_sub(steps.host.now());
         let raised = (usual * 4u32.pow(self.doubts.min(DOUBTS_MAX))).min(left);
