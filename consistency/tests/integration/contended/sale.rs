@@ -50,6 +50,8 @@ struct Sale {
     purchases: Vec<Purchase>,
     failures: Vec<Reason>,
     is_open: bool,
+    /// The values of the rows that each order adds.
+    order: Vec<Bytes>,
     calls: u64,
     chance: u64,
 }
@@ -90,6 +92,7 @@ impl Sale {
             purchases: Vec::new(),
             failures: Vec::new(),
             is_open: true,
+            order: vec!["order".into()],
             calls: 0,
             chance: 1,
         }
@@ -109,8 +112,10 @@ impl Sale {
         deadline: Duration,
     ) -> OpId {
         self.calls += 1;
-        let order = words::row(&format!("locks/order{}", self.calls), None).unwrap();
-        items.push(item(order, None, ItemChange::Put("order".into())));
+        for (line, value) in self.order.iter().enumerate() {
+            let row = words::row(&format!("locks/order{}-{line}", self.calls), None).unwrap();
+            items.push(item(row, None, ItemChange::Put(value.clone())));
+        }
         let call = Call {
             request_id: Some(RequestId {
                 session: self.calls,
@@ -326,6 +331,19 @@ fn a_product_sells_out_exactly() {
     sale.close();
     assert_eq!(sale.stock, [0]);
     assert_eq!(sale.failures, [Reason::ConditionFailed; 35]);
+}
+
+#[test]
+fn a_full_group_leaves_its_other_members_to_the_next_group() {
+    // Each node's buyers exceed the members, the rows or the bytes of a group.
+    for (buyers, lines, bytes) in [(420, 1, 5), (150, 12, 5), (30, 1, 40_000)] {
+        let mut sale = Sale::new(buyers, 1, i64::from(buyers) - 7);
+        sale.order = vec![vec![b'x'; bytes].into(); lines];
+        sale.step();
+        sale.close();
+        assert_eq!(sale.stock, [0], "{buyers} buyers");
+        assert_eq!(sale.failures, [Reason::ConditionFailed; 7]);
+    }
 }
 
 #[test]
