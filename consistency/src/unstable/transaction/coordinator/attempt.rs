@@ -55,6 +55,8 @@ struct Attempt {
     id: TransactionId,
     priority: Priority,
     timeout: Duration,
+    /// How long the prepares of the narrow rows may take.
+    narrow_limit: Duration,
     deciding: TransactionRecord,
     /// The rows to prepare: the narrow ones, the others, and finally the deciding record.
     parts: Vec<(Part, Row)>,
@@ -212,10 +214,13 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     .or_default() += 1;
             }
         }
+        let timeout = self.intent_timeout(plan);
+        let hot = Duration::from_millis(u64::from(self.takes_turns()) * INTENT_TIMEOUT_MS_HOT);
         Attempt {
             id,
             priority: self.priority(started),
-            timeout: self.intent_timeout(plan),
+            timeout: timeout.max(hot),
+            narrow_limit: timeout,
             deciding,
             parts,
             narrow,
@@ -274,8 +279,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let extra_ms = bytes as u64 / INTENT_BYTES_PER_MS
             + added_rows as u64 * INTENT_MS_PER_OWNER
             + (self.members.len() as u64 - 1) * INTENT_MS_PER_MEMBER;
-        let hot_ms = u64::from(self.takes_turns()) * INTENT_TIMEOUT_MS_HOT;
-        let usual = Duration::from_millis(hot_ms.max(INTENT_TIMEOUT_MS + extra_ms));
+        let usual = Duration::from_millis(INTENT_TIMEOUT_MS + extra_ms);
         let steps = &self.reader.steps;
         let left = steps.deadline.saturating_sub(steps.host.now());
         let raised = (usual * 4u32.pow(self.doubts.min(DOUBTS_MAX))).min(left);
@@ -295,7 +299,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             true => Vec::new(),
             false => first.split_off(attempt.narrow),
         };
-        let mut results = self.steps().send(first).await;
+        let mut results = self.send_narrow(first, attempt.narrow_limit).await;
         let is_prepared = |it: &Result<Reply, Refusal>| {
             matches!(
                 it.clone().and_then(intent_answer),
@@ -323,6 +327,32 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             answers.pop();
         }
         answers
+    }
+
+    /// Sends the prepares of the narrow rows. A region that has just failed must not keep the other members, and the calls that wait for the
+    /// group's rows, waiting until their deadlines. After `limit`, recovery would abort the attempt anyway.
+    async fn send_narrow(
+        &mut self,
+        mut requests: Vec<Request>,
+        limit: Duration,
+    ) -> Vec<Result<Reply, Refusal>> {
+        let steps = self.steps();
+        let end = steps.host.now() + limit;
+        if end >= steps.deadline || steps.broken(Mutant::NarrowRowsHoldGroup) {
+            return steps.send(requests).await;
+        }
+        for request in &mut requests {
+            request.deadline = end;
+        }
+        let mut results = steps.send(requests).await;
+        for refusal in results.iter_mut().filter_map(|it| it.as_mut().err()) {
+            if refusal.reason == Reason::DeadlineExceeded {
+                refusal.reason = Reason::QuorumUnreachable;
+                // This round says nothing about the duration of the next one.
+                steps.round_time = Duration::ZERO;
+            }
+        }
+        results
     }
 
     /// The steps that withdraw the group's claims on rows that the attempt does not use. Other groups would wait for a write there. The
