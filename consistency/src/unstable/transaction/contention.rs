@@ -44,7 +44,7 @@ pub(super) struct Claims {
 #[derive(Clone, Debug, Default)]
 pub struct KeptClaims {
     kept: Arc<Mutex<BTreeMap<Heir, Arc<Kept>>>>,
-    reserved: Arc<Mutex<BTreeSet<Row>>>,
+    reserved: Arc<Mutex<BTreeSet<Slot>>>,
 }
 
 /// The call that may inherit claims.
@@ -62,22 +62,25 @@ struct Kept {
     reservation: Option<Arc<Reservation>>,
 }
 
-/// The right of one function to keep other writers waiting while it runs again. A node grants one for each row, so that other writers
-/// wait for at most one function of each node.
+/// A row, and whether a function is slow. Fast functions fail more often, so a slow one would rarely win a reservation against them.
+type Slot = (Row, bool);
+
+/// The right of one function to keep other writers waiting while it runs again. A node grants one for each [`Slot`], so that other writers
+/// wait for at most two functions of each node.
 #[derive(Debug)]
 pub(super) struct Reservation {
     function: u64,
     /// The runs for which the claims were kept.
     runs: AtomicU32,
-    rows: Vec<Row>,
-    all: Arc<Mutex<BTreeSet<Row>>>,
+    slots: Vec<Slot>,
+    all: Arc<Mutex<BTreeSet<Slot>>>,
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut all = lock(&self.all);
-        for row in &self.rows {
-            all.remove(row);
+        for slot in &self.slots {
+            all.remove(slot);
         }
     }
 }
@@ -126,20 +129,21 @@ impl KeptClaims {
         if let Some(kept) = lock(&self.kept).remove(&Heir::Function(run.id)) {
             return Some((kept.reservation.clone()?, Some(kept.claims.clone())));
         }
+        let is_slow = run.time >= SLOW_RUN;
         let is_needed = call.may_write()
-            && (run.time >= SLOW_RUN || run.earlier_runs >= RUNS_UNRESERVED)
+            && (is_slow || run.earlier_runs >= RUNS_UNRESERVED)
             && run.time <= Duration::from_millis(RESERVED_RUN_MS_MAX);
         let read = call.targets.iter().filter(|it| it.reads);
+        let slots: Vec<Slot> = read.map(|it| (it.row.clone(), is_slow)).collect();
         let mut all = lock(&self.reserved);
-        if !is_needed || read.clone().any(|it| all.contains(&it.row)) {
+        if !is_needed || slots.iter().any(|it| all.contains(it)) {
             return None;
         }
-        let rows: Vec<Row> = read.map(|it| it.row.clone()).collect();
-        all.extend(rows.iter().cloned());
+        all.extend(slots.iter().cloned());
         let reservation = Reservation {
             function: run.id,
             runs: AtomicU32::new(0),
-            rows,
+            slots,
             all: Arc::clone(&self.reserved),
         };
         Some((Arc::new(reservation), None))
