@@ -10,6 +10,7 @@ import shlex
 import signal
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -123,7 +124,11 @@ def test_transaction_examples_run(run):
     setup = "import hansa\nhansa.Client('http://127.0.0.1:7101', timeout=30).transact()"
     setup += ".put('profiles', 'carl', '100').delete('profiles', 'dora').commit()"
     output = run("\n".join([setup, *blocks("docs/build/transactions.md", "python")]))
-    assert output in ("left: b'70'\n3\n", "left: not reported\n3\n")
+    left, count, expiry = output.splitlines()
+    assert left in ("left: b'70'", "left: not reported")
+    assert count == "3"
+    remaining = datetime.fromisoformat(expiry) - datetime.now(UTC)
+    assert timedelta(minutes=5) < remaining < timedelta(minutes=11)
 
 
 def test_shop_prints_what_its_readme_shows(demo, run, tmp_path):
