@@ -40,7 +40,7 @@ pub(super) struct Claims {
 ///
 /// A transaction with etag conditions usually fails when its turn comes, because the transactions before it have changed its rows. Its
 /// client then computes it again. The node's next call on the failed row inherits the claims, or the client would return to the end of
-/// the queue each time and starve. The claims of a function with a [`Reservation`] go only to that function's next run.
+/// the queue each time and starve. The claims of a function with a reservation go only to that function's next run.
 #[derive(Clone, Debug, Default)]
 pub struct KeptClaims {
     kept: Arc<Mutex<BTreeMap<Heir, Arc<Kept>>>>,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::contention::{Claims, Reservation, lock};
 use super::{Call, Member};
-use crate::key::Row;
+use crate::key::{RegionId, Row};
 use crate::limits::transactions::{GROUP_MEMBERS_MAX, GROUP_ROWS_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
@@ -93,6 +93,11 @@ impl Call {
         self.targets.iter().filter(|it| it.writes).map(|it| &it.row)
     }
 
+    /// The voting regions of each quorum that the call needs. No member gets its reply until all quorums of its group have the values.
+    fn quorums(&self) -> BTreeSet<&BTreeSet<RegionId>> {
+        self.keyspaces.values().map(|it| &it.voters).collect()
+    }
+
     /// Whether this call can commit in one attempt with the first call of a group.
     fn may_join(&self, first: &Call) -> bool {
         // The stamps of a regional keyspace have no strong versions, which order the writes of one prepare.
@@ -101,6 +106,7 @@ impl Call {
         is_combinable(self)
             && is_combinable(first)
             && self.catalog == first.catalog
+            && self.quorums() == first.quorums()
             && (!is_restricted || self.keyspaces.keys().eq(first.keyspaces.keys()))
     }
 }
