@@ -25,6 +25,8 @@ const DEADLINE_US: (u64, u64) = (800_000, 3_000_000);
 const DEFAULT_DEADLINE_US: u64 = 5_000_000;
 /// The time after which clients that share a node switch to the next one, in microseconds.
 const SHARED_NODE_US: u64 = 2_500_000;
+/// The time within which the requests of a burst start, in microseconds.
+const BURST_WIDTH_US: u64 = 2_000;
 /// The session number of the first client. Ordinary clients have lower numbers.
 const FIRST_SESSION: u64 = 5000;
 
@@ -86,6 +88,14 @@ impl Transactions {
         if world.now_us >= world.profile.load_us {
             return;
         }
+        let burst_every_us = self.settings.burst_every_us;
+        if let Some(every_us) = burst_every_us
+            && self.workload.is_open
+            && world.now_us % every_us >= BURST_WIDTH_US
+        {
+            let wait_us = every_us - world.now_us % every_us + self.random.below(BURST_WIDTH_US);
+            return world.schedule(wait_us, Scheduled::Client(ClientEvent::Act(client)));
+        }
         if self.settings.shares_node && self.random.chance(800) {
             self.clients[client].node = NodeId((world.now_us / SHARED_NODE_US % 3) as u16);
         } else if self.random.chance(300) {
@@ -109,6 +119,7 @@ impl Transactions {
         }
         let mut method = Method::Transact;
         let operation = match self.settings.is_bank {
+            false if burst_every_us.is_some() && random.chance(700) => workload.append(),
             false if random.chance(350) => {
                 let access = workload.lists.single();
                 method = Method::Get(access.append);

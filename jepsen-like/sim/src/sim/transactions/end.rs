@@ -317,12 +317,7 @@ impl Transactions {
         match self.settings.is_bank {
             true if workload.is_open => workload.transfer(&mut self.random),
             true => workload.opening(),
-            false => loop {
-                let accesses = workload.lists.transaction();
-                if accesses.iter().any(|it| it.append.is_some()) {
-                    break workload.on_lists(accesses);
-                }
-            },
+            false => workload.append(),
         }
     }
 

@@ -63,6 +63,8 @@ pub(in crate::sim) const REGIONAL_SHAPES: [Shape; 17] = [
 
 /// The number of clients that share a node. A group usually needs one running call and two waiting calls.
 const SHARING_CLIENTS: usize = 5;
+/// The number of intervals into which bursts divide the load. It limits the requests to about as many as other runs have.
+const BURST_INTERVALS: u64 = 7;
 
 /// The parameters of the transactions in a run.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +94,8 @@ pub(in crate::sim) struct Settings {
     pub(super) format_5_from_us: u64,
     /// Whether most requests start at one node, so that groups form.
     pub(super) shares_node: bool,
+    /// If present, requests start only at multiples of this interval, in microseconds, and most of them write.
+    pub(super) burst_every_us: Option<u64>,
     /// Whether the requests of the second client are runs of a function.
     pub(super) has_function: bool,
     /// Whether the calls of the load have deadlines that are too short to wait for several other transactions.
@@ -179,6 +183,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         narrow_lost_us: None,
         format_5_from_us: 0,
         shares_node: false,
+        burst_every_us: None,
         has_function: false,
         is_hurried: true,
     };
@@ -259,6 +264,16 @@ impl Settings {
             self.think_us = self.think_us * SHARING_CLIENTS as u64 / self.clients as u64;
             (self.clients, self.keys) = (SHARING_CLIENTS, self.keys.min(4));
         }
+    }
+
+    /// Makes the clients of one node write the same two rows at the same time, so that their calls wait in its queue and form groups.
+    pub(in crate::sim) fn send_in_bursts(&mut self, load_us: u64) {
+        self.burst_every_us = Some(load_us / BURST_INTERVALS);
+        (self.shares_node, self.clients, self.keys) = (true, SHARING_CLIENTS, 2);
+        // A hurried call could use up its deadline in the queue, which the progress check would count against the cluster.
+        self.is_hurried = false;
+        // Stored format 4 has no groups.
+        self.format_5_from_us = self.format_5_from_us.min(load_us / 2);
     }
 
     pub(in crate::sim) fn loses_narrow_region(&self) -> bool {

@@ -166,6 +166,16 @@ impl Workload {
         }
     }
 
+    /// A transaction that appends to at least one list.
+    pub(super) fn append(&mut self) -> Operation {
+        loop {
+            let accesses = self.lists.transaction();
+            if accesses.iter().any(|it| it.append.is_some()) {
+                return self.on_lists(accesses);
+            }
+        }
+    }
+
     /// Writes the opening balances, unless another request has done so.
     pub(super) fn opening(&self) -> Operation {
         let accounts = self.accounts();

@@ -43,6 +43,17 @@ fn transactions_commit_and_recover_in_both_workloads() {
 }
 
 #[test]
+fn transactions_in_bursts_commit_as_groups() {
+    // These are the first seeds with bursts. Other seeds have about one group in four runs.
+    let mut counts = Counts::default();
+    let has_groups = (21..=26).any(|seed| {
+        counts.merge(&run(seed, Focus::Transactions).1.counts);
+        counts.get(Count::Group) >= 4
+    });
+    assert!(has_groups, "{counts}");
+}
+
+#[test]
 fn unique_indexes_reject_duplicates_and_register_old_rows() {
     let needed = [
         Count::Committed,
