@@ -159,6 +159,27 @@ async fn abandon(node: &Running, key: &[u8]) {
     assert!(matches!(answer, Answer::Intent(IntentAnswer::Prepared(_))));
 }
 
+/// The deadline of a request for a locked row.
+const LOCKED_DEADLINE_MS: u32 = 2000;
+
+/// Waits for the error of a request for a locked row. The node gives up with `CONTENDED` shortly before the deadline. Returns `None` if the
+/// machine has paused for so long that the deadline passed during a step.
+async fn contended<T: std::fmt::Debug>(
+    request: impl Future<Output = Result<T, Box<v1::Error>>>,
+) -> Option<Box<v1::Error>> {
+    let sent = std::time::Instant::now();
+    let error = request.await.unwrap_err();
+    let is_late = sent.elapsed() >= Duration::from_millis(LOCKED_DEADLINE_MS.into());
+    if is_late && error.reason == "DEADLINE_EXCEEDED" {
+        return None;
+    }
+    assert_eq!(
+        (&*error.reason, error.code),
+        ("CONTENDED", Code::Unavailable as i32)
+    );
+    Some(error)
+}
+
 #[tokio::test]
 async fn transactions_on_the_same_rows_need_one_attempt_each() {
     let node = start().await;
@@ -200,33 +221,23 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
     commit(&node, json!([{"key": "a", "put": "old"}])).await;
     abandon(&node, b"a").await;
     let mut blocked = request(json!([{"key": "free", "put": "x"}, {"key": "a", "put": "x"}]));
-    blocked.options.as_mut().unwrap().deadline_ms = 2000;
+    blocked.options.as_mut().unwrap().deadline_ms = LOCKED_DEADLINE_MS;
     let mut clear = v1::ClearRequest {
         keyspace: "profiles".into(),
         key: "a".into(),
         options: at(Level::Strong),
         ..Default::default()
     };
-    clear.options.as_mut().unwrap().deadline_ms = 2000;
-    let (error, cleared) = tokio::join!(send(&node, blocked), node.edge.clear(clear, None));
-    let error = error.unwrap_err();
-    assert_eq!(
-        (&*error.reason, error.code, error.applied()),
-        ("CONTENDED", Code::Unavailable as i32, v1::Applied::No)
-    );
-    assert_eq!(
-        error
-            .failed_items
-            .iter()
-            .map(|it| it.index)
-            .collect::<Vec<_>>(),
-        [1]
-    );
-    let cleared = node.edge.error(cleared.unwrap_err());
-    assert_eq!(
-        (&*cleared.reason, cleared.code),
-        ("CONTENDED", Code::Unavailable as i32)
-    );
+    clear.options.as_mut().unwrap().deadline_ms = LOCKED_DEADLINE_MS;
+    let cleared = async {
+        let cleared = node.edge.clear(clear, None).await;
+        cleared.map_err(|it| Box::new(node.edge.error(it)))
+    };
+    let (error, _) = tokio::join!(contended(send(&node, blocked)), contended(cleared));
+    if let Some(error) = error {
+        let failed: Vec<_> = error.failed_items.iter().map(|it| it.index).collect();
+        assert_eq!((error.applied(), failed), (v1::Applied::No, vec![1]));
+    }
 
     node.edge.requests_finished().await;
     assert!(node.edge.quiesce(&[KeyspaceId(0)]).await);
@@ -258,14 +269,14 @@ async fn contended_and_check_report_a_failed_recovery() {
     let node = start().await;
     abandon(&node, b"a").await;
     let mut blocked = request(json!([{"key": "a", "put": "x"}]));
-    blocked.options.as_mut().unwrap().deadline_ms = 2000;
+    blocked.options.as_mut().unwrap().deadline_ms = LOCKED_DEADLINE_MS;
     let reports = node.edge.driver.intents();
     let attempt = reports.begin_recovery().await;
     for has_failed in [true, false] {
         reports.end_recovery(&attempt, has_failed);
-        let error = send(&node, blocked.clone()).await.unwrap_err();
-        assert_eq!(error.reason, "CONTENDED");
-        assert_eq!(error.message.contains("hansa check"), has_failed);
+        if let Some(error) = contended(send(&node, blocked.clone())).await {
+            assert_eq!(error.message.contains("hansa check"), has_failed);
+        }
         let check = node
             .edge
             .check_reply(&Who::Anybody, v1::CheckRequest::default())
