@@ -894,8 +894,8 @@ rules! {
     RecoveryNeedsNarrowRows: Script("a_dead_region_does_not_lock_shared_rows");
     /// The rows of a slow function are not reserved for its next run.
     FunctionNotReserved: Script("a_slow_function_keeps_its_turn");
-    /// A group waits for the prepares of narrow rows until its deadline.
-    NarrowRowsHoldGroup: Script("a_dead_narrow_quorum_does_not_stop_the_other_members");
+    /// A node queues and combines transactions that need different quorums.
+    QuorumsShareLane: Script("a_dead_narrow_quorum_does_not_stop_other_transactions");
     /// Finishing a committed intent relies on the published entry, and does not merge the value.
     FinishDoesNotMerge: Script("finishing_an_intent_restores_a_lost_published_value");
     /// A read-only transaction returns its strong reads without comparing them with its local reads.

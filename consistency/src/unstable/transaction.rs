@@ -32,7 +32,8 @@
 //! | `coordinator.rs` | The loop of a group |
 //! | `coordinator/reader.rs`, `coordinator/plan.rs` | Step 1 |
 //! | `coordinator/uniqueness.rs` | The further rows that unique indexes add to a transaction |
-//! | `coordinator/attempt.rs` | Step 2 |
+//! | `coordinator/attempt.rs`, `coordinator/prepares.rs` | Step 2 |
+//! | `coordinator/failed_attempt.rs` | Rejected prepares, and prepares with an unknown outcome |
 //! | `coordinator/validation.rs` | Transactions without writes |
 //! | `coordinator/replies.rs`, `coordinator/etags.rs`, `coordinator/errors.rs` | The replies to the members |
 //! | `completion.rs` | Steps 3 and 4, and recovery |

@@ -200,3 +200,68 @@ impl<H: Host> Steps<'_, H> {
         !offer.revoke()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+    use crate::unstable::transaction::{Condition, FunctionRun, Item, ItemChange};
+
+    /// The third run of a function that updates one row.
+    fn run(id: u64, ms: u64) -> Call {
+        let item = Item {
+            row: Row::new(KeyspaceId(1), 1, b"stock", b"", None).unwrap(),
+            condition: Some(Condition::Etag("etag".into())),
+            change: Some(ItemChange::Add(1)),
+            ttl: None,
+            keeps_ttl: false,
+            read: false,
+        };
+        Call {
+            function: Some(FunctionRun {
+                id,
+                earlier_runs: RUNS_UNRESERVED,
+                time: Duration::from_millis(ms),
+            }),
+            ..Call::new(vec![item.target()], Duration::MAX)
+        }
+    }
+
+    #[test]
+    fn a_row_is_reserved_for_one_slow_and_one_fast_function() {
+        let kept = KeptClaims::default();
+        assert!(kept.reserve(&run(1, RESERVED_RUN_MS_MAX + 1)).is_none());
+        let (fast, slow) = (kept.reserve(&run(2, 1)), kept.reserve(&run(3, 400)));
+        assert!(fast.is_some() && slow.is_some());
+        assert!(kept.reserve(&run(4, 1)).is_none() && kept.reserve(&run(5, 400)).is_none());
+        drop(slow);
+        assert!(kept.reserve(&run(4, 1)).is_none() && kept.reserve(&run(5, 400)).is_some());
+    }
+
+    #[test]
+    fn a_reservation_is_limited_in_runs_and_in_time() {
+        let (kept, first, later) = (KeptClaims::default(), run(1, 400), run(1, 60_000));
+        let row = &first.targets[0].row;
+        let claims = Claims {
+            priority: Priority {
+                since: crate::clock::Hlc(1),
+                number: 1,
+            },
+            rows: vec![row.clone()],
+        };
+        let mut reservation = kept.reserve(&first).unwrap().0;
+        for _ in 0..RUNS_RESERVED {
+            let offer = kept.offer(&later, row, &claims, Some(reservation)).unwrap();
+            assert_eq!(offer.within, Duration::from_millis(3250));
+            assert_eq!(kept.inherit(&first.targets), None);
+            let inherited;
+            (reservation, inherited) = kept.reserve(&later).unwrap();
+            assert_eq!(inherited.as_ref(), Some(&claims));
+        }
+        assert!(
+            kept.offer(&later, row, &claims, Some(reservation))
+                .is_none()
+        );
+        assert!(kept.reserve(&run(2, 400)).is_some());
+    }
+}

@@ -6,9 +6,11 @@
 mod attempt;
 mod errors;
 mod etags;
+mod failed_attempt;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod plan;
+mod prepares;
 mod reader;
 mod replies;
 mod uniqueness;

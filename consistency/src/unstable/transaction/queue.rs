@@ -1,7 +1,10 @@
 //! Queues a node's calls for the rows that they write, and forms their groups.
 //!
-//! A row belongs to at most one group of the node, so only one coordinator competes with other nodes for it. A call that needs such a row
+//! A row belongs to at most one group of a lane, so only one coordinator competes with other nodes for it. A call that needs such a row
 //! waits until that group admits it or ends. No call overtakes an earlier call that waits for the same row.
+//!
+//! Calls that need different quorums are in different *lanes*, which compete for a row like different nodes. A group that waits for a
+//! failed region therefore never holds up a call that can do without that region.
 //!
 //! Rows for which several nodes compete are *hot*. The nodes take turns on them, and each turn takes several round trips. The next group
 //! therefore takes all hot rows of the previous group, so that the node's calls keep sharing one turn.
@@ -19,19 +22,32 @@ use crate::limits::transactions::{GROUP_MEMBERS_MAX, GROUP_ROWS_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
 
-/// The hot rows that a queue remembers. It forgets all of them when there are more.
+/// The number of lanes at which a queue forgets the idle ones.
+const LANES_KEPT: usize = 32;
+
+/// The hot rows that a lane remembers. It forgets all of them when there are more.
 const HOT_ROWS_MAX: usize = 1024;
 
 /// The waiting calls of one node. Clones share them.
-pub struct Queue<M>(Arc<Mutex<State<M>>>);
+pub struct Queue<M>(Arc<Mutex<Lanes<M>>>);
+
+struct Lanes<M> {
+    rules: Rules,
+    tickets: u64,
+    by_quorums: BTreeMap<Quorums, Lane<M>>,
+}
+
+/// The voting regions of each quorum that a call needs.
+type Quorums = BTreeSet<BTreeSet<RegionId>>;
+
+/// The calls that need the same quorums. The queue shares a lane with its running groups.
+struct Lane<M>(Arc<Mutex<State<M>>>);
 
 /// The place of a call in the order of arrival. A group has the ticket of its first member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(u64);
 
 struct State<M> {
-    rules: Rules,
-    tickets: u64,
     waiting: BTreeMap<Ticket, Waiting<M>>,
     /// For each row, the number of waiting calls that write it.
     wanted: BTreeMap<Row, usize>,
@@ -69,7 +85,7 @@ pub enum Queued<M> {
 /// The calls that one coordinator starts with, and its access to further calls. Dropping it frees its rows, after which the caller must
 /// call [`Queue::start`].
 pub struct Group<M> {
-    queue: Queue<M>,
+    lane: Lane<M>,
     id: Ticket,
     /// The call with which all members must be compatible.
     first: Arc<Call>,
@@ -93,12 +109,7 @@ impl Call {
         self.targets.iter().filter(|it| it.writes).map(|it| &it.row)
     }
 
-    /// The voting regions of each quorum that the call needs. No member gets its reply until all quorums of its group have the values.
-    fn quorums(&self) -> BTreeSet<&BTreeSet<RegionId>> {
-        self.keyspaces.values().map(|it| &it.voters).collect()
-    }
-
-    /// Whether this call can commit in one attempt with the first call of a group.
+    /// Whether this call can commit in one attempt with the first call of a group in its lane.
     fn may_join(&self, first: &Call) -> bool {
         // The stamps of a regional keyspace have no strong versions, which order the writes of one prepare.
         let is_combinable = |it: &Call| it.has_format_5 && it.region.is_none();
@@ -106,7 +117,6 @@ impl Call {
         is_combinable(self)
             && is_combinable(first)
             && self.catalog == first.catalog
-            && self.quorums() == first.quorums()
             && (!is_restricted || self.keyspaces.keys().eq(first.keyspaces.keys()))
     }
 }
@@ -114,9 +124,68 @@ impl Call {
 impl<M> Queue<M> {
     /// Creates an empty queue.
     pub fn new(rules: Rules) -> Queue<M> {
-        Queue(Arc::new(Mutex::new(State {
+        Queue(Arc::new(Mutex::new(Lanes {
             rules,
             tickets: 0,
+            by_quorums: BTreeMap::new(),
+        })))
+    }
+
+    /// Removes a call that is still waiting, and returns it with the position of a target that it waited for. The caller must then call
+    /// [`Queue::start`].
+    pub fn cancel(&self, ticket: Ticket) -> Option<(M, usize)> {
+        let lanes = lock(&self.0);
+        lanes.by_quorums.values().find_map(|it| it.cancel(ticket))
+    }
+
+    /// Starts a group for each waiting call whose rows have become free.
+    #[must_use]
+    pub fn start(&self) -> Vec<Group<M>> {
+        let lanes = lock(&self.0);
+        lanes.by_quorums.values().flat_map(Lane::start).collect()
+    }
+}
+
+impl<M: Member> Queue<M> {
+    /// Adds a call.
+    pub fn push(&self, member: M) -> Queued<M> {
+        let lanes = &mut *lock(&self.0);
+        lanes.tickets += 1;
+        let (ticket, call) = (Ticket(lanes.tickets), Arc::clone(member.call()));
+        let kept = call.kept_claims.as_ref();
+        let kept = kept.filter(|_| !lanes.rules.broken(Mutant::FunctionNotReserved));
+        let reserved = kept.and_then(|it| it.reserve(&call));
+        let lane = lanes.of(&call);
+        let Some((reservation, inherited)) = reserved else {
+            return lane.push(ticket, Waiting { member, call });
+        };
+        let mut group = lane.group(ticket, call);
+        group.arrived.push((ticket, member));
+        (group.reservation, group.inherited) = (Some(reservation), inherited);
+        Queued::Started(group)
+    }
+}
+
+impl<M> Lanes<M> {
+    fn of(&mut self, call: &Call) -> &Lane<M> {
+        let quorums = match self.rules.broken(Mutant::QuorumsShareLane) {
+            true => Quorums::new(),
+            false => call
+                .keyspaces
+                .values()
+                .map(|it| it.voters.clone())
+                .collect(),
+        };
+        if self.by_quorums.len() >= LANES_KEPT && !self.by_quorums.contains_key(&quorums) {
+            self.by_quorums.retain(|_, it| !it.is_idle());
+        }
+        self.by_quorums.entry(quorums).or_insert_with(Lane::new)
+    }
+}
+
+impl<M> Lane<M> {
+    fn new() -> Lane<M> {
+        Lane(Arc::new(Mutex::new(State {
             waiting: BTreeMap::new(),
             wanted: BTreeMap::new(),
             held: BTreeMap::new(),
@@ -125,9 +194,23 @@ impl<M> Queue<M> {
         })))
     }
 
-    /// Removes a call that is still waiting, and returns it with the position of a target that it waited for. The caller must then call
-    /// [`Queue::start`].
-    pub fn cancel(&self, ticket: Ticket) -> Option<(M, usize)> {
+    fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.0) == 1 && lock(&self.0).waiting.is_empty()
+    }
+
+    fn push(&self, ticket: Ticket, waiting: Waiting<M>) -> Queued<M> {
+        let state = &mut *lock(&self.0);
+        if waiting.call.written_rows().any(|it| state.is_busy(it)) {
+            state.insert(ticket, waiting);
+            return Queued::Waiting(ticket);
+        }
+        let mut group = self.group(ticket, Arc::clone(&waiting.call));
+        group.add(state, ticket, waiting);
+        group.take_hot_rows(state, |state, row| state.wanted.contains_key(row));
+        Queued::Started(group)
+    }
+
+    fn cancel(&self, ticket: Ticket) -> Option<(M, usize)> {
         let mut state = lock(&self.0);
         let Waiting { member, call } = state.remove(ticket)?;
         state.has_changed |= call.written_rows().any(|it| !state.held.contains_key(it));
@@ -138,9 +221,7 @@ impl<M> Queue<M> {
         Some((member, busy.unwrap_or(0)))
     }
 
-    /// Starts a group for each waiting call whose rows have become free.
-    #[must_use]
-    pub fn start(&self) -> Vec<Group<M>> {
+    fn start(&self) -> Vec<Group<M>> {
         let state = &mut *lock(&self.0);
         if !std::mem::take(&mut state.has_changed) {
             return Vec::new();
@@ -165,7 +246,7 @@ impl<M> Queue<M> {
 
     fn group(&self, id: Ticket, first: Arc<Call>) -> Group<M> {
         Group {
-            queue: self.clone(),
+            lane: Lane(Arc::clone(&self.0)),
             id,
             first,
             arrived: Vec::new(),
@@ -177,31 +258,6 @@ impl<M> Queue<M> {
             reservation: None,
             inherited: None,
         }
-    }
-}
-
-impl<M: Member> Queue<M> {
-    /// Adds a call.
-    pub fn push(&self, member: M) -> Queued<M> {
-        let (state, call) = (&mut *lock(&self.0), Arc::clone(member.call()));
-        state.tickets += 1;
-        let ticket = Ticket(state.tickets);
-        let kept = call.kept_claims.as_ref();
-        let kept = kept.filter(|_| !state.rules.broken(Mutant::FunctionNotReserved));
-        if let Some((reservation, inherited)) = kept.and_then(|it| it.reserve(&call)) {
-            let mut group = self.group(ticket, call);
-            group.arrived.push((ticket, member));
-            (group.reservation, group.inherited) = (Some(reservation), inherited);
-            return Queued::Started(group);
-        }
-        if call.written_rows().any(|it| state.is_busy(it)) {
-            state.insert(ticket, Waiting { member, call });
-            return Queued::Waiting(ticket);
-        }
-        let mut group = self.group(ticket, Arc::clone(&call));
-        group.add(state, ticket, Waiting { member, call });
-        group.take_hot_rows(state, |state, row| state.wanted.contains_key(row));
-        Queued::Started(group)
     }
 }
 
@@ -246,8 +302,8 @@ impl<M> Group<M> {
     /// Returns the members that have not been returned before. `may_grow` admits further waiting calls.
     pub(super) fn arrivals(&mut self, may_grow: bool) -> Vec<(Ticket, M)> {
         if may_grow {
-            let queue = self.queue.clone();
-            self.take_joining(&mut lock(&queue.0));
+            let state = Arc::clone(&self.lane.0);
+            self.take_joining(&mut lock(&state));
         }
         std::mem::take(&mut self.arrived)
     }
@@ -255,7 +311,7 @@ impl<M> Group<M> {
     /// Returns a member to its place in the queue, because the group is full.
     pub(super) fn give_back(&mut self, ticket: Ticket, member: M, call: Arc<Call>) {
         self.members = GROUP_MEMBERS_MAX;
-        lock(&self.queue.0).insert(ticket, Waiting { member, call });
+        lock(&self.lane.0).insert(ticket, Waiting { member, call });
     }
 
     /// Whether the group has taken hot rows from an earlier group.
@@ -276,7 +332,7 @@ impl<M> Group<M> {
         if rows.is_empty() {
             return;
         }
-        let (hot, mut state) = (Arc::new(HotRows { rows, at }), lock(&self.queue.0));
+        let (hot, mut state) = (Arc::new(HotRows { rows, at }), lock(&self.lane.0));
         if state.hot.len() >= HOT_ROWS_MAX {
             state.hot.clear();
         }
@@ -353,7 +409,7 @@ impl<M> Group<M> {
 
 impl<M> Drop for Group<M> {
     fn drop(&mut self) {
-        let mut state = lock(&self.queue.0);
+        let mut state = lock(&self.lane.0);
         for row in self.held.drain(..) {
             state.held.remove(&row);
             state.has_changed |= state.wanted.contains_key(&row);

@@ -9,13 +9,14 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::RequestId;
+use hansa_consistency::replica::Retention;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::unstable::transaction::{
     Call, Committed, Condition, Failed, FunctionRun, Item, ItemChange,
 };
 use hansa_consistency::unstable::{Answer, Command, Reason, Request};
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, topology};
 use crate::support::words;
 
 /// The default deadline of the SDKs.
@@ -31,6 +32,17 @@ struct Checkout {
     id: OpId,
     started: Duration,
     products: Vec<usize>,
+}
+
+/// A buyer of the first product that acts like an SDK's function.
+struct Function {
+    node: NodeId,
+    started: Duration,
+    /// The version that the current run has read.
+    etag: Bytes,
+    run: FunctionRun,
+    run_ends: Duration,
+    commit: Option<OpId>,
 }
 
 /// A checkout that has committed.
@@ -52,6 +64,8 @@ struct Sale {
     is_open: bool,
     /// The values of the rows that each order adds.
     order: Vec<Bytes>,
+    /// Whether half of the orders go to the keyspace that only two regions store.
+    has_narrow_orders: bool,
     calls: u64,
     chance: u64,
 }
@@ -73,7 +87,9 @@ fn item(row: Row, condition: Option<Condition>, change: ItemChange) -> Item {
 
 impl Sale {
     fn new(buyers: u16, products: usize, stock: i64) -> Sale {
-        let mut cluster = Cluster::new(Rules::default(), 3, 1);
+        let mut topology = topology(3, 1);
+        topology.keyspaces[0].regions.truncate(2);
+        let mut cluster = Cluster::keeping(Retention::default(), Rules::default(), topology);
         cluster.processes.uses_queues = true;
         for number in 0..products {
             let put = Command::Put(product(number), stock.to_string().into());
@@ -93,6 +109,7 @@ impl Sale {
             failures: Vec::new(),
             is_open: true,
             order: vec!["order".into()],
+            has_narrow_orders: false,
             calls: 0,
             chance: 1,
         }
@@ -112,8 +129,10 @@ impl Sale {
         deadline: Duration,
     ) -> OpId {
         self.calls += 1;
+        let is_narrow = self.has_narrow_orders && node != NodeId(2) && self.random_below(2) == 0;
+        let keyspace = if is_narrow { "registers" } else { "locks" };
         for (line, value) in self.order.iter().enumerate() {
-            let row = words::row(&format!("locks/order{}-{line}", self.calls), None).unwrap();
+            let row = words::row(&format!("{keyspace}/order{}-{line}", self.calls), None).unwrap();
             items.push(item(row, None, ItemChange::Put(value.clone())));
         }
         let call = Call {
@@ -258,49 +277,76 @@ impl Sale {
         rates
     }
 
-    /// Buys the first product like an SDK's function that takes `time` for each run. Returns the time until it has committed.
-    fn run_function(&mut self, node: NodeId, time: Duration) -> Duration {
-        let (started, deadline) = (self.cluster.now, self.cluster.now + DEADLINE);
-        let mut etag = self.read(node, 0, Level::Eventual).1;
-        let mut run = FunctionRun {
-            id: u64::from(node.0),
-            earlier_runs: 0,
-            time,
+    /// Lets a function take its next step. Returns the time that it took, or its error, once it has ended.
+    fn poll_function(&mut self, function: &mut Function) -> Option<Result<Duration, Reason>> {
+        let (now, deadline) = (self.cluster.now, function.started + DEADLINE);
+        let Some(id) = function.commit else {
+            if now >= deadline {
+                return Some(Err(Reason::DeadlineExceeded));
+            } else if now >= function.run_ends {
+                let unchanged = Condition::Etag(function.etag.clone());
+                let take = vec![item(product(0), Some(unchanged), ItemChange::Add(-1))];
+                function.commit =
+                    Some(self.transact(function.node, take, Some(function.run), deadline));
+            }
+            return None;
         };
-        loop {
-            self.run(time);
-            let runs = run.earlier_runs + 1;
-            assert!(
-                self.cluster.now < deadline,
-                "{node:?} ran out of time in run {runs}"
-            );
-            let take = item(product(0), Some(Condition::Etag(etag)), ItemChange::Add(-1));
-            let id = self.transact(node, vec![take], Some(run), deadline);
-            let reply = loop {
-                if let Some(reply) = self.take_reply(id) {
-                    break reply;
-                }
-                assert!(
-                    self.cluster.now < deadline,
-                    "{node:?} has no reply to run {runs}"
-                );
-                self.step();
-            };
-            let Err(failed) = reply else {
-                self.stock[0] -= 1;
-                let (took, buyers) = (self.cluster.now - started, self.buyers.len());
-                println!("function at {node:?} among {buyers} buyers: {took:?}, {runs} runs");
-                return took;
-            };
-            assert_eq!(
-                failed.refusal.reason,
-                Reason::ConditionFailed,
-                "{node:?}, run {runs}"
-            );
-            // The next run gets the row from the error.
-            etag = failed.items[0].current.clone().unwrap().etag;
-            run.earlier_runs = runs;
+        assert!(now < deadline + DEADLINE, "a function has no reply");
+        let Err(failed) = self.take_reply(id)? else {
+            self.stock[0] -= 1;
+            return Some(Ok(now - function.started));
+        };
+        if failed.refusal.reason != Reason::ConditionFailed {
+            return Some(Err(failed.refusal.reason));
         }
+        // The next run gets the row from the error.
+        function.etag = failed.items[0].current.clone().unwrap().etag;
+        function.run.earlier_runs += 1;
+        (function.commit, function.run_ends) = (None, now + function.run.time);
+        None
+    }
+
+    fn start_function(&mut self, node: NodeId, time: Duration) -> Function {
+        self.calls += 1;
+        Function {
+            node,
+            started: self.cluster.now,
+            etag: self.read(node, 0, Level::Eventual).1,
+            run: FunctionRun {
+                id: self.calls,
+                earlier_runs: 0,
+                time,
+            },
+            run_ends: self.cluster.now + time,
+            commit: None,
+        }
+    }
+
+    /// Runs functions that take `time` for each run, `count` in a row at each of these nodes. Returns their results.
+    fn run_functions(
+        &mut self,
+        nodes: &[u16],
+        time: Duration,
+        count: usize,
+    ) -> Vec<Result<Duration, Reason>> {
+        let start = |it: &u16| (self.start_function(NodeId(*it), time), count);
+        let mut running: Vec<_> = nodes.iter().map(start).collect();
+        let mut results = Vec::new();
+        while !running.is_empty() {
+            self.step();
+            running.retain_mut(|(function, left)| {
+                if let Some(result) = self.poll_function(function) {
+                    let (node, runs) = (function.node, function.run.earlier_runs + 1);
+                    let buyers = self.buyers.len();
+                    println!("function at {node:?} among {buyers} buyers: {result:?}, {runs} runs");
+                    results.push(result);
+                    *left -= 1;
+                    *function = self.start_function(node, time);
+                }
+                *left > 0
+            });
+        }
+        results
     }
 }
 
@@ -351,9 +397,30 @@ fn a_slow_function_commits_among_faster_buyers() {
     for (buyers, products, node) in [(30, 3, 0), (30, 3, 1), (30, 3, 2), (300, 1, 2)] {
         let mut sale = Sale::new(buyers, products, PLENTY);
         sale.run(Duration::from_millis(500));
-        let took = sale.run_function(NodeId(node), Duration::from_millis(400));
-        assert!(took < DEADLINE, "{took:?}");
+        let results = sale.run_functions(&[node], Duration::from_millis(400), 1);
+        assert!(results[0].is_ok_and(|it| it < DEADLINE), "{results:?}");
         sale.close();
         assert!(sale.failures.is_empty(), "{:?}", sale.failures);
     }
+}
+
+#[test]
+fn functions_in_every_region_do_not_make_other_buyers_fail() {
+    for ms in [400, 2] {
+        let mut sale = Sale::new(12, 1, PLENTY);
+        sale.run(Duration::from_millis(500));
+        let results = sale.run_functions(&[0, 1, 2], Duration::from_millis(ms), 2);
+        sale.close();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert!(sale.failures.is_empty(), "{:?}", sale.failures);
+    }
+}
+
+#[test]
+fn buyers_with_different_quorums_form_groups_of_their_own() {
+    let mut sale = Sale::new(30, 1, PLENTY);
+    sale.has_narrow_orders = true;
+    let rates = sale.measure(Duration::from_secs(8));
+    assert!(sale.failures.is_empty(), "{:?}", sale.failures);
+    assert!(rates.iter().sum::<f64>() >= 20.0, "{rates:?}");
 }
