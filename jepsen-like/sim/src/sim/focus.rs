@@ -235,7 +235,7 @@ impl Focus {
             settings.vary_calls(setup.profile.load_us, random);
             // The period is prime, so this choice is independent of the other choices by the remainder of the seed.
             if self == Focus::Transactions && seed % 29 > 20 {
-                settings.send_in_bursts(setup.profile.load_us);
+                settings.send_in_bursts(&mut setup.profile);
             }
         }
         setup

@@ -63,7 +63,9 @@ pub(in crate::sim) const REGIONAL_SHAPES: [Shape; 17] = [
 
 /// The number of clients that share a node. A group usually needs one running call and two waiting calls.
 const SHARING_CLIENTS: usize = 5;
-/// The number of intervals into which bursts divide the load. It limits the requests to about as many as other runs have.
+/// The number of clients that send bursts. Some are usually still waiting for an earlier call.
+const BURST_CLIENTS: usize = 8;
+/// The number of intervals into which bursts divide the load.
 const BURST_INTERVALS: u64 = 7;
 
 /// The parameters of the transactions in a run.
@@ -267,9 +269,12 @@ impl Settings {
     }
 
     /// Makes the clients of one node write the same two rows at the same time, so that their calls wait in its queue and form groups.
-    pub(in crate::sim) fn send_in_bursts(&mut self, load_us: u64) {
+    pub(in crate::sim) fn send_in_bursts(&mut self, profile: &mut Profile) {
+        // With the usual number of faults, few attempts of a group would reach their commit.
+        profile.fault_every_us = profile.fault_every_us.max(3_000_000);
+        let load_us = profile.load_us;
         self.burst_every_us = Some(load_us / BURST_INTERVALS);
-        (self.shares_node, self.clients, self.keys) = (true, SHARING_CLIENTS, 2);
+        (self.shares_node, self.clients, self.keys) = (true, BURST_CLIENTS, 2);
         // A hurried call could use up its deadline in the queue, which the progress check would count against the cluster.
         self.is_hurried = false;
         // Stored format 4 has no groups.

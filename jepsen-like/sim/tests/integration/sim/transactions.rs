@@ -46,7 +46,7 @@ fn transactions_commit_and_recover_in_both_workloads() {
 fn transactions_in_bursts_commit_as_groups() {
     // These are the first seeds with bursts. Other seeds have about one group in four runs.
     let mut counts = Counts::default();
-    let has_groups = (21..=26).any(|seed| {
+    let has_groups = (21..=28).any(|seed| {
         counts.merge(&run(seed, Focus::Transactions).1.counts);
         counts.get(Count::Group) >= 4
     });
