@@ -162,22 +162,22 @@ async fn abandon(node: &Running, key: &[u8]) {
 /// The deadline of a request for a locked row.
 const LOCKED_DEADLINE_MS: u32 = 2000;
 
-/// Waits for the error of a request for a locked row. The node gives up with `CONTENDED` shortly before the deadline. Returns `None` if the
-/// machine has paused for so long that the deadline passed during a step.
+/// Returns the error of a request for a locked row. The node gives up with `CONTENDED` shortly before the deadline. If the machine pauses
+/// just then, the deadline passes during a step. That is correct too, but is not the case to test, so the request is sent again.
 async fn contended<T: std::fmt::Debug>(
-    request: impl Future<Output = Result<T, Box<v1::Error>>>,
-) -> Option<Box<v1::Error>> {
-    let sent = std::time::Instant::now();
-    let error = request.await.unwrap_err();
-    let is_late = sent.elapsed() >= Duration::from_millis(LOCKED_DEADLINE_MS.into());
-    if is_late && error.reason == "DEADLINE_EXCEEDED" {
-        return None;
+    request: impl AsyncFn() -> Result<T, Box<v1::Error>>,
+) -> Box<v1::Error> {
+    for _ in 0..5 {
+        let sent = std::time::Instant::now();
+        let error = request().await.unwrap_err();
+        let is_late = sent.elapsed() >= Duration::from_millis(LOCKED_DEADLINE_MS.into());
+        if !is_late || error.reason != "DEADLINE_EXCEEDED" {
+            let expected = ("CONTENDED", Code::Unavailable as i32);
+            assert_eq!((&*error.reason, error.code), expected);
+            return error;
+        }
     }
-    assert_eq!(
-        (&*error.reason, error.code),
-        ("CONTENDED", Code::Unavailable as i32)
-    );
-    Some(error)
+    panic!("the node does not give up before the deadline");
 }
 
 #[tokio::test]
@@ -229,15 +229,16 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
         ..Default::default()
     };
     clear.options.as_mut().unwrap().deadline_ms = LOCKED_DEADLINE_MS;
-    let cleared = async {
-        let cleared = node.edge.clear(clear, None).await;
+    let cleared = contended(async || {
+        let cleared = node.edge.clear(clear.clone(), None).await;
         cleared.map_err(|it| Box::new(node.edge.error(it)))
-    };
-    let (error, _) = tokio::join!(contended(send(&node, blocked)), contended(cleared));
-    if let Some(error) = error {
-        let failed: Vec<_> = error.failed_items.iter().map(|it| it.index).collect();
-        assert_eq!((error.applied(), failed), (v1::Applied::No, vec![1]));
-    }
+    });
+    let (error, _) = tokio::join!(
+        contended(async || send(&node, blocked.clone()).await),
+        cleared
+    );
+    let failed: Vec<_> = error.failed_items.iter().map(|it| it.index).collect();
+    assert_eq!((error.applied(), failed), (v1::Applied::No, vec![1]));
 
     node.edge.requests_finished().await;
     assert!(node.edge.quiesce(&[KeyspaceId(0)]).await);
@@ -274,9 +275,8 @@ async fn contended_and_check_report_a_failed_recovery() {
     let attempt = reports.begin_recovery().await;
     for has_failed in [true, false] {
         reports.end_recovery(&attempt, has_failed);
-        if let Some(error) = contended(send(&node, blocked.clone())).await {
-            assert_eq!(error.message.contains("hansa check"), has_failed);
-        }
+        let error = contended(async || send(&node, blocked.clone()).await).await;
+        assert_eq!(error.message.contains("hansa check"), has_failed);
         let check = node
             .edge
             .check_reply(&Who::Anybody, v1::CheckRequest::default())
