@@ -4,7 +4,7 @@
 //!
 //! 1. *Admission* rejects it if its caller already has too many transactions. The values that it reads later also count.
 //! 2. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
-//! 3. It waits in the core's *queue* while another group of this node writes one of its rows, and usually joins that group.
+//! 3. It waits in the core's *queue* while another group of its lane writes one of its rows, and usually joins that group.
 //!
 //! Each group runs in its own task, so a client that disconnects does not leave rows locked. Its steps are exempt from the callers' limits.
 //! If a unique index is created or dropped meanwhile, the transaction runs again under the new catalog.

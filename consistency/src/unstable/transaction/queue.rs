@@ -1,10 +1,10 @@
 //! Queues a node's calls for the rows that they write, and forms their groups.
 //!
-//! A row belongs to at most one group of a lane, so only one coordinator competes with other nodes for it. A call that needs such a row
-//! waits until that group admits it or ends. No call overtakes an earlier call that waits for the same row.
+//! Calls that need different quorums are in different *lanes*, which compete for a row like different nodes. A call thus never waits in
+//! the queue for a failed region that it does not need.
 //!
-//! Calls that need different quorums are in different *lanes*, which compete for a row like different nodes. A group that waits for a
-//! failed region therefore never holds up a call that can do without that region.
+//! A row belongs to at most one group of a lane. A call that needs such a row waits until that group admits it or ends. No call overtakes
+//! an earlier call of its lane that waits for the same row.
 //!
 //! Rows for which several nodes compete are *hot*. The nodes take turns on them, and each turn takes several round trips. The next group
 //! therefore takes all hot rows of the previous group, so that the node's calls keep sharing one turn.

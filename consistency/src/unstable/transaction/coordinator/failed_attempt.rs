@@ -85,7 +85,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             let users = match part {
                 Part::Row(at) => plan.rows[at].users.clone(),
                 Part::Record(member) => vec![member],
-                Part::OwnRecord => (0..self.members.len()).collect(),
+                Part::OwnRecord => self.users_of_own_record(plan),
             };
             for user in users {
                 by_member
@@ -94,6 +94,17 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             }
         }
         by_member
+    }
+
+    /// The members that need the shard of the group's own record. Without them, the next attempt can choose another record.
+    fn users_of_own_record(&self, plan: &Plan) -> Vec<usize> {
+        let shard = self.own_record.as_ref().map(|it| it.0.row.shard());
+        let rows = plan.rows.iter().filter(|it| Some(it.row.shard()) == shard);
+        let users: Vec<usize> = rows.flat_map(|it| it.users.clone()).collect();
+        match users.is_empty() {
+            true => (0..self.members.len()).collect(),
+            false => users,
+        }
     }
 
     /// Replaces the intents of a rejected attempt with claims. No node can commit the attempt, so it needs no decision.

@@ -272,6 +272,8 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             )
         });
         let rows: Vec<(Vec<Row>, Arc<Call>)> = rows.collect();
+        // The reads check every session again. An older mark would report a loss to a session that began after that loss.
+        self.steps().summary.context.set_loss_mark(None);
         let records = self.read_members(&rows, &mut plan).await;
         for ((mut participant, targets), record) in members.into_iter().zip(targets).zip(records) {
             let evaluated = match record {
