@@ -114,7 +114,7 @@ async fn a_site_copies_every_type_and_writes_only_what_it_uploads() {
         }),
         ..v1::GetRequest::default()
     };
-    assert!(site.kv.get(bounded(1000)).await.is_ok());
+    becomes(true, async || site.kv.get(bounded(1000)).await.is_ok()).await;
     shop.hub.stop(0).await;
     let too_stale = async || {
         site.kv

@@ -130,7 +130,9 @@ async fn a_purge_does_not_split_running_transactions() {
         add_until_error(&cluster, 1, &["local", "copied", "other"]),
         purge
     );
-    assert_eq!(status.code(), Code::NotFound, "{status}");
+    // While the node applies the new topology, it cannot tell whether the keyspace exists.
+    let is_applying = status.message().contains("the cluster's newest topology");
+    assert!(status.code() == Code::NotFound || is_applying, "{status}");
     let read = transact(&cluster, 0, &["copied", "other"], json!({"read": true})).await;
     assert_eq!(read.unwrap(), [commits; 2]);
     cluster.stop_all().await;
