@@ -155,11 +155,20 @@ impl World {
         probes::answered(self, number, result);
     }
 
-    /// Shows the monitor the call that the coordinator with this number serves.
-    pub(super) fn monitor_transaction(&mut self, coordinator: u64, node: NodeId, call: &Call) {
-        if let Some((cell, attempt)) = Attempt::of_transaction(self, node, call) {
-            self.progress
-                .begin(AttemptId::Transaction(coordinator), cell, attempt);
+    /// Shows the monitor the call that the coordinator with this number serves. A hurried call cannot wait for several other transactions,
+    /// so only its success counts.
+    pub(super) fn monitor_transaction(
+        &mut self,
+        coordinator: u64,
+        node: NodeId,
+        call: &Call,
+        is_hurried: bool,
+    ) {
+        let id = AttemptId::Transaction(coordinator);
+        match Attempt::of_transaction(self, node, call) {
+            Some((cell, _)) if is_hurried => self.progress.open.extend([(id, cell)]),
+            Some((cell, attempt)) => self.progress.begin(id, cell, attempt),
+            None => {}
         }
     }
 

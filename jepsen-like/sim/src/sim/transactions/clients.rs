@@ -182,9 +182,14 @@ impl Transactions {
         number
     }
 
+    /// Whether calls get short deadlines now.
+    pub(super) fn is_hurried(&self, world: &World) -> bool {
+        self.settings.is_hurried && world.now_us < world.profile.load_us
+    }
+
     fn call(&mut self, world: &mut World, number: usize) {
         let faults = self.settings.faults;
-        let deadline_us = match self.settings.is_hurried && world.now_us < world.profile.load_us {
+        let deadline_us = match self.is_hurried(world) {
             true => self.random.between(DEADLINE_US.0, DEADLINE_US.1),
             false => DEFAULT_DEADLINE_US,
         };

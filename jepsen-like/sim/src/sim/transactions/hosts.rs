@@ -142,7 +142,8 @@ impl Transactions {
         self.hosts.started += 1;
         let number = self.hosts.started;
         self.hosts.calls.insert(number, (id, record_of(&call)));
-        world.monitor_transaction(number, host.node, &call);
+        let is_hurried = self.is_hurried(world);
+        world.monitor_transaction(number, host.node, &call, is_hurried);
         let queue = self.hosts.queue(world, host);
         let group = match &self.regional {
             Some(regional) => queue.push(number, call, regional.evaluator(id.request)),
