@@ -74,18 +74,19 @@ const fn gate(name: &'static str, lane: Lane, action: GateAction) -> Gate {
 
 /// All gates, in order.
 ///
-/// In the idle lane, the checks come before the sampled searches. The release check ends with the gates that replace the binaries.
+/// The builds after `sink-build` often use only one core, so some gates wait for that time. In the idle lane, the checks come before the
+/// sampled searches. The release check ends with the gates that replace the binaries.
 pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
     gate("test", Tests, Call(test)),
     gate("end-to-end", Tests, Call(slow_tests)),
     gate("fmt", Idle, Cargo(FMT)),
     gate("tidy", Idle, Call(check_rules)),
-    gate("lint", Idle, Script(".ci/lint/run", &[])),
+    gate("sink-build", IdleBuilds, Script("sink/ci", &["--build"])),
+    gate("lint", Idle, Script(".ci/lint/run", &[])).after("sink-build"),
     gate("sim", Idle, Call(simulate)),
     gate("model", Idle, Call(model)),
     gate("site-model", Idle, Call(site_model)),
-    gate("sink-build", IdleBuilds, Script("sink/ci", &["--build"])),
     gate("clippy", IdleBuilds, Call(clippy)),
     gate("check", IdleBuilds, Cargo(CHECK)),
     gate("compat", IdleBuilds, Cargo(COMPAT)),
@@ -102,13 +103,13 @@ pub(super) const GATES: &[Gate] = &[
     gate("matrix", Programs, Call(matrix)),
     gate("boto3", Programs, Script("node/dynamodb/ci", BINARY)),
     gate("python", Programs, Call(python)),
-    gate("typescript", Programs, Call(typescript)),
     gate("client", Programs, Call(client)),
     gate(
         "deploy",
         Programs,
         Script("deploy/test-manifests.sh", BINARY),
     ),
+    gate("typescript", Programs, Call(typescript)).after("sink-build"),
     gate("sink", Tests, Call(sink)).after("sink-build"),
     gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
@@ -156,6 +157,34 @@ const SKIP_MUTANT_TESTS: &[&str] = &[
     "--skip=sim::mutants::",
     "--skip=run::mutants::",
     "--skip=planned::broken::",
+];
+
+/// The longest tests of `cargo test`, which mostly search many seeds or kill processes. A commit runs one of these groups.
+const LONG_TESTS: [&[&str]; 3] = [
+    &[
+        "writes_get_no_errors_while_a_unique_index_is_created_and_dropped",
+        "running_a_script_twice_gives_the_same_output",
+        "sled_on_disk::twenty_power_cuts_lose_and_tear_nothing",
+        "reference_runs_are_clean_and_compare_every_type_and_listing",
+        "a_new_region_with_three_replicas_receives_the_data_over_the_wan_only_once",
+        "mutants_that_split_an_atomic_write_are_detected",
+    ],
+    &[
+        "clients_send_every_accepted_combination",
+        "a_running_cluster_switches_to_tls_and_back_without_a_failed_call",
+        "disks_stay_small_while_a_region_is_away_for_a_long_time",
+        "sled_on_disk::twenty_kills_cause_no_lost_or_torn_batch",
+        "progress_has_no_expected_failure_that_is_fixed",
+        "a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for",
+    ],
+    &[
+        "catalog::lease::simulation::",
+        "caps_focus_reaches_every_cap_of_the_load",
+        "no_region_starves_on_a_contended_key",
+        "sim_crashes_nodes_in_the_middle_of_background_work",
+        "no_strong_write_fails_or_takes_much_longer_while_regions_of_three_replicas_scale",
+        "sled_on_disk::damaged_files_never_give_wrong_bytes",
+    ],
 ];
 
 /// Gives the longest tests their full size. The name must not start with `HANSA_`, because `hansa` rejects such unknown variables.
@@ -217,13 +246,14 @@ const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of these groups of gates. The most expensive group bounds the time of CI, so only the cheap runs have company.
-const TURNS: [&[&str]; 6] = [
+const TURNS: [&[&str]; 7] = [
     &["features"],
     &["sdk", "run", "bad-day"],
     &["sites"],
-    &["transactions", "run", "bad-day"],
+    &["transactions", "bad-day"],
     &["indexes", "run"],
     &["dynamodb"],
+    &["check", "run"],
 ];
 /// A commit probes one of these groups of features under one of these conditions. The counts have no common factor.
 const BAD_DAY_CONDITIONS: [&str; 3] = ["node-down", "region-down", "region-cut"];
@@ -364,10 +394,14 @@ fn build(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 
 fn test(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = cargo_test(root, scope);
-    if scope == Scope::Full {
-        command.env(FULL_SIZE, "1");
-    }
-    succeeds(command.args(RUN_ALL).args(SKIP_MUTANT_TESTS))
+    command.args(RUN_ALL).args(SKIP_MUTANT_TESTS);
+    let Scope::Commit(rotation) = scope else {
+        return succeeds(command.env(FULL_SIZE, "1"));
+    };
+    let chosen = rotation.pick(&LONG_TESTS);
+    let others = LONG_TESTS.iter().filter(|it| **it != chosen);
+    println!("not run: two thirds of the longest tests: `cargo xtest --workspace` runs them");
+    succeeds(command.args(others.copied().flatten().map(|it| format!("--skip={it}"))))
 }
 
 fn slow_tests(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -695,12 +729,13 @@ mod tests {
     #[test]
     fn only_the_gates_that_take_turns_are_left_out_and_never_before_a_release() {
         for gate in GATES {
-            let runs = (0..6).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
+            let runs = (0..7).filter(|it| !gate.is_rotated_out(Scope::Commit(Rotation(*it))));
             let expected = match gate.name {
-                "features" | "sdk" | "sites" | "transactions" | "indexes" | "dynamodb" => 1,
+                "features" | "sdk" | "sites" | "transactions" | "indexes" | "dynamodb"
+                | "check" => 1,
                 "bad-day" => 2,
                 "run" => 3,
-                _ => 6,
+                _ => 7,
             };
             assert_eq!(runs.count(), expected, "{}", gate.name);
             assert!(!gate.is_rotated_out(Scope::Full));
