@@ -952,6 +952,8 @@ rules! {
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.
     RecoveryIgnoresEmptyValue: Script("recovery_replaces_an_unchosen_write_if_an_empty_value_is_chosen");
+    /// An owner drops a batch that was sent before a collection, so its coordinator waits for a timeout.
+    LateBatchDropped: Script("a_late_batch_returns_to_its_coordinator");
     /// A forwarded batch that was sent before a collection is proposed after it, so its writes take effect again.
     LateBatchProposed: Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
     /// A transaction starts while its node still ignores its wall clock, so a backup dates the transaction before it was sent.

@@ -282,7 +282,9 @@ impl Replica {
                 self.on_received(turn, *envelope);
             }
             Message::Relayed(_) | Message::ClockRefused { .. } => {}
-            Message::Combine { vote, .. } if self.predates_collection(&vote.row, hlc) => {}
+            Message::Combine { vote, errand } if self.predates_collection(&vote.row, hlc) => {
+                self.return_late_batch(turn, from, vote, errand.proposer);
+            }
             vote => self.on_vote_message(turn, from, vote),
         }
     }

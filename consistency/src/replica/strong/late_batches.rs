@@ -5,18 +5,23 @@
 //! carries. Two rules prevent this. Both compare timestamps with the collection's start time:
 //!
 //! - A replica does not let a collection remove a row for which it has forwarded a batch after that time.
-//! - Once a replica has agreed to collect a row, it drops the row's batches that were sent up to that time. It cannot wait for its own
+//! - Once a replica has agreed to collect a row, it returns the row's batches that were sent up to that time. It cannot wait for its own
 //!   retire phase, because other replicas can drop their slots first.
 //!
-//! A coordinator that still waits for a dropped batch sends it again, or proposes it itself.
+//! A coordinator that still waits for a returned batch proposes it itself. If it sent the batch again, each copy would stop one collection,
+//! and the next collection could stop that copy.
 
 use std::collections::BTreeMap;
 
 use crate::clock::Hlc;
-use crate::key::Row;
+use crate::key::{NodeId, Row};
+use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
+use crate::replica::step::Turn;
 use crate::tombstone::Collect;
+use crate::unstable::Message;
+use crate::version::{Ballot, Origin};
 
 /// An upper bound for the time of each row's latest event. It is exact for the rows with recent events.
 #[derive(Debug, Default)]
@@ -81,12 +86,31 @@ impl Replica {
         }
     }
 
-    /// Whether a forwarded batch must be dropped, because its row may have been collected since the message's timestamp `sent`.
+    /// Whether a forwarded batch must not be proposed here, because its row may have been collected since the message's timestamp `sent`.
     pub(crate) fn predates_collection(&self, row: &Row, sent: Hlc) -> bool {
         let is_agreed = sent <= self.strong.late_batches.agreed.of(row)
             && !self.rules.broken(Mutant::LateBatchProposedBeforeRetire);
         (is_agreed || sent <= self.retired_in(row.shard()))
             && !self.rules.broken(Mutant::LateBatchProposed)
+    }
+
+    /// Tells the coordinator of a batch that predates a collection to propose the batch itself.
+    pub(crate) fn return_late_batch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        vote: Vote,
+        origin: Origin,
+    ) {
+        if self.rules.broken(Mutant::LateBatchDropped) {
+            return;
+        }
+        let message = Message::Nack {
+            vote,
+            ballot: Ballot::ZERO,
+            promised: Ballot { n: 1, origin },
+        };
+        self.send(turn, from, message);
     }
 }
 
