@@ -948,6 +948,8 @@ rules! {
     IdleCopyNotEnded: Script("a_copy_that_a_late_page_starts_does_not_block_collection");
     /// A duplicate or reordered heartbeat replaces a newer reading of its sender's clock, so the receiver distrusts its own correct clock.
     OutdatedClockBelieved: Script("a_late_copy_of_a_heartbeat_does_not_slow_the_time");
+    /// A node takes the heartbeats that waited through its pause for new ones, and sets its time back to theirs.
+    PauseSetsTimeBack: Script("heartbeats_that_waited_through_a_pause_do_not_set_the_time_back");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.

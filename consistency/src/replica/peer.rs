@@ -568,14 +568,10 @@ impl Peer {
         Some(sent_at)
     }
 
-    /// An upper bound for the transit time of a heartbeat with this echo. Returns a default if there is no usable echo.
-    pub(crate) fn trip_of(&self, echo: Option<Echo>, now: Duration) -> Duration {
-        let sent = |echo: Echo| {
-            let (_, sent_at) = self.pings.iter().find(|(ping, _)| *ping == echo.ping)?;
-            Some((now - *sent_at).saturating_sub(Duration::from_micros(echo.held_us)))
-        };
-        let assumed = Duration::from_millis(ROUND_TRIP_UNKNOWN_MS);
-        echo.and_then(sent).unwrap_or(assumed)
+    /// An upper bound for the transit time of a heartbeat with this echo, if the echoed heartbeat is still known.
+    pub(crate) fn trip_of(&self, echo: Echo, now: Duration) -> Option<Duration> {
+        let (_, sent_at) = self.pings.iter().find(|(ping, _)| *ping == echo.ping)?;
+        Some((now - *sent_at).saturating_sub(Duration::from_micros(echo.held_us)))
     }
 
     /// Resets the state that depends on the peer's memory, after the peer has restarted or reconnected.

@@ -21,13 +21,15 @@
 
 mod readings;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
 use crate::key::NodeId;
 use crate::limits::{
     CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_ADOPTED_MS, CLOCK_JUMP_MS, CLOCK_RESERVE_MS, CLOCK_SLEW,
-    CLOCK_SLOWED, CLOCK_TRUSTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_IDLE_MS,
+    CLOCK_SLOWED, CLOCK_TRUSTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS,
+    ROUND_TRIP_UNKNOWN_MS,
 };
 use crate::mutants::{Mutant, Rules};
 use crate::topology::Topology;
@@ -103,6 +105,8 @@ pub(crate) struct Time {
     is_guess_plausible: bool,
     /// When the node stops waiting for its peers' clocks after startup or suspension.
     wait_ends_at: Duration,
+    /// The last interval in which the node handled no event although one was due.
+    pause: Range<Duration>,
     /// When `wall` was read.
     read_at: Duration,
     wall: Offset,
@@ -141,6 +145,7 @@ impl Time {
             started_at: now,
             is_guess_plausible: false,
             wait_ends_at: now + CONTACT_INTERVAL,
+            pause: now..now,
             read_at: now,
             wall,
             wall_lead: offset(wall_lead_ms, Duration::ZERO),
@@ -159,6 +164,18 @@ impl Time {
     /// Uses the clocks of these regions from now on.
     pub(crate) fn set_regions(&mut self, regions: Vec<Vec<NodeId>>) {
         self.readings.set_regions(regions);
+    }
+
+    /// The transit time to assume for a heartbeat whose round trip cannot be measured. After a pause of this node, the heartbeat may have
+    /// waited since the pause began. That delay must not look like a clock that is behind.
+    pub(crate) fn assumed_trip(&mut self, now: Now) -> Duration {
+        self.read_clocks(now);
+        let may_have_waited = !self.pause.is_empty()
+            && now.monotonic <= self.pause.end + CONTACT_INTERVAL
+            && self.is_established()
+            && !self.rules.broken(Mutant::PauseSetsTimeBack);
+        let waited = may_have_waited.then(|| now.monotonic - self.pause.start);
+        Duration::from_millis(ROUND_TRIP_UNKNOWN_MS) + waited.unwrap_or_default()
     }
 
     /// Whether a heartbeat that was sent at most `trip` ago contradicts the known bounds of the peer's clocks.
@@ -228,6 +245,9 @@ impl Time {
     fn read_clocks(&mut self, now: Now) {
         let (wall, now) = (offset(now.wall_ms, now.monotonic), now.monotonic);
         let gap = now.saturating_sub(std::mem::replace(&mut self.read_at, now));
+        if gap > Duration::from_millis(HEARTBEAT_IDLE_MS + HEARTBEAT_BUSY_MS) {
+            self.pause = now - gap..now;
+        }
         let moved = (wall - self.wall).abs();
         let is_on_wall = self.time == self.wall && self.calendar == self.wall;
         if is_on_wall && (moved <= APART_MAX || self.rules.broken(Mutant::LeapBelieved)) {

@@ -51,7 +51,9 @@ impl Replica {
             let report = (envelope.start, heartbeat.ping);
             let is_outdated = report <= peer.newest_clock_report;
             peer.newest_clock_report = report.max(peer.newest_clock_report);
-            let trip = peer.trip_of(heartbeat.echo, now.monotonic);
+            let trip = (heartbeat.echo)
+                .and_then(|it| peer.trip_of(it, now.monotonic))
+                .unwrap_or_else(|| self.time.assumed_trip(now));
             // Older releases do not report their clock in heartbeats, so use the message's timestamp.
             let sent = HeartbeatTime {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
