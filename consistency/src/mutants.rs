@@ -30,7 +30,8 @@
 //! Logs and sessions:
 //!
 //! - Each replica is a *writer*: it appends to its own log for each shard. An entry is *committed* once a majority of its region has it.
-//! - A *token* is a session token, which has one timestamp per region and *covers* the writes that the session has seen.
+//! - A *token* is a session token, which *covers* the writes that the session has seen. Its *floor* is the time of the nodes that it
+//!   does not name. A *weak* write is one below level `strong`, and its *mark* makes strong requests wait for it.
 //! - A *closed timestamp* is the time up to which a replica has all writes of a node or a region. Heartbeats advance it.
 //! - A *seal* is a region's decision about where one writer's logs end. Uncommitted entries beyond a seal are *void*.
 //! - A *term* is the period between two seals in which a writer may append.
@@ -950,6 +951,20 @@ rules! {
     OutdatedClockBelieved: Script("a_late_copy_of_a_heartbeat_does_not_slow_the_time");
     /// A node takes the heartbeats that waited through its pause for new ones, and sets its time back to theirs.
     PauseSetsTimeBack: Script("heartbeats_that_waited_through_a_pause_do_not_set_the_time_back");
+    /// A token names only the region of a write, so its session waits for a failed node that it has not used.
+    TokenOmitsNode: Simulator, Script("a_session_does_not_wait_for_a_failed_node_that_it_has_not_used");
+    /// A row names the node that has applied an entry instead of the entry's writer, so a token does not cover what its session has read.
+    RowNamesApplyingNode: Simulator, Script("a_session_waits_for_the_node_whose_write_it_has_read");
+    /// The floor of a token rises past the time of an unresponsive node.
+    FloorCoversSilentNode: Script("a_shortened_token_does_not_cover_a_failed_node");
+    /// A strong request in a `strong_only` keyspace waits for the log entries of its session's strong writes.
+    StrongOnlyWaitsForToken: Script("a_strong_only_request_does_not_wait_for_its_token");
+    /// A strong request ignores its token although its node lacks weak writes from before the keyspace became `strong_only`.
+    StrongOnlyIgnoresBarrier: Script("a_strong_only_request_waits_for_earlier_weak_writes");
+    /// A restored row has no mark, so a strong request of the same session can miss it.
+    RestoredRowUnmarked: Script("a_strong_only_request_waits_for_a_restored_row");
+    /// A weak write has no mark although a peer still knows its keyspace as `strong_only`.
+    EarlyWeakWriteUnmarked: Script("a_strong_request_waits_at_a_node_that_still_assumes_strong_only");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.

@@ -3,7 +3,7 @@
 //! A replica's rows, its *eventual view*, are the merge of all log entries that it has applied, either one at a time or by copying another
 //! replica's rows.
 //!
-//! A *session context* has one timestamp per region, and records the writes that a client's session has seen.
+//! A *session context* records the writes that a client's session has seen.
 
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -15,7 +15,7 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{RegionId, Row};
 use crate::mutants::{Mutant, Rules};
-use crate::session::Context;
+use crate::session::{Context, Writer};
 use crate::value::State;
 use crate::version::Ballot;
 
@@ -85,7 +85,7 @@ pub struct Record {
     pub state: State,
     /// The writes on which `state` causally depends: the merged session contexts of the clients whose writes are visible in `state`.
     pub deps: Context,
-    /// For each region, the timestamp of its last entry that changed the row.
+    /// The timestamp of the last entry that changed the row, for each region or node.
     pub touched: Context,
     /// The highest Paxos ballot that an applied log entry reports as chosen for this row. A strong read uses it as proof that the value of
     /// that ballot was chosen.
@@ -158,19 +158,31 @@ impl Record {
         change: &Change,
         rules: Rules,
     ) -> (Record, bool) {
+        Record::apply_from(before, Writer { region, node: None }, entry, change, rules)
+    }
+
+    /// Like [`Record::apply`], but can also record the node that has written the entry.
+    pub(crate) fn apply_from(
+        before: Option<Record>,
+        writer: Writer,
+        entry: &Entry,
+        change: &Change,
+        rules: Rules,
+    ) -> (Record, bool) {
         let before = before.filter(|it| !it.retired || rules.broken(Mutant::RetiredWins));
         let Some(mut record) = before else {
-            let record = Record {
+            let mut record = Record {
                 state: change.state.clone(),
                 deps: entry.deps.clone(),
-                touched: Context::of(region, entry.hlc),
+                touched: Context::new(),
                 chosen: change.chosen,
                 retired: false,
             };
+            record.touched.add_write(writer, entry.hlc);
             return (record, true);
         };
         #[cfg(feature = "mutants")]
-        if rules.broken(Mutant::AdditiveCounterEntries) && record.add_counter(region, entry, change)
+        if rules.broken(Mutant::AdditiveCounterEntries) && record.add_counter(writer, entry, change)
         {
             return (record, true);
         }
@@ -184,7 +196,7 @@ impl Record {
         if changed {
             let is_quota = matches!(record.state, State::Quota(_));
             if !(is_quota && rules.broken(Mutant::QuotaChangeNotInToken)) {
-                record.touched.raise(region, entry.hlc);
+                record.touched.add_write(writer, entry.hlc);
             }
             // A register shows one write, so it keeps only the winner's dependencies. Other types keep those of all
             // writes.

@@ -397,6 +397,7 @@ impl Replica {
             configuration: self.version(),
             hlc: self.clock.read(turn.now),
             clocks: is_heartbeat.then(|| self.time.clock_report(turn.now.monotonic)),
+            marks_weak_writes: is_heartbeat && self.writes_format_5(),
             also: Vec::new(),
             message,
         }

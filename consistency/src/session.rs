@@ -5,11 +5,12 @@
 //! entries in the shard up to the token's value. `replica/sessions.rs` explains how a replica knows this, with an
 //! example.
 //!
-//! The size of a token depends on the number of regions, never on the nodes, keys or shards that the session has used.
+//! In a region with several nodes, a context can also give some nodes a time of their own (`session/nodes.rs`), so that the session does
+//! not wait for a failed node that it has not used. The size of a token never depends on the keys or shards that the session has used.
 //! Two contexts merge by taking the maximum for each region, so services can pass tokens to each other. For example,
 //! `{us: 100, eu: 70}` and `{eu: 90}` merge to `{us: 100, eu: 90}`.
 //!
-//! A context has three more parts:
+//! A context has four more parts:
 //!
 //! * The *moment* is a time at which the session saw that a value had expired. The next replica evaluates expiry at
 //!   that time or later, so the value does not reappear. The moment is kept only while it is later than all regions'
@@ -19,36 +20,48 @@
 //! * The *loss mark* is the end of the newest [gap](crate::gap) against which the session has been checked. A gap is a time range in
 //!   which a region may have lost acknowledged writes. A region's value can advance past a gap before any node that serves the session
 //!   knows of that gap, so the value alone does not show whether the session has seen a lost write. Two tokens merge to the lower mark.
+//! * The *weak mark* is the time of the newest write for which a strong request must wait even in a `strong_only` keyspace
+//!   (`replica/sessions/weak.rs`).
 //!
 //! # Token format
 //!
 //! ```text
-//! version   u8                  1; 2 if the token has a stage; 3 if it has a loss mark
+//! version   u8                  1; 2 if the token has a stage; 3 if it has a loss mark; 4 if it has nodes or a weak mark
 //! cluster   u32                 the low bits of the cluster ID
-//! count     u8                  the number of regions; not in version 3
-//! regions   u8 per region       in version 3, one varint with a bit for each region
+//! count     u8                  the number of regions; only before version 3
+//! regions   u8 per region       from version 3, one varint with a bit for each region
 //! newest    u64                 the maximum of the regions' values and the moment
 //! values    varint per region   newest minus the region's value
 //! stage     varint              from version 2
-//! mark      varint              only in version 3, which requires stored format 4
+//! mark      varint              from version 3, which requires stored format 4; in version 4, the loss mark plus 1, or 0
+//! weak      varint              only in version 4, which requires stored format 5: newest minus the weak mark plus 1, or 0
+//! nodes     varint, then pairs  only in version 4: a key for the region and node, and the region's value minus the time plus 1, or 0
 //! check     u32                 a checksum, seeded with the cluster ID
 //! ```
 //!
 //! A token takes at most [`TOKEN_BYTES_MAX`] bytes for [`REGIONS_MAX`] regions. The checksum detects damage and tokens
 //! from other clusters. It is not a secret, and does not authenticate the token.
 
+mod nodes;
+
 use bytes::Bytes;
 
 use crate::clock::{ClockAhead, ClockMap, Hlc, Now, check_ahead};
-use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{ClusterId, RegionId};
 use crate::limits::REGIONS_MAX;
+
+pub(crate) use nodes::Writer;
+use nodes::{NodeTimes, at_distance, distance};
 
 /// The maximum size of a token, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 160;
 
-/// The newest version, which tokens with a loss mark have.
-const TOKEN_VERSION: u8 = 3;
+/// The newest version, which tokens with nodes or a weak mark have.
+const TOKEN_VERSION: u8 = 4;
+
+/// The version of the other tokens with a loss mark.
+const MARKED: u8 = 3;
 
 /// The version of tokens that have a stage and no loss mark.
 const STAGED: u8 = 2;
@@ -62,6 +75,9 @@ const UNSTAGED: u8 = 1;
 pub struct Context {
     /// An absent region counts as zero.
     regions: ClockMap<RegionId>,
+    nodes: NodeTimes,
+    /// The weak mark, or zero.
+    weak: Hlc,
     /// A time at which the session saw that a value had expired. It is zero unless it is above every region's value. An earlier moment is
     /// redundant, because expiry is also evaluated no earlier than the newest region value.
     moment: Hlc,
@@ -73,13 +89,21 @@ pub struct Context {
 }
 
 /// The pseudo-region under which the moment is encoded. It is above all region IDs.
-const MOMENT: u16 = 1 << 8;
+const MOMENT: u64 = 1 << 8;
+
+/// The pseudo-region under which the weak mark is encoded, from stored format 5 on.
+const WEAK: u64 = MOMENT + 1;
+
+/// The first pseudo-region under which the times of nodes are encoded, from stored format 5 on.
+const NODES: u64 = 2 * MOMENT;
 
 impl Context {
     /// Creates an empty context.
     pub const fn new() -> Context {
         Context {
             regions: ClockMap::new(),
+            nodes: NodeTimes::new(),
+            weak: Hlc::ZERO,
             moment: Hlc::ZERO,
             stage: 0,
             loss_mark: None,
@@ -105,6 +129,13 @@ impl Context {
 
     /// Raises one region's value.
     pub fn raise(&mut self, region: RegionId, hlc: Hlc) {
+        if self.listed(region).next().is_some() {
+            self.raise_floor(region, hlc, &[]);
+        }
+        self.raise_value(region, hlc);
+    }
+
+    fn raise_value(&mut self, region: RegionId, hlc: Hlc) {
         if hlc != Hlc::ZERO {
             self.regions.raise(region, hlc);
         }
@@ -123,9 +154,13 @@ impl Context {
     /// Takes the maximum of each value, and the lower loss mark.
     pub fn join(&mut self, other: &Context) {
         for (region, hlc) in other.iter() {
-            self.raise(region, hlc);
+            match self.lists_nodes() || other.lists_nodes() {
+                true => self.join_in(region, other),
+                false => self.raise_value(region, hlc),
+            }
         }
         self.pass(other.moment);
+        self.mark_weak(other.weak);
         self.stage = self.stage.max(other.stage);
         self.loss_mark = self.loss_mark.into_iter().chain(other.loss_mark).min();
         debug_assert!(
@@ -157,6 +192,35 @@ impl Context {
         std::mem::replace(&mut self.loss_mark, mark)
     }
 
+    /// The weak mark, or zero.
+    #[doc(hidden)]
+    pub fn weak_until(&self) -> Hlc {
+        self.weak
+    }
+
+    /// Raises the weak mark.
+    pub(crate) fn mark_weak(&mut self, hlc: Hlc) {
+        self.weak = self.weak.max(hlc);
+    }
+
+    pub(crate) fn clear_weak(&mut self) {
+        self.weak = Hlc::ZERO;
+    }
+
+    /// Returns a copy without the times of the regions that `is_kept` rejects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_regions(&self, is_kept: impl Fn(RegionId) -> bool) -> Context {
+        let time = |region, hlc, _| if is_kept(region) { hlc } else { Hlc::ZERO };
+        let times = self.combined(&Context::new(), time);
+        Context {
+            regions: times.regions,
+            nodes: times.nodes,
+            moment: Hlc::ZERO,
+            ..*self
+        }
+    }
+
     /// Continues a session with the token of a reply to one of its requests. Unlike a merge, this adopts the reply's loss mark.
     #[doc(hidden)]
     pub fn advance(&mut self, reply: &Context) {
@@ -178,25 +242,40 @@ impl Context {
 
 impl Encode for Context {
     fn encode(&self, out: &mut Encoder) {
-        let moment = (self.moment != Hlc::ZERO).then_some((MOMENT, self.moment));
-        out.number((self.regions.len() + usize::from(moment.is_some())) as u64);
-        let regions = self.regions.iter().map(|(r, h)| (u16::from(r.0), h));
-        for (of, hlc) in regions.chain(moment) {
-            out.number(u64::from(of));
+        let marks = [(MOMENT, self.moment), (WEAK, self.weak)].into_iter();
+        let marks = marks.filter(|it| it.1 != Hlc::ZERO);
+        out.number((self.regions.len() + marks.clone().count() + self.listed_count()) as u64);
+        let regions = self.regions.iter().map(|(r, h)| (u64::from(r.0), h));
+        let nodes = self.nodes.items().iter().map(|(writer, hlc)| {
+            let distance = distance(self.get(writer.region), *hlc);
+            (NODES + writer.key(), Hlc(distance))
+        });
+        for (of, hlc) in regions.chain(marks).chain(nodes) {
+            out.number(of);
             out.put(&hlc);
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<Context> {
-        let mut context = Context::new();
+        let (mut context, mut nodes) = (Context::new(), Vec::new());
         input.pairs("context", |of, hlc: Hlc| {
-            match u8::try_from(of) {
-                Ok(region) => context.regions.raise(RegionId(region), hlc),
-                Err(_) if of == u64::from(MOMENT) && hlc > context.newest() => context.moment = hlc,
-                Err(_) => return false,
+            match of {
+                ..MOMENT => context.regions.raise(RegionId(of as u8), hlc),
+                MOMENT if hlc > context.newest() => context.moment = hlc,
+                WEAK if hlc != Hlc::ZERO => context.weak = hlc,
+                NODES.. => {
+                    let time = |it: Writer| Some((it, at_distance(context.get(it.region), hlc.0)?));
+                    let item = Writer::from_key(of - NODES).and_then(time);
+                    nodes.extend(item);
+                    return item.is_some();
+                }
+                _ => return false,
             }
             true
         })?;
-        Ok(context)
+        match context.adopt_list(nodes) {
+            true => Ok(context),
+            false => Err(DecodeError::Malformed { what: "context" }),
+        }
     }
 }
 
@@ -229,6 +308,29 @@ pub struct SessionToken;
 impl SessionToken {
     /// Encodes a context as a token. An empty context has an empty token.
     pub fn encode(cluster: ClusterId, context: &Context) -> Bytes {
+        if let Some(token) = SessionToken::encode_exactly(cluster, context) {
+            return token;
+        }
+        // Later times are safe, because they only make a replica wait longer.
+        let mut context = context.clone();
+        while context.shorten_list() {
+            if let Some(token) = SessionToken::encode_exactly(cluster, &context) {
+                return token;
+            }
+        }
+        context.weak = context.newest();
+        SessionToken::encode_unchecked(cluster, &context)
+    }
+
+    /// Encodes a context without raising the time of a node. Returns `None` if the token would be too long.
+    pub(crate) fn encode_exactly(cluster: ClusterId, context: &Context) -> Option<Bytes> {
+        // Each listed time takes at least two bytes.
+        let may_fit = context.listed_count() <= TOKEN_BYTES_MAX / 2;
+        let token = may_fit.then(|| SessionToken::encode_unchecked(cluster, context));
+        token.filter(|it| it.len() <= TOKEN_BYTES_MAX)
+    }
+
+    fn encode_unchecked(cluster: ClusterId, context: &Context) -> Bytes {
         if context.is_empty() {
             return Bytes::new();
         }
@@ -237,19 +339,19 @@ impl SessionToken {
         let latest = context.iter().map(|(_, hlc)| hlc).max();
         // With the maximum number of regions, a token has no space for a separate moment. The highest region value is raised to the
         // moment instead. This is safe, because a value that is too high can only make a replica wait longer.
-        let full = context.regions.len() == REGIONS_MAX;
+        let full = context.regions.len() == REGIONS_MAX && !context.lists_nodes();
         let mut out = Encoder::default();
         let bit = |(region, _): (RegionId, Hlc)| 1u64.checked_shl(region.0.into());
         let regions: Option<u64> = context.iter().map(bit).sum();
-        let marked = context.loss_mark.zip(regions);
-        let version = match (marked, context.stage) {
-            (Some(_), _) => TOKEN_VERSION,
-            (None, 0) => UNSTAGED,
-            (None, _) => STAGED,
+        let version = match (regions, context.loss_mark, context.stage) {
+            (Some(_), ..) if context.lists_nodes() || context.weak != Hlc::ZERO => TOKEN_VERSION,
+            (Some(_), Some(_), _) => MARKED,
+            (.., 0) => UNSTAGED,
+            _ => STAGED,
         };
         out.u8(version);
         fixed(&mut out, cluster.0, 4);
-        if let Some((_, regions)) = marked {
+        if let Some(regions) = regions.filter(|_| version >= MARKED) {
             out.number(regions);
         } else {
             out.u8(context.regions.len() as u8);
@@ -267,7 +369,11 @@ impl SessionToken {
         if version >= STAGED {
             out.number(context.stage);
         }
-        if let Some((mark, _)) = marked {
+        if version == TOKEN_VERSION {
+            out.number(context.loss_mark.map_or(0, |it| it.0.saturating_add(1)));
+            out.number(distance(newest, context.weak));
+            context.encode_list(&mut out);
+        } else if let Some(mark) = context.loss_mark.filter(|_| version == MARKED) {
             out.number(mark.0);
         }
         let body = out.finish();
@@ -320,7 +426,7 @@ impl SessionToken {
 
 fn fields(body: Bytes, version: u8) -> Option<Context> {
     let mut input = Decoder::new(&body);
-    let regions: Vec<u8> = if version == TOKEN_VERSION {
+    let regions: Vec<u8> = if version >= MARKED {
         let bits = input.number("regions").ok()?;
         (0..64).filter(|region| bits >> region & 1 == 1).collect()
     } else {
@@ -345,6 +451,10 @@ fn fields(body: Bytes, version: u8) -> Option<Context> {
         context.stage = input.number("stage").ok()?;
     }
     if version == TOKEN_VERSION {
+        context.loss_mark = input.number("loss mark").ok()?.checked_sub(1).map(Hlc);
+        context.weak = at_distance(Hlc(newest), input.number("weak mark").ok()?)?;
+        context.decode_list(&mut input)?;
+    } else if version == MARKED {
         context.loss_mark = Some(Hlc(input.number("loss mark").ok()?));
     }
     input.is_empty().then_some(context)
@@ -458,6 +568,9 @@ mod tests {
         all.set_stage(u32::MAX.into());
         all.set_loss_mark(Some(Hlc(u64::MAX)));
         assert!(SessionToken::encode(HERE, &all).len() <= TOKEN_BYTES_MAX);
+        all.mark_weak(Hlc(1));
+        let token = SessionToken::encode(HERE, &all);
+        assert!(SessionToken::decode(HERE, late(), &token).is_ok_and(|it| it.weak >= Hlc(1)));
     }
 
     #[test]
@@ -514,7 +627,10 @@ mod tests {
         assert!(encoded(&[(1, 5), (2, 3)]).is_ok());
         assert!(encoded(&[(1, 5), (256, 6)]).is_ok());
         for wrong in [
-            [(1, 5), (257, 6)],
+            [(1, 5), (258, 6)],
+            // A floor without a node, and a node that is behind its region's value although the floor is zero.
+            [(1, 5), (513, 1)],
+            [(1, 5), (769, 2)],
             [(1, 5), (256, 5)],
             [(2, 3), (1, 5)],
             [(1, 3), (1, 5)],

@@ -332,6 +332,7 @@ mod tests {
                 configuration: 0,
                 hlc: Hlc::ZERO,
                 clocks: None,
+                marks_weak_writes: false,
                 also: Vec::new(),
                 message,
             };

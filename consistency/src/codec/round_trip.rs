@@ -106,6 +106,10 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
         "counter item" => out.u8(random.below(4) as u8),
         // 0x80 is the tag of `Transfer::Page`.
         "transfer message" if roll < 50 => out.u8(0x80),
+        // One region, a weak mark, and a node of that region.
+        "context" if roll < 20 => {
+            out.list([(1u64, 1 + roll), (257, 1 + roll), (769, 1)].into_iter())
+        }
         // In a list of regions, the number 256 is special. In a `Context`, it marks the time at which a session saw a value expire. In
         // a `Topology`, it marks a read-only region.
         "number" if roll < 25 => out.number(256),

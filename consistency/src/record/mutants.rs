@@ -2,7 +2,7 @@
 
 use super::{Change, Entry, Record};
 use crate::clock::Hlc;
-use crate::key::RegionId;
+use crate::session::Writer;
 use crate::value::State;
 use crate::version::Ballot;
 
@@ -17,7 +17,7 @@ impl Record {
     }
 
     /// Applies an eventual counter change by adding its totals instead of merging them. Returns `false` for any other change.
-    pub(super) fn add_counter(&mut self, region: RegionId, entry: &Entry, change: &Change) -> bool {
+    pub(super) fn add_counter(&mut self, writer: Writer, entry: &Entry, change: &Change) -> bool {
         let (State::Counter(mine), State::Counter(theirs)) = (&mut self.state, &change.state)
         else {
             return false;
@@ -26,7 +26,7 @@ impl Record {
             return false;
         }
         mine.add_totals(theirs);
-        self.touched.raise(region, entry.hlc);
+        self.touched.add_write(writer, entry.hlc);
         self.deps.join(&entry.deps);
         true
     }

@@ -51,6 +51,15 @@ impl Barriers {
         barrier.is_some_and(|it| !it.indexes.is_empty())
     }
 
+    pub(crate) fn is_strong_only(&self, keyspace: KeyspaceId) -> bool {
+        self.strong_only.contains(&keyspace)
+    }
+
+    /// A time from which a peer has known the rules of all barriers.
+    pub(crate) fn passed_at(&self, peer: NodeId) -> Option<Hlc> {
+        self.passed_at.get(&peer).copied()
+    }
+
     /// The keyspaces with a unique index whose check has yet to end.
     pub(crate) fn checked_keyspaces(&self) -> impl Iterator<Item = KeyspaceId> {
         let is_checked = |it: &UniqueBarrier| it.indexes.iter().any(|it| it.is_checking);

@@ -215,6 +215,7 @@ impl Replica {
             return;
         }
         self.barriers.note_heartbeat(&envelope);
+        self.note_peer_marks(&envelope);
         if let Message::Forward { request, .. } = &mut envelope.message {
             // The sender has admitted the request under its own configuration.
             request.catalog = envelope.configuration;
@@ -356,6 +357,8 @@ impl Replica {
         self.advance_chain(turn);
         self.pull_closed_timestamps(turn);
         self.report_progress(turn);
+        self.confirm_nodes(turn.now.monotonic);
+        self.survey_weak_writes();
         self.schedule_maintenance(turn);
     }
 

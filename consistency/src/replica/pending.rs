@@ -13,6 +13,7 @@ use crate::request::Applied;
 use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
 use super::internal_events::InternalEvent;
+use super::replies::context_of;
 use super::step::Turn;
 use super::{Replica, Timer};
 use crate::effect::Note;
@@ -184,6 +185,7 @@ impl Replica {
                     turn.note(Note::SessionLost);
                 }
                 self.set_token_stage(&job, &mut result);
+                self.shorten_token(context_of(&mut result));
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;
                 // Decide whether the reply must wait for the disk sync. A local read waits only if it saw this step's own writes, which can

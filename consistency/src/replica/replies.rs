@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use crate::clock::{ClockAhead, Hlc};
-use crate::key::RegionId;
 use crate::limits::BUNDLE_BYTES_MAX;
 use crate::request::Found;
+use crate::session::Context;
 use crate::unstable::{Answer, Reason, Refusal, Reply};
 use crate::value::{Overflow, State, Unwritable};
 
@@ -47,11 +47,11 @@ pub(crate) fn found(state: Option<&State>) -> Result<Found, Overflow> {
     })
 }
 
-/// Adds an entry's timestamp to the session token of a result.
-pub(crate) fn raise(result: &mut Result<Reply, Refusal>, region: RegionId, hlc: Hlc) {
+/// The session token of a result.
+pub(crate) fn context_of(result: &mut Result<Reply, Refusal>) -> &mut Context {
     match result {
-        Ok(reply) => reply.context.raise(region, hlc),
-        Err(refusal) => refusal.context.raise(region, hlc),
+        Ok(reply) => &mut reply.context,
+        Err(refusal) => &mut refusal.context,
     }
 }
 

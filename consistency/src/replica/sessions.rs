@@ -8,11 +8,11 @@
 //!
 //! * A *writer* is a replica that appends to its own log of a shard. Timestamps increase along each log.
 //! * A *session token* holds one timestamp per region: the newest write from that region that the session has made or
-//!   seen. Its decoded form is a *context*. See [`crate::session`].
+//!   seen. It can narrow that down to the region's nodes. Its decoded form is a *context*. See [`crate::session`].
 //! * The *closed timestamp* of a writer, for one shard, is the time up to which this replica has applied all of that
 //!   writer's entries. The closed timestamp of a region is the minimum over the shard's writers in that region.
-//! * A replica *covers* a token when the closed timestamp of every region has reached the token's timestamp for that
-//!   region. The code calls the writes that a token requires its *causes*.
+//! * A replica *covers* a token when the closed timestamp of every writer has reached the token's timestamp for that
+//!   writer. The code calls the writes that a token requires its *causes*.
 //! * A *heartbeat* carries its sender's clock and *states* where the sender's logs end. The receiver *believes* the
 //!   clock for a shard, that is, uses it as the closed timestamp, once it has applied the logs up to those positions.
 //!
@@ -22,8 +22,8 @@
 //! # Example
 //!
 //! The region `us` stores a shard on n1, n2 and n3. A client writes through n1, which logs entry 42 with timestamp 100
-//! and returns the token `{us: 100}`. The client then reads from n4 in the region `eu`. The table shows n4's closed
-//! timestamps.
+//! and returns the token `{us: 100}`. The token omits the node, as tokens do for writes that are several seconds old. The
+//! client then reads from n4 in the region `eu`. The table shows n4's closed timestamps.
 //!
 //! ```text
 //! event at n4                                          n1    n2    n3    us
@@ -37,7 +37,7 @@
 //! 1. n4 does not cover the token, so it holds the read. It pulls entries from the writers and requests heartbeats
 //!    every 20 ms instead of every second. If it predicts that forwarding is faster, it also forwards the read to `us`.
 //! 2. n4 now has the client's write, but cannot know that: the token names a region, not a node or a shard. The session
-//!    could have seen a write of n2 or n3 at any time up to 100. This is the price of a small token.
+//!    could have seen a write of n2 or n3 at any time up to 100. A token that names n1 would be covered now.
 //! 3. n2 has been idle. Its heartbeat proves that no entry is missing.
 //! 4. n4 has n3's log only up to entry 7, so it does not use n3's clock for this shard yet. Other shards are not
 //!    delayed.
@@ -49,7 +49,8 @@
 //!
 //! # Invariants
 //!
-//! * A request at level `session` or `strong` is served only by a replica that covers its token.
+//! * A request at level `session` or `strong` is served only by a replica that covers its token, unless it is a strong
+//!   request that cannot miss the writes in question (`weak.rs`).
 //! * A closed timestamp never passes an entry that is missing here. A value that is too low only delays requests, and
 //!   the value can be lowered, for example during rebalancing.
 //! * A heartbeat advances its sender's closed timestamp only if the sender is voting and the list of logs is complete.
@@ -70,10 +71,12 @@
 //! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
 //! 7. `time.rs`: protection against wrong wall clocks. `timekeeping.rs` applies it to the replica.
 //! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
+//! 9. `precision.rs`: the nodes that a token names. `weak.rs`: strong requests that need not wait for their token.
 
 pub(super) mod heartbeat;
 mod leaving;
 mod losses;
+mod precision;
 mod progress;
 mod relaying;
 pub(super) mod resolved;
@@ -83,6 +86,7 @@ mod timekeeping;
 mod vouching;
 mod waiters;
 pub(super) mod waiting;
+mod weak;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -107,6 +111,8 @@ pub(super) struct Sessions {
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::VouchedTimestamps,
     stable: stable::StableLag,
+    pub(super) confirmed: precision::Confirmed,
+    weak: weak::WeakWrites,
     /// Whether a change stream is being read on this node.
     listens: bool,
     next_ping: u64,

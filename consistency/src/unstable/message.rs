@@ -59,6 +59,8 @@ pub struct Envelope {
     pub hlc: Hlc,
     /// The sender's wall clock. Only heartbeats have it, and only from version 0.4.0 on.
     pub clocks: Option<ClockReport>,
+    /// In a heartbeat, whether the sender marks weak writes in session contexts, which it does from stored format 5 on.
+    pub marks_weak_writes: bool,
     /// The other nodes in the receiver's region to which the receiver must relay the message.
     pub also: Vec<Receiver>,
     /// The message.
@@ -77,6 +79,7 @@ impl Envelope {
             configuration: 0,
             hlc: Hlc::ZERO,
             clocks: None,
+            marks_weak_writes: false,
             also: Vec::new(),
             message,
         }

@@ -110,6 +110,7 @@ fn said(from: NodeId, start: u64, message: Message) -> Envelope {
         configuration: 0,
         hlc: Hlc::ZERO,
         clocks: None,
+        marks_weak_writes: false,
         also: Vec::new(),
         message,
     }

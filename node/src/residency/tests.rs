@@ -99,6 +99,7 @@ fn restricted_rows_do_not_leave_inside_a_relayed_message() {
             configuration: 0,
             hlc: Hlc::ZERO,
             clocks: None,
+            marks_weak_writes: false,
             also: Vec::new(),
             message,
         }))

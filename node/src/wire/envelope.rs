@@ -52,6 +52,7 @@ pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
         heartbeat.configuration = envelope.configuration;
         heartbeat.wall_ms = envelope.clocks.map(|it| it.wall_ms);
         heartbeat.is_time_established = envelope.clocks.is_some_and(|it| it.is_established);
+        heartbeat.marks_weak_writes = envelope.marks_weak_writes;
     }
     v1::Envelope {
         cluster: envelope.cluster.0,
@@ -91,6 +92,7 @@ pub(crate) fn decode_envelope(envelope: v1::Envelope) -> Result<Envelope, WireEr
         configuration,
         hlc: Hlc(envelope.hlc),
         clocks,
+        marks_weak_writes: matches!(&envelope.message, Some(Body::Heartbeat(it)) if it.marks_weak_writes),
         also: envelope
             .also
             .into_iter()

@@ -861,6 +861,7 @@ fn envelope(message: Message) -> Envelope {
         store_sequence: 4,
         configuration: 0,
         hlc: Hlc(5),
+        marks_weak_writes: matches!(message, Message::Heartbeat(_)),
         clocks: matches!(message, Message::Heartbeat(_)).then_some(ClockReport {
             wall_ms: 6,
             is_established: true,

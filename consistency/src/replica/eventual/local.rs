@@ -256,7 +256,8 @@ impl Replica {
             }
         };
         let mut context = self.session_base(request);
-        context.raise(self.me.region, hlc);
+        let write = self.own_write(shard, hlc, true);
+        context.join(&write);
         if let Some(request_id) = request.request_id {
             self.eventual.recent.remember_here(
                 row,
@@ -267,6 +268,7 @@ impl Replica {
             );
         }
         let mut entry = self.own_entry(request, hlc, changes);
+        entry.deps.mark_weak(write.weak_until());
         if self.was_deleted(turn, &request.command) {
             entry.changes.clear();
         }

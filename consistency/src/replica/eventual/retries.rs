@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::{Hlc, Now};
 use crate::effect::Note;
-use crate::key::{NodeId, RegionId, Row, ShardId};
+use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{
     CLOCK_AHEAD_MAX_MS, FOREIGN_REQUEST_IDS_MAX, RECENT_ANSWERS_MAX, RECENT_SESSIONS_MAX,
 };
@@ -193,17 +193,13 @@ impl RecentRequests {
 
     /// Updates the remembered answers after this node has appended its uncommitted log entries again, with new positions and timestamps. A
     /// retry then waits for the new entry.
-    pub(crate) fn moved(
-        &mut self,
-        region: RegionId,
-        places: &BTreeMap<(ShardId, Dot), (Dot, Hlc)>,
-    ) {
+    pub(crate) fn moved(&mut self, places: &BTreeMap<(ShardId, Dot), (Dot, Context)>) {
         for ((_, row), taken) in self.answers.iter_mut() {
             if let Some((dot, _, context)) = &mut taken.here
-                && let Some((new, hlc)) = places.get(&(row.shard(), *dot))
+                && let Some((new, write)) = places.get(&(row.shard(), *dot))
             {
                 *dot = *new;
-                context.raise(region, *hlc);
+                context.join(write);
             }
         }
     }

@@ -109,6 +109,8 @@ impl Replica {
             return;
         };
         let context = record.context();
+        // The bound is stored with every removal, so its list of nodes must stay short.
+        (self.sessions.confirmed).shorten(&mut removals.bound, self.rules);
         if !self.rules.broken(Mutant::MarkersLostAtRestart) {
             removals.raise_bound(turn, keyspace, &context);
         }

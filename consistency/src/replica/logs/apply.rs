@@ -15,6 +15,7 @@ use crate::message::Run;
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::{Change, Entry, Record};
+use crate::session::Writer;
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;
@@ -149,6 +150,10 @@ impl Replica {
         let Some(region) = self.topology.region_of(origin.node) else {
             return;
         };
+        let mut writer = self.writer(region, origin.node);
+        if self.rules.broken(Mutant::RowNamesApplyingNode) {
+            writer.node = writer.node.map(|_| self.me.node);
+        }
         let mut last = None;
         for seq in applied + 1..=upto {
             let stored: Entry;
@@ -168,7 +173,7 @@ impl Replica {
                 }
             };
             let _ = self.merge_clock(entry.hlc);
-            self.apply_entry(turn, region, entry);
+            self.apply_entry(turn, writer, entry);
             // A new replica also copies the logs of the node that previously had its node number. It did not accept the requests in those
             // logs, so it records them as accepted elsewhere.
             let is_foreign = origin.node != self.me.node
@@ -192,9 +197,9 @@ impl Replica {
         }
     }
 
-    fn apply_entry(&mut self, turn: &mut Turn<'_>, region: RegionId, entry: &Entry) {
+    fn apply_entry(&mut self, turn: &mut Turn<'_>, writer: Writer, entry: &Entry) {
         let mut changes = entry.changes.as_slice();
-        if self.rules.broken(Mutant::AtomicHalved) && region != self.me.region {
+        if self.rules.broken(Mutant::AtomicHalved) && writer.region != self.me.region {
             changes = changes.get(..1).unwrap_or_default();
         }
         for change in changes {
@@ -202,7 +207,7 @@ impl Replica {
                 continue;
             }
             match turn.take_row(&change.row) {
-                Ok(before) => self.apply_change(turn, region, entry, change, before),
+                Ok(before) => self.apply_change(turn, writer, entry, change, before),
                 Err(damage) => {
                     self.indexes.rewind_to(turn, &change.row, self.rules);
                     self.handle_damage(turn, damage);
@@ -214,14 +219,14 @@ impl Replica {
     fn apply_change(
         &mut self,
         turn: &mut Turn<'_>,
-        region: RegionId,
+        writer: Writer,
         entry: &Entry,
         change: &Change,
         before: Option<Record>,
     ) {
         if before
             .as_ref()
-            .is_some_and(|b| concurrent(b, region, entry))
+            .is_some_and(|b| concurrent(b, writer.region, entry))
         {
             turn.note(Note::Merged);
         }
@@ -232,10 +237,10 @@ impl Replica {
         }
         let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
         #[cfg(feature = "mutants")]
-        let change: &Change = &self.mutate_change(region, change);
+        let change: &Change = &self.mutate_change(writer.region, change);
         let change = &*self.with_own_ballot(change);
         let indexed = self.indexes.value_of(&change.row, before.as_ref());
-        let (record, changed) = Record::apply(before, region, entry, change, self.rules);
+        let (record, changed) = Record::apply_from(before, writer, entry, change, self.rules);
         if !changed {
             self.note_losing_write(turn, &change.row, change.state.bytes(), &record);
         }

@@ -22,6 +22,7 @@ use crate::unstable::{Reason, Refusal, Reply, Request};
 
 use crate::replica::Replica;
 use crate::replica::pending::Job;
+use crate::replica::replies::context_of;
 
 const LOST: &str = "a region lost its disk and its most recently acknowledged writes, which this session may have seen; \
                     read any data that you depend on again. This error is reported once, and the session remains \
@@ -32,13 +33,6 @@ pub(super) fn session_lost(context: Context) -> Refusal {
     Refusal {
         context,
         ..Refusal::not_applied(Reason::SessionLost, LOST)
-    }
-}
-
-pub(super) fn context_of(result: &mut Result<Reply, Refusal>) -> &mut Context {
-    match result {
-        Ok(reply) => &mut reply.context,
-        Err(refusal) => &mut refusal.context,
     }
 }
 

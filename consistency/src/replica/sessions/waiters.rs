@@ -8,7 +8,8 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use crate::clock::Hlc;
-use crate::key::{RegionId, ShardId};
+use crate::key::{NodeId, RegionId, ShardId};
+use crate::session::Writer;
 
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
@@ -22,9 +23,11 @@ pub(super) enum Queue {
     Unchecked,
     /// Eventual reads with a staleness bound.
     Freshness,
-    /// Requests that need the writes of a region. Session reads have their own queue, because a read-only replica serves only those.
+    /// Requests that need the writes of a node, or of its whole region. Session reads have their own queue, because a read-only replica
+    /// serves only those.
     Writes {
         region: RegionId,
+        node: Option<NodeId>,
         is_local_read: bool,
     },
 }
@@ -50,10 +53,11 @@ impl Awaited {
         }
     }
 
-    pub(super) fn writes(region: RegionId, upto: Hlc, is_local_read: bool) -> Awaited {
+    pub(super) fn writes(writer: Writer, upto: Hlc, is_local_read: bool) -> Awaited {
         Awaited {
             queue: Queue::Writes {
-                region,
+                region: writer.region,
+                node: writer.node,
                 is_local_read,
             },
             rank: upto.0.into(),
@@ -150,10 +154,14 @@ mod tests {
             keyspace: KeyspaceId(0),
             index: 0,
         };
+        let writer = |region| Writer {
+            region: RegionId(region),
+            node: None,
+        };
         let conditions = [
-            Awaited::writes(RegionId(1), Hlc(9), true),
-            Awaited::writes(RegionId(1), Hlc(5), true),
-            Awaited::writes(RegionId(2), Hlc(7), true),
+            Awaited::writes(writer(1), Hlc(9), true),
+            Awaited::writes(writer(1), Hlc(5), true),
+            Awaited::writes(writer(2), Hlc(7), true),
             Awaited::freshness(Duration::ZERO),
             Awaited::freshness(Duration::from_secs(1)),
         ];

@@ -1,8 +1,8 @@
 //! Holds or forwards a request until a replica has applied everything that its session has seen.
 //!
-//! A session's *context*, which its token encodes, holds the newest timestamp that the session has seen from each region. A writer's
+//! A session's *context*, which its token encodes, holds the newest timestamp that the session has seen from each writer. A writer's
 //! *closed timestamp* is the time up to which this replica has applied all of that writer's entries in a shard. A region is *covered* if
-//! the closed timestamps of all its writers have reached the context's timestamp. `missing` lists the regions that are not covered, and the
+//! the closed timestamps of all its writers have reached the context's timestamps. `missing` lists the regions that are not covered, and the
 //! request waits for their entries. A request at level `session` can instead be forwarded to a region that has them: at once if that is
 //! predicted to be faster, and otherwise after a delay. A request that is still waiting here at its deadline fails and is not applied. A
 //! forwarded write whose reply does not arrive has an unknown outcome.
@@ -21,15 +21,15 @@ use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, SESSION_WAIT_MIN_MS};
 use crate::mutants::Mutant;
 use crate::request::{Applied, Level};
-use crate::session::Context;
+use crate::session::{Context, Writer};
 use crate::unstable::{Command, Message, Reason, Refusal, Reply, Request};
 use crate::version::Origin;
 
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::PullPurpose;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
-use crate::replica::replies::{OTHER_LEVEL, unknown};
-use crate::replica::sessions::losses::{context_of, session_lost};
+use crate::replica::replies::{OTHER_LEVEL, context_of, unknown};
+use crate::replica::sessions::losses::session_lost;
 use crate::replica::sessions::waiters::Awaited;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
@@ -92,24 +92,39 @@ impl Replica {
 
     /// The regions in which a context is not covered yet, each with the required timestamp.
     pub(crate) fn missing(&self, shard: ShardId, context: &Context) -> Vec<(RegionId, Hlc)> {
-        let is_missing =
-            |(region, hlc): &(RegionId, Hlc)| !self.covers_region(shard, *region, *hlc);
-        context.iter().filter(is_missing).collect()
+        let missing = |region| self.missing_in(shard, region, context, |_| Hlc(u64::MAX));
+        let missing = context.iter().filter_map(|(region, _)| missing(region));
+        missing.map(|(writer, hlc)| (writer.region, hlc)).collect()
     }
 
-    /// Whether all writes of a region to a shard up to `hlc` are applied here.
-    fn covers_region(&self, shard: ShardId, region: RegionId, hlc: Hlc) -> bool {
-        let Some(held) = self.shards.get(&shard) else {
-            return true;
-        };
+    /// The first writer of a region whose writes in a context are not all applied to a shard here, with the required timestamp. A writer's
+    /// entries after `needed_until` do not count.
+    fn missing_in(
+        &self,
+        shard: ShardId,
+        region: RegionId,
+        context: &Context,
+        needed_until: impl Fn(NodeId) -> Hlc,
+    ) -> Option<(Writer, Hlc)> {
+        let held = self.shards.get(&shard)?;
+        let whole_region = Some((Writer { region, node: None }, context.get(region)));
         if region != self.me.region && self.lacks_missed(shard) {
-            return false;
+            return whole_region;
         }
-        let nodes = held.placement.writers().regions().get(&region);
         // A region that does not hold the keyspace wrote nothing to it.
-        nodes.is_none_or(|nodes| {
-            let mut open = nodes.iter().filter(|node| !held.is_closed(**node));
-            held.ends_reached(nodes) && open.all(|n| self.closed_timestamp(shard, *n) >= hlc)
+        let nodes = held.placement.writers().regions().get(&region)?;
+        if !held.ends_reached(nodes) {
+            return whole_region;
+        }
+        let mut open = nodes.iter().copied().filter(|it| !held.is_closed(*it));
+        open.find_map(|node| {
+            let (seen, closed) = (
+                context.of_node(region, node),
+                self.closed_timestamp(shard, node),
+            );
+            let needed = (closed < seen).then(|| seen.min(needed_until(node)))?;
+            let node = Some(node);
+            (closed < needed).then_some((Writer { region, node }, needed))
         })
     }
 
@@ -141,9 +156,11 @@ impl Replica {
                     .context
                     .iter()
                     .filter(|it| !is_regional || it.0 == self.me.region);
-                let (region, hlc) = seen.find(|it| !self.covers_region(shard, it.0, it.1))?;
+                let needed_until = |node| self.needed_until(request, shard, node);
+                let (writer, hlc) = seen
+                    .find_map(|it| self.missing_in(shard, it.0, &request.context, needed_until))?;
                 let is_local_read = request.level == Level::Session && request.command.is_read();
-                Awaited::writes(region, hlc, is_local_read)
+                Awaited::writes(writer, hlc, is_local_read)
             }
         };
         // A request that this node no longer serves does not wait here.

@@ -27,7 +27,7 @@ use crate::version::Ballot;
 use crate::replica::Replica;
 use crate::replica::listing::listed_value;
 use crate::replica::pending::{Job, JobId, Requester};
-use crate::replica::replies::{answer_at, bundle_full, overflow, raise, unwritable};
+use crate::replica::replies::{answer_at, bundle_full, context_of, overflow, unwritable};
 use crate::replica::shard::{PendingReply, Shard};
 use crate::replica::step::Turn;
 use crate::replica::strong::group::{Group, GroupProposal};
@@ -250,7 +250,7 @@ impl Replica {
                     refusal.context.join(&open.request.context);
                 }
                 if result.is_ok() || !self.rules.broken(Mutant::FailedConditionNotInToken) {
-                    raise(&mut result, self.me.region, hlc);
+                    context_of(&mut result).add_write(self.own_writer(), hlc);
                 }
                 // A strong write is already stored in a majority of regions.
                 let is_local_write = |it: &&Request| {

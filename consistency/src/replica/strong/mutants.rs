@@ -20,7 +20,7 @@ use crate::version::Ballot;
 
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
-use crate::replica::replies::raise;
+use crate::replica::replies::context_of;
 use crate::replica::step::Turn;
 use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::coordinator::operation_of;
@@ -184,7 +184,7 @@ impl Replica {
         results: Vec<(JobId, Result<Reply, Refusal>)>,
     ) {
         for (id, mut result) in results {
-            raise(&mut result, self.me.region, stamp_hlc(value));
+            context_of(&mut result).raise(self.me.region, stamp_hlc(value));
             self.finish(turn, id, result);
         }
     }

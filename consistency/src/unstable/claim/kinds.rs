@@ -147,6 +147,7 @@ fn relayed() -> Message {
         configuration: 0,
         hlc: Hlc(1),
         clocks: None,
+        marks_weak_writes: false,
         also: Vec::new(),
         message: append(),
     }))

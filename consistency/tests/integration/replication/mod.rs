@@ -239,6 +239,7 @@ impl Fixture {
             configuration: 0,
             hlc: Hlc::from_ms(self.now.wall_ms),
             clocks: None,
+            marks_weak_writes: false,
             also: Vec::new(),
             message,
         };

@@ -261,6 +261,7 @@ mod tests {
             configuration: 0,
             hlc: Hlc(1),
             clocks: None,
+            marks_weak_writes: false,
             also: Vec::new(),
             message,
         }

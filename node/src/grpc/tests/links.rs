@@ -36,6 +36,7 @@ fn message(node: &Running, from: u16) -> Body {
         configuration: 0,
         hlc: Hlc(1),
         clocks: None,
+        marks_weak_writes: false,
         also: Vec::new(),
         message: Message::StartAsk,
     }))

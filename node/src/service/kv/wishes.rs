@@ -18,7 +18,6 @@ use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
 use hansa_consistency::quorum::Voters;
 use hansa_consistency::replica::Status;
 use hansa_consistency::request::Level;
-use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Command, Reason, Reply};
 use hansa_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -189,15 +188,10 @@ impl Edge {
         let is_down = |region: RegionId| {
             writers.regions().contains_key(&region) && !writers.region_reached(region, is_up)
         };
-        let mut seen = Context::default();
-        for (region, hlc) in options.context.iter().filter(|it| is_down(it.0)) {
-            seen.raise(region, hlc);
-        }
+        let seen = options.context.in_regions(is_down);
         if seen.is_empty() {
             return false;
         }
-        seen.set_stage(options.context.stage());
-        seen.set_loss_mark(options.context.loss_mark());
         let read = |level| {
             let mut options = options.clone();
             (options.level, options.context) = (level, seen.clone());

@@ -237,9 +237,9 @@ impl Replica {
                         return None;
                     }
                     record = Some(
-                        Record::apply(
+                        Record::apply_from(
                             record,
-                            region,
+                            self.writer(region, origin.node),
                             &entry,
                             &self.with_own_ballot(change),
                             self.rules,

@@ -10,10 +10,10 @@ use crate::key::ShardId;
 use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::replica::Replica;
-use crate::replica::replies::raise;
+use crate::replica::replies::context_of;
 use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
-use crate::version::{Dot, Origin, Seq};
+use crate::version::{Ballot, Dot, Origin, Seq};
 
 /// An uncommitted entry beyond a seal, with its old position and the replies that wait for it.
 pub(crate) type UncommittedEntry = (ShardId, Dot, Entry, Vec<PendingReply>);
@@ -52,16 +52,19 @@ impl Replica {
                 entry.hlc = self.clock.tick(turn.now);
             }
             self.rename_siblings(turn, shard, dot, &mut entry);
+            let is_weak = entry.transaction().is_none()
+                && entry.changes.iter().any(|it| it.chosen == Ballot::ZERO);
+            let write = self.own_write(shard, entry.hlc, is_weak);
+            entry.deps.mark_weak(write.weak_until());
             for waiting in &mut waiting {
-                raise(&mut waiting.result, self.me.region, entry.hlc);
+                context_of(&mut waiting.result).join(&write);
             }
-            let hlc = entry.hlc;
             self.append(turn, shard, entry, waiting);
             let origin = self.open_origin(turn);
             let seq = self.held_to(shard, origin);
-            places.insert((shard, dot), (Dot { origin, seq }, hlc));
+            places.insert((shard, dot), (Dot { origin, seq }, write));
         }
-        self.eventual.recent_mut().moved(self.me.region, &places);
+        self.eventual.recent_mut().moved(&places);
     }
 
     /// Abandons the uncommitted entries that this node logged before it knew of its data loss, and fails their requests. An entry can still

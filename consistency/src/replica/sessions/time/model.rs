@@ -67,7 +67,7 @@ impl Model {
         model
     }
 
-    pub(super) fn all(&self) -> std::ops::Range<usize> {
+    pub(super) fn all(&self) -> Range<usize> {
         0..self.machines.len()
     }
 

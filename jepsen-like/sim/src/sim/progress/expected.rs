@@ -23,7 +23,7 @@ struct ExpectedFailure {
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 6] = [
+static EXPECTED_FAILURES: [ExpectedFailure; 5] = [
     ExpectedFailure {
         cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
         explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
@@ -38,11 +38,6 @@ static EXPECTED_FAILURES: [ExpectedFailure; 6] = [
         cause: "A replica without a majority in its region does not forward writes and strong requests to an intact region.",
         explains: |it| !it.is_local_read() && it.uses_minority(),
         example: Case::new(Condition::MajorityDown, 3, Load::Levels),
-    },
-    ExpectedFailure {
-        cause: "A token has one timestamp per region, so a new session waits for a failed node whose region keeps writing.",
-        explains: |it| it.cell.has_token && it.has_partly_failed_region(),
-        example: Case::new(Condition::NodeDown, 1, Load::Levels),
     },
     ExpectedFailure {
         cause: "A stream has one resolved timestamp per region, so a failed node holds back the writes of the other nodes there.",

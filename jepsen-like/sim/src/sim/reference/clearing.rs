@@ -76,8 +76,7 @@ impl Clearing {
         self.listing.pages += 1;
         for deletion in &deletions {
             let request = &deletion.request;
-            let mut listed = reply.context.iter();
-            if listed.any(|(region, hlc)| request.context.get(region) < hlc) {
+            if !request.context.covers(&reply.context) {
                 let text = format!("{call}: {request:?} lacks the session of {reply:?}");
                 history.violations.push(text);
             }

@@ -20,7 +20,7 @@ use crate::sim::disk::LostEntry;
 
 /// Whether a token has reached every timestamp of another context, including the time of its latest expiry.
 pub(super) fn covers(token: &Context, other: &Context) -> bool {
-    other.iter().all(|(region, hlc)| token.get(region) >= hlc) && token.newest() >= other.newest()
+    token.covers(other) && token.newest() >= other.newest()
 }
 
 /// An entry that its writer has logged. It may never be synced or committed.
@@ -43,7 +43,11 @@ impl LoggedEntry {
 
     /// Whether a token covers the entry and its dependencies.
     pub(super) fn is_covered_by(&self, token: &Context) -> bool {
-        token.get(self.region) >= self.entry.hlc && covers(token, &self.entry.deps)
+        self.is_reached_by(token) && covers(token, &self.entry.deps)
+    }
+
+    fn is_reached_by(&self, token: &Context) -> bool {
+        token.of_node(self.region, self.dot.origin.node) >= self.entry.hlc
     }
 }
 
@@ -51,14 +55,15 @@ impl LoggedEntry {
 struct RowHistory {
     /// The entries that change the row, in the order in which they were logged.
     entries: Vec<Arc<LoggedEntry>>,
-    /// For each region, the merge of its changes up to each timestamp, in ascending order.
-    merged: BTreeMap<RegionId, Vec<(Hlc, State)>>,
+    /// For each writer, the merge of its changes up to each timestamp, in ascending order.
+    merged: BTreeMap<(RegionId, NodeId), Vec<(Hlc, State)>>,
 }
 
 impl RowHistory {
     fn add(&mut self, logged: &Arc<LoggedEntry>, change: &State) {
         self.entries.push(logged.clone());
-        let states = self.merged.entry(logged.region).or_default();
+        let writer = (logged.region, logged.dot.origin.node);
+        let states = self.merged.entry(writer).or_default();
         let position = states.partition_point(|it| it.0 <= logged.entry.hlc);
         let mut state = change.clone();
         if let Some(earlier) = states[..position].last() {
@@ -127,9 +132,9 @@ impl Entries {
 
     /// The merge of a row's changes up to a token's timestamps.
     pub(super) fn covered_state(&self, row: &Row, token: &Context) -> Option<State> {
-        let regions = self.rows.get(row)?.merged.iter();
-        merge_all(regions.filter_map(|(region, states)| {
-            let covered = states.partition_point(|it| it.0 <= token.get(*region));
+        let writers = self.rows.get(row)?.merged.iter();
+        merge_all(writers.filter_map(|((region, node), states)| {
+            let covered = states.partition_point(|it| it.0 <= token.of_node(*region, *node));
             states[..covered].last().map(|it| &it.1)
         }))
     }
@@ -142,7 +147,7 @@ impl Entries {
         // An entry that was never committed can have the same ID as a later write, and distort the merge. Repeat the merge without the
         // changes that the state lacks.
         let entries = self.of_row(row).iter();
-        let covered = entries.filter(|it| token.get(it.region) >= it.entry.hlc);
+        let covered = entries.filter(|it| it.is_reached_by(token));
         let changes = covered
             .filter_map(|it| it.change_of(row))
             .map(|it| &it.state);

@@ -124,6 +124,7 @@ impl Cluster {
             configuration: self.version,
             hlc: Hlc(self.clock),
             clocks: None,
+            marks_weak_writes: false,
             also: Vec::new(),
             message,
         };

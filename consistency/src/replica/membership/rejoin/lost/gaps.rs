@@ -139,12 +139,13 @@ impl Replica {
     /// Returns a session's timestamps (one per region), with each timestamp that is in a gap advanced to the end of that gap. `None` if no
     /// timestamp is in a gap.
     pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
-        let in_region = |(node, gap)| Some((self.topology.region_of(node)?, gap));
         let mut beyond = None;
-        for (region, gap) in self.gaps().filter_map::<(RegionId, &Gap), _>(in_region) {
-            if gap.holds(context.get(region)) {
+        for (node, gap) in self.gaps() {
+            if let Some(region) = self.topology.region_of(node)
+                && gap.holds(context.get(region))
+            {
                 let beyond = beyond.get_or_insert_with(|| context.clone());
-                beyond.raise(region, gap.to);
+                beyond.add_write(self.writer(region, node), gap.to);
             }
         }
         beyond
