@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use hansa_client::Certs;
+use hansa_jepsen_check::checker::{Violation, staleness};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -133,7 +134,7 @@ struct ProbeTask {
 
 impl ProbeTask {
     async fn run(mut self, kind: Kind, mut stopped: watch::Receiver<()>) -> Result<()> {
-        for (delay, is_stale) in self.probe.run(kind).await {
+        for (delay, is_stale) in self.probe.run(kind, &self.view).await {
             self.results.count_eventual_read(delay, is_stale);
         }
         if let Some(denial) = self.probe.denial.get().filter(|_| self.is_first) {
@@ -141,7 +142,7 @@ impl ProbeTask {
                 "{denial}; the self-check needs the permissions get, put and update in its keyspace, at all levels and in all regions"
             );
         }
-        let is_consistent = self.report(kind.name(), 0).await;
+        let is_consistent = self.report(kind, kind.name(), 0).await;
         if is_consistent
             && kind.is_strong()
             && timeout(RECHECK_AFTER, stopped.changed()).await.is_err()
@@ -149,17 +150,16 @@ impl ProbeTask {
             let first_new = self.probe.history.records.len();
             let view = Arc::clone(&self.views.borrow());
             self.probe.recheck(kind, &view).await;
-            self.report(probes::RECHECK, first_new).await;
+            self.report(kind, probes::RECHECK, first_new).await;
         }
         Ok(())
     }
 
     /// Checks the history, and counts its requests from `first_new` on. Returns whether no checker objected.
-    async fn report(&mut self, name: &'static str, first_new: usize) -> bool {
+    async fn report(&mut self, kind: Kind, name: &'static str, first_new: usize) -> bool {
         let mut outcome = verdict::of(&self.probe.history, first_new);
         if let Outcome::Violated(violation) = &outcome
-            && verdict::is_explained_by_loss(&self.probe.history)
-            && let Some(why) = self.other_explanation().await
+            && let Some(why) = self.other_explanation(kind, violation).await
         {
             outcome = Outcome::Excused(violation.clone(), why);
         }
@@ -168,8 +168,37 @@ impl ProbeTask {
         matches!(outcome, Outcome::Passed | Outcome::Unavailable)
     }
 
-    /// Waits for the next view, and returns a legitimate reason why the key may have lost its value.
-    async fn other_explanation(&mut self) -> Option<&'static str> {
+    /// Returns a legitimate event that can have caused this violation.
+    async fn other_explanation(
+        &mut self,
+        kind: Kind,
+        violation: &Violation,
+    ) -> Option<&'static str> {
+        if verdict::is_explained_by_other_voters(&self.probe.history) {
+            let later = self.next_view().await;
+            return self.view.may_have_changed_voters(&later);
+        }
+        if !verdict::is_explained_by_loss(&self.probe.history) {
+            return None;
+        }
+        let later = self.next_view().await;
+        let lost_writer = self
+            .view
+            .may_have_lost_writer(&later)
+            .filter(|_| violation.property == staleness::NAME);
+        let why = self
+            .view
+            .may_have_lost_key(&later, &self.probe.history)
+            .or(lost_writer)?;
+        // A lost value stays lost. If another strong read finds it, the first read was stale.
+        if kind.is_strong() && later.problem.is_none() {
+            self.probe.recheck(kind, &later).await;
+        }
+        verdict::is_explained_by_loss(&self.probe.history).then_some(why)
+    }
+
+    /// Waits for a view that shows the events during the probe.
+    async fn next_view(&mut self) -> Arc<View> {
         let after = Instant::now() + CLOCK_SPREADS;
         // If no node responds any more, the last view is the best evidence.
         let _ = timeout(
@@ -177,6 +206,6 @@ impl ProbeTask {
             self.views.wait_for(|it| it.taken >= after),
         )
         .await;
-        self.view.may_have_lost_keys(&self.views.borrow())
+        Arc::clone(&self.views.borrow())
     }
 }

@@ -11,9 +11,11 @@ use futures_util::future::{join_all, try_join_all};
 use hansa_client::admin::{KeyspaceInfo, NodeInfo, Standing, StatusReply, TopologyReply};
 use hansa_client::{Admin, Client, split_endpoint};
 use hansa_consistency::clock::Hlc;
+use hansa_jepsen_check::history::History;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::probes::epoch_of;
 use super::results::Results;
 use super::{Options, Token};
 
@@ -41,6 +43,10 @@ pub(super) struct View {
     pub(super) nodes: Vec<Node>,
     /// The reason why no probe may run.
     pub(super) problem: Option<String>,
+    /// The regions that vote on the keyspace.
+    pub(super) voting_regions: Vec<String>,
+    /// Whether some nodes may still use the quorums of the previous topology.
+    is_rebalancing: bool,
     cluster_id: String,
     /// The addresses at which a node of another cluster has responded.
     foreign: BTreeSet<String>,
@@ -136,6 +142,8 @@ impl View {
             taken,
             nodes: Vec::new(),
             problem: None,
+            voting_regions: Vec::new(),
+            is_rebalancing: false,
             cluster_id,
             foreign: foreign.into_iter().map(|it| it.0).collect(),
             epoch: 0,
@@ -165,6 +173,8 @@ impl View {
         let keyspace = suitable_keyspace(&topology, &options.keyspace);
         view.problem = keyspace.as_ref().err().map(ToString::to_string);
         view.ttl = Duration::from_millis(keyspace.as_ref().map_or(0, |it| it.ttl_ms));
+        view.voting_regions = keyspace.as_ref().map_or(Vec::new(), |it| voters_of(it));
+        view.is_rebalancing = topology.moving.is_some() || !topology.absent.is_empty();
         let restricted = keyspace.ok().filter(|it| it.restricted);
         let regions = topology.regions.iter().filter(|region| {
             !region.witness && restricted.is_none_or(|it| it.regions.contains(&region.name))
@@ -216,8 +226,41 @@ impl View {
         (!missing.is_empty()).then(|| format!("no response from {missing}; if a node runs at another address, add that to --endpoint"))
     }
 
-    /// Returns a legitimate reason why a key that was written in this view may be missing in a later view.
-    pub(super) fn may_have_lost_keys(&self, later: &View) -> Option<&'static str> {
+    /// The voting regions for a reply with this epoch. Empty if this view does not show them.
+    pub(super) fn voters_at(&self, epoch: Option<u64>) -> &[String] {
+        match epoch == Some(self.epoch) && !self.is_rebalancing {
+            true => &self.voting_regions,
+            false => &[],
+        }
+    }
+
+    /// Returns a reason why a request that began in this view may have had other voting regions than its epoch suggests.
+    pub(super) fn may_have_changed_voters(&self, later: &View) -> Option<&'static str> {
+        (later.voting_regions != self.voting_regions)
+            .then_some("the regions of the keyspace have changed")
+    }
+
+    /// Returns a reason why the staleness in receipts may not cover a write of this view, even if some replica still has the write.
+    pub(super) fn may_have_lost_writer(&self, later: &View) -> Option<&'static str> {
+        let has_lost_data = |(node, before): (&String, &u32)| {
+            later.incarnations.get(node).is_some_and(|it| it != before)
+        };
+        let is_removed = |node: &Node| later.nodes.iter().all(|it| it.name != node.name);
+        if self.incarnations.iter().any(has_lost_data) {
+            Some("a node has lost its data")
+        } else if self.nodes.iter().any(is_removed) {
+            Some("a node was removed, possibly with its unreplicated writes")
+        } else {
+            None
+        }
+    }
+
+    /// Returns a legitimate reason why the key of a probe that began in this view may have lost its value before a later view.
+    pub(super) fn may_have_lost_key(&self, later: &View, probe: &History) -> Option<&'static str> {
+        // Purging a keyspace and creating it again takes two changes. Replies with one epoch come from the same keyspace.
+        let epochs: BTreeSet<u64> = probe.records.iter().filter_map(epoch_of).collect();
+        let may_be_replaced =
+            epochs.len() > 1 && !(self.epoch..=self.epoch + 1).contains(&later.epoch);
         let on_nodes = self
             .clocks_ms
             .zip(later.clocks_ms)
@@ -228,8 +271,7 @@ impl View {
             .filter_map(|(node, before)| Some(later.incarnations.get(node)? == before));
         if kept.max() == Some(false) || !later.foreign.is_subset(&self.foreign) {
             Some("the cluster has been replaced")
-        } else if later.problem.is_some() || !(self.epoch..=self.epoch + 1).contains(&later.epoch) {
-            // Purging a keyspace and creating it again takes two changes.
+        } else if later.problem.is_some() || may_be_replaced {
             Some("the keyspace may have been changed or replaced")
         } else if self.taken.elapsed().max(on_nodes.unwrap_or_default())
             > self.ttl.min(later.ttl) / 2
@@ -241,6 +283,12 @@ impl View {
             None
         }
     }
+}
+
+fn voters_of(keyspace: &KeyspaceInfo) -> Vec<String> {
+    let mut regions = keyspace.regions.clone();
+    regions.retain(|it| !keyspace.read_only.contains(it));
+    regions
 }
 
 fn suitable_keyspace<'a>(topology: &'a TopologyReply, name: &str) -> Result<&'a KeyspaceInfo> {
@@ -333,6 +381,8 @@ impl Options {
 
 #[cfg(test)]
 mod tests {
+    use hansa_jepsen_check::history::{Level, Op, Record};
+
     use super::super::probes::{Kind, Probe};
     use super::*;
 
@@ -341,12 +391,25 @@ mod tests {
             taken: Instant::now(),
             nodes: Vec::new(),
             problem: None,
+            voting_regions: vec!["eu".to_owned(), "us".to_owned()],
+            is_rebalancing: false,
             cluster_id: String::new(),
             foreign: BTreeSet::new(),
             epoch: 5,
             incarnations: [("a".to_owned(), 1), ("b".to_owned(), 1)].into(),
             ttl: Duration::from_secs(3600),
             clocks_ms: Some((minute * 60_000, minute * 60_000)),
+        }
+    }
+
+    /// A history whose receipts have these epochs.
+    fn replies(epochs: [u64; 2]) -> History {
+        let reply = |epoch: u64| Record {
+            receipt: Some(serde_json::json!({ "epoch": epoch })),
+            ..Record::invoked(0, Op::Get, "k/a", Level::Strong, 0)
+        };
+        History {
+            records: epochs.map(reply).into(),
         }
     }
 
@@ -377,7 +440,7 @@ mod tests {
                 .contains(&format!("eu-1 at {url} (another cluster"))
         );
         let mut probe = Probe::new(&view, "k", "a".to_owned()).unwrap();
-        probe.run(Kind::Strong).await;
+        probe.run(Kind::Strong, &view).await;
         let errors: Vec<_> = probe
             .history
             .records
@@ -385,6 +448,49 @@ mod tests {
             .map(|it| it.error.as_deref())
             .collect();
         assert_eq!(errors, [Some("WRONG_ENDPOINT"); 2]);
+    }
+
+    #[test]
+    fn voters_exclude_read_only_regions_and_are_unknown_during_a_topology_change() {
+        let keyspace = KeyspaceInfo {
+            regions: vec!["eu".to_owned(), "us".to_owned()],
+            read_only: vec!["us".to_owned()],
+            ..KeyspaceInfo::default()
+        };
+        let smaller = View {
+            voting_regions: voters_of(&keyspace),
+            ..view(0)
+        };
+        assert_eq!(smaller.voters_at(Some(5)), ["eu"]);
+        assert!(smaller.voters_at(Some(6)).is_empty());
+        let rebalancing = View {
+            is_rebalancing: true,
+            ..view(0)
+        };
+        assert!(rebalancing.voters_at(Some(5)).is_empty());
+        assert!(view(0).may_have_changed_voters(&smaller).is_some());
+        assert_eq!(view(0).may_have_changed_voters(&rebalancing), None);
+    }
+
+    #[test]
+    fn lost_disk_explains_a_wrong_staleness_but_a_silent_node_does_not() {
+        let explanation = |incarnation| {
+            view(0).may_have_lost_writer(&View {
+                incarnations: [("a".to_owned(), incarnation)].into(),
+                ..view(0)
+            })
+        };
+        assert_eq!(explanation(1), None);
+        assert_eq!(explanation(2), Some("a node has lost its data"));
+    }
+
+    #[test]
+    fn topology_changes_do_not_explain_replies_from_one_epoch() {
+        let later = View {
+            epoch: 7,
+            ..view(1)
+        };
+        assert_eq!(view(0).may_have_lost_key(&later, &replies([6, 6])), None);
     }
 
     #[test]
@@ -419,27 +525,33 @@ mod tests {
         let is_excused = |epoch, [a, b]: [u32; 2]| {
             let incarnations = [("a".to_owned(), a), ("b".to_owned(), b)].into();
             view(0)
-                .may_have_lost_keys(&View {
-                    epoch,
-                    incarnations,
-                    ..view(1)
-                })
+                .may_have_lost_key(
+                    &View {
+                        epoch,
+                        incarnations,
+                        ..view(1)
+                    },
+                    &replies([5, epoch]),
+                )
                 .is_some()
         };
         assert!(!is_excused(5, [1, 1]) && !is_excused(6, [1, 1]) && !is_excused(5, [1, 2]));
         assert!(is_excused(7, [1, 1]) && is_excused(4, [1, 1]) && is_excused(5, [2, 2]));
         assert!(
             view(0)
-                .may_have_lost_keys(&view(61))
+                .may_have_lost_key(&view(61), &replies([5, 5]))
                 .unwrap()
                 .contains("expired")
         );
         assert!(
             view(0)
-                .may_have_lost_keys(&View {
-                    problem: Some(String::new()),
-                    ..view(1)
-                })
+                .may_have_lost_key(
+                    &View {
+                        problem: Some(String::new()),
+                        ..view(1)
+                    },
+                    &replies([5, 5])
+                )
                 .unwrap()
                 .contains("replaced")
         );

@@ -36,15 +36,18 @@ pub(super) enum Kind {
     Race,
     /// Measures how often an eventual read is stale.
     Eventual,
+    /// A write with `ack_regions` must be durable in another region.
+    Durable,
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 5] = [
+    pub(super) const ALL: [Kind; 6] = [
         Kind::Strong,
         Kind::Session,
         Kind::Counter,
         Kind::Race,
         Kind::Eventual,
+        Kind::Durable,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -54,14 +57,16 @@ impl Kind {
             Kind::Counter => "counter",
             Kind::Race => "race",
             Kind::Eventual => "eventual",
+            Kind::Durable => "durable",
         }
     }
 
     /// The most requests of a probe, including its recheck.
     pub(super) fn requests(self) -> u64 {
         match self {
-            Kind::Counter | Kind::Race => 4,
-            Kind::Strong | Kind::Session | Kind::Eventual => 3,
+            Kind::Counter | Kind::Race | Kind::Eventual => 4,
+            Kind::Strong | Kind::Session => 3,
+            Kind::Durable => 1,
         }
     }
 
@@ -80,6 +85,8 @@ pub(super) struct Probe {
     writer: Node,
     /// A node in another region, if there is one.
     other: Node,
+    /// The regions that must confirm the write of a `durable` probe, besides its own.
+    ack_regions: u8,
 }
 
 impl Probe {
@@ -103,14 +110,15 @@ impl Probe {
             clock: RunClock::start(),
             writer: writer.clone(),
             other: remote.or_else(|| view.nodes.choose(random))?.clone(),
+            ack_regions: (view.voting_regions.len() > 1).into(),
         })
     }
 
     /// Sends the requests. Returns the delay of each eventual read that followed a successful write, and whether the read was stale.
-    pub(super) async fn run(&mut self, kind: Kind) -> Vec<(&'static str, bool)> {
+    pub(super) async fn run(&mut self, kind: Kind, view: &View) -> Vec<(&'static str, bool)> {
         let records = match kind {
             Kind::Strong => vec![
-                self.put(Level::Strong).await,
+                self.put(Level::Strong, 0).await,
                 self.get(&self.other, Level::Strong).await,
             ],
             Kind::Session => self.session().await,
@@ -123,6 +131,7 @@ impl Probe {
                 vec![first, second, self.get(&self.other, Level::Strong).await]
             }
             Kind::Eventual => self.eventual().await,
+            Kind::Durable => vec![self.put(Level::Eventual, self.ack_regions).await],
         };
         let reads = records
             .iter()
@@ -132,7 +141,7 @@ impl Probe {
         let staleness = reads
             .map(|(read, (delay, _))| (delay, read.value.is_none()))
             .collect();
-        records.into_iter().for_each(|it| self.append(it));
+        records.into_iter().for_each(|it| self.append(it, view));
         staleness
     }
 
@@ -143,10 +152,12 @@ impl Probe {
             Kind::Counter => self.total(node).await,
             _ => self.get(node, Level::Strong).await,
         };
-        self.append(record);
+        self.append(record, view);
     }
 
-    fn append(&mut self, mut record: Record) {
+    fn append(&mut self, mut record: Record, view: &View) {
+        let voters = view.voters_at(epoch_of(&record));
+        record.set_voting_regions(voters);
         record.process = self.history.records.len() as u64;
         record.run.clone_from(&self.key);
         self.history.records.push(record);
@@ -207,30 +218,38 @@ impl Probe {
     }
 
     async fn eventual(&self) -> Vec<Record> {
-        let mut records = vec![self.put(Level::Eventual).await];
+        let mut records = vec![self.put(Level::Eventual, 0).await];
         if records[0].status == Status::Ok {
             let [soon, later] = DELAYS.map(|(_, delay)| async move {
                 sleep(delay).await;
                 self.get(&self.other, Level::Eventual).await
             });
             records.extend(<[Record; 2]>::from(tokio::join!(soon, later)));
+            // A read that missed the write disproves its staleness bound only if the write still exists.
+            if records[2].value.is_none() {
+                records.push(self.get(&self.writer, Level::Eventual).await);
+            }
         }
         records
     }
 
-    async fn put(&self, level: Level) -> Record {
+    async fn put(&self, level: Level, ack_regions: u8) -> Record {
         let call = self
             .writer
             .client
-            .put(&self.keyspace, &*self.key, VALUES[0]);
-        self.send(
-            &self.writer,
-            (Op::Put, level),
-            text(VALUES[0]),
-            call,
-            ask::written,
-        )
-        .await
+            .put(&self.keyspace, &*self.key, VALUES[0])
+            .ack_regions(ack_regions);
+        let mut record = self
+            .send(
+                &self.writer,
+                (Op::Put, level),
+                text(VALUES[0]),
+                call,
+                ask::written,
+            )
+            .await;
+        record.ack_regions = (ack_regions > 0).then_some(ack_regions);
+        record
     }
 
     async fn create(&self, node: &Node, value: &'static str) -> Record {
@@ -313,6 +332,11 @@ impl Probe {
         ask::finish(&mut record, outcome);
         record
     }
+}
+
+/// The topology epoch in a request's receipt.
+pub(super) fn epoch_of(record: &Record) -> Option<u64> {
+    record.receipt.as_ref()?["epoch"].as_u64()
 }
 
 fn text(value: &str) -> Option<Datum> {

@@ -22,8 +22,8 @@ use crate::target::hansa::ask;
 
 const VIOLATION_PREFIX: &str = "violation-";
 
-/// The prefix of an excused history. Such a file must not raise the alert, or take the place of a violation.
-const EXCUSED_PREFIX: &str = "inconclusive-";
+/// The prefix of an inconclusive history. Such a file must not raise the alert, or take the place of a violation.
+const INCONCLUSIVE_PREFIX: &str = "inconclusive-";
 
 type Counters<const N: usize, V = &'static str> = Family<[(&'static str, V); N], Counter>;
 
@@ -170,7 +170,7 @@ impl Results {
                 ));
             }
             Outcome::Excused(violation, why) => {
-                let saved = save(EXCUSED_PREFIX);
+                let saved = save(INCONCLUSIVE_PREFIX);
                 if is_sampled {
                     self.log(&format!(
                         "inconclusive: probe {name}: {why}\n  {}\n  history: {saved}",
@@ -178,10 +178,15 @@ impl Results {
                     ));
                 }
             }
-            Outcome::Inconclusive(why) if is_sampled => {
-                self.log(&format!("inconclusive: probe {name}: {why}"))
+            Outcome::Inconclusive(why) => {
+                let saved = save(INCONCLUSIVE_PREFIX);
+                if is_sampled {
+                    self.log(&format!(
+                        "inconclusive: probe {name}: {why}\n  history: {saved}"
+                    ));
+                }
             }
-            _ => {}
+            Outcome::Passed | Outcome::Unavailable => {}
         }
         self.count_probe(name, outcome);
     }
@@ -207,16 +212,6 @@ impl Results {
         let path = self.folder.join(format!("{prefix}{seconds}-{key}.jsonl"));
         fs::create_dir_all(&self.folder)?;
         let file = NamedTempFile::new_in(&self.folder)?;
-        // `hansa-jepsen check` would compare the receipts with the few regions of this history, so use a field that it ignores.
-        let mut history = history.clone();
-        for record in &mut history.records {
-            record.extra.extend(
-                record
-                    .receipt
-                    .take()
-                    .map(|it| ("unchecked_receipt".to_owned(), it)),
-            );
-        }
         history.write(&file)?;
         file.as_file().sync_all()?;
         file.persist(&path)?;
@@ -312,7 +307,8 @@ mod tests {
         let history = History {
             records: vec![Record::invoked(0, Op::Get, "k/a", Level::Strong, 0)],
         };
-        let saved = || [EXCUSED_PREFIX, VIOLATION_PREFIX].map(|it| results.saved_histories(it));
+        let saved =
+            || [INCONCLUSIVE_PREFIX, VIOLATION_PREFIX].map(|it| results.saved_histories(it));
         results.record(
             "strong",
             &Outcome::Excused(violation.clone(), "a jump"),
@@ -327,6 +323,18 @@ mod tests {
         );
         results.record("strong", &Outcome::Violated(violation), &history, 0);
         assert_eq!(saved(), [1, 1]);
+    }
+
+    #[test]
+    fn history_that_the_checkers_cannot_decide_is_saved() {
+        let folder = tempfile::tempdir().unwrap();
+        let results = Results::new(folder.path(), 1).unwrap();
+        let history = History {
+            records: vec![Record::invoked(0, Op::Get, "k/a", Level::Strong, 0)],
+        };
+        let outcome = Outcome::Inconclusive("a test".to_owned());
+        results.record("strong", &outcome, &history, 0);
+        assert_eq!(results.saved_histories(INCONCLUSIVE_PREFIX), 1);
     }
 
     #[test]
@@ -348,7 +356,8 @@ mod tests {
             record.run = run.to_owned();
             (record.status, record.complete_ns, record.region) =
                 (Status::Ok, Some(1), Some("eu".to_owned()));
-            record.receipt = Some(serde_json::json!({"regions": ["eu", "us"]}));
+            record.receipt = Some(serde_json::json!({"regions": ["us"]}));
+            record.set_voting_regions(&["eu", "us", "ap"].map(str::to_owned));
             results.record(
                 "strong",
                 &violated,
@@ -372,7 +381,8 @@ mod tests {
             .unwrap()
             .path();
         let saved = History::read(&fs::read(file).unwrap()[..]).unwrap();
-        assert!(saved.records.len() == 1 && receipts::check(&saved).is_ok());
+        let verdict = format!("{:?}", receipts::check(&saved));
+        assert!(verdict.contains("1 of 3 regions"), "{verdict}");
 
         let manual = fs::read_to_string(
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate/self-check.md"),
