@@ -16,6 +16,7 @@ pub mod events;
 pub mod range;
 #[cfg(test)]
 mod tests;
+mod voters;
 
 /// The error text of a compare-and-set whose condition did not hold. Such an operation has status
 /// [`Status::Fail`] (it changed nothing) and is still a read: `etag` is the version that it found.

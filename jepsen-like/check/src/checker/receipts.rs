@@ -8,6 +8,10 @@
 //! - A weaker write is durable in the serving region and in the requested number of other regions. It took a round trip
 //!   between regions only if it had to wait for them or for their shares of a quota.
 //!
+//! The regions and nodes are those that the history names. A history of the self-check names only a few, so its lines list the
+//! `voting_regions`. For such a line, the level must be exactly the requested level, and the serving node is not checked, because
+//! an address of a production cluster can pass to another node at any time.
+//!
 //! Missing fields are not checked. The `staleness` checker verifies the reported staleness.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,10 +72,6 @@ impl<'h> Cluster<'h> {
         cluster
     }
 
-    fn majority(&self) -> usize {
-        self.regions.len() / 2 + 1
-    }
-
     fn region_of(&self, node: &str) -> Option<&'h str> {
         self.nodes.get(node).copied().flatten()
     }
@@ -79,8 +79,9 @@ impl<'h> Cluster<'h> {
     /// Explains the first false statement in a receipt.
     fn judge(&self, record: &Record, receipt: &Receipt<'_>) -> Result<Option<String>, String> {
         let reached = receipt.level()?;
+        let lists_voters = record.voting_regions().is_some();
         if let (Some(reached), Some(asked)) = (reached, record.level)
-            && reached < asked
+            && (reached < asked || (lists_voters && reached != asked))
         {
             let text =
                 format!("the receipt reports level {reached:?}, but {asked:?} was requested");
@@ -88,7 +89,8 @@ impl<'h> Cluster<'h> {
         }
         let fault = self
             .server(record, receipt)
-            .or_else(|| self.participants(receipt));
+            .or_else(|| self.participants(receipt))
+            .filter(|_| !lists_voters);
         let fault = fault.or_else(|| match record.level == Some(Level::Strong) {
             true => self.strong(record, receipt),
             false => self.weak(record, receipt),
@@ -130,7 +132,10 @@ impl<'h> Cluster<'h> {
     }
 
     fn strong(&self, record: &Record, receipt: &Receipt<'_>) -> Option<String> {
-        let majority = self.majority();
+        let voters: BTreeSet<&str> = match record.voting_regions() {
+            Some(regions) => regions.into_iter().collect(),
+            None => self.regions.clone(),
+        };
         let writes = record.op.is_write().then_some(&receipt.durable_regions);
         let lists = [
             ("was decided in", Some(&receipt.regions)),
@@ -138,12 +143,11 @@ impl<'h> Cluster<'h> {
         ];
         for (what, list) in lists {
             let Some(Some(list)) = list else { continue };
-            let named: BTreeSet<&str> = list.iter().copied().collect();
-            if named.len() < majority {
+            let named = voters.iter().filter(|it| list.contains(*it)).count();
+            if !voters.is_empty() && named <= voters.len() / 2 {
                 return Some(format!(
-                    "a strong operation {what} {} of {} regions",
-                    named.len(),
-                    self.regions.len()
+                    "a strong operation {what} {named} of {} regions",
+                    voters.len()
                 ));
             }
         }
@@ -158,7 +162,7 @@ impl<'h> Cluster<'h> {
                 ));
             }
         }
-        if self.regions.len() > 1 && receipt.wan_round_trips == Some(0) {
+        if voters.len() > 1 && receipt.wan_round_trips == Some(0) {
             return Some("a strong operation reports no round trip between regions".to_owned());
         }
         match receipt.staleness_ms {
