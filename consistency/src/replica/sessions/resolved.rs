@@ -17,7 +17,7 @@ use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::mutants::{Mutant, Rules};
 use crate::session::Context;
 use crate::topology::Topology;
-use crate::unstable::{Reason, Refusal};
+use crate::unstable::{self, Reason, Refusal};
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
@@ -176,10 +176,11 @@ impl Replica {
         &self,
         now: Now,
         keyspace: KeyspaceId,
-        level: ChangeLevel,
+        level: impl Into<unstable::ChangeLevel>,
     ) -> Result<Resolved, Refusal> {
+        let level = level.into();
         let mut resolved = self.resolved_here(now, keyspace)?;
-        resolved.is_strong = level == ChangeLevel::Strong;
+        resolved.is_strong = level == unstable::ChangeLevel::Strong;
         if resolved.is_strong && self.topology.is_regional(keyspace) {
             let why = "the regions of this keyspace do not agree on one order of writes; read its changes at level eventual or stable";
             return Err(Refusal::not_applied(Reason::LevelNotSupported, why));
@@ -189,9 +190,9 @@ impl Replica {
             let cut_off = shards.filter(|it| !self.is_strong_available(now.monotonic, *it));
             resolved.without_quorum = cut_off.collect();
         }
-        Ok(match level {
-            ChangeLevel::Stable => self.stable(now, resolved),
-            ChangeLevel::Eventual | ChangeLevel::Strong => resolved,
+        Ok(match level.is_stable() {
+            true => self.stable(now, resolved, level),
+            false => resolved,
         })
     }
 

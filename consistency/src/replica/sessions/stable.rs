@@ -10,8 +10,12 @@
 //! An *evicted* region is a region that an operator has excluded because it has been down for a long time. It holds the stable timestamp
 //! back only until its nodes are *settled*, which means that all replicas have the same entries from them
 //! (`membership/rejoin/stores/settled.rs`). That rule needs the reports of all remaining replicas, so none is left out while it applies.
+//!
+//! With the option `writers_only` ([`ChangeLevel::StableInWriters`]), only the regions that write the keyspace count, and the fastest
+//! majority of each is enough, also while a region is evicted. The resolved timestamps are the same, so the option changes when a change is
+//! delivered, but not its position in the stream.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
@@ -19,8 +23,9 @@ use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::limits::{STABLE_LATE_MS, STABLE_WITHOUT_MS};
 use crate::mutants::Mutant;
 use crate::quorum::majority;
+use crate::unstable::ChangeLevel;
 
-use super::resolved::{ChangeLevel, Resolved};
+use super::resolved::Resolved;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
@@ -80,15 +85,20 @@ impl Replica {
         self.sessions.stable.behind = behind;
     }
 
-    /// Returns the replicas of one shard in one region that the stable timestamp waits for, given their reports.
-    fn awaited_among(&self, replicas: &[NodeId], report: impl Fn(NodeId) -> Hlc) -> Vec<NodeId> {
+    /// The time that a majority of the replicas of one shard in one region has reported.
+    fn time_of_majority(&self, replicas: &[NodeId], report: impl Fn(NodeId) -> Hlc) -> Hlc {
         let mut times: Vec<Hlc> = replicas.iter().map(|it| report(*it)).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let rank = match self.rules.broken(Mutant::StableByOne) {
             true => 0,
             false => majority(times.len()) - 1,
         };
-        let of_majority = times.get(rank).copied().unwrap_or_default();
+        times.get(rank).copied().unwrap_or_default()
+    }
+
+    /// Returns the replicas of one shard in one region that the stable timestamp waits for, given their reports.
+    fn awaited_among(&self, replicas: &[NodeId], report: impl Fn(NodeId) -> Hlc) -> Vec<NodeId> {
+        let of_majority = self.time_of_majority(replicas, &report);
         let is_near = |node: &NodeId| {
             // A replica that has only just restarted, or has not been heard since this node did, gets the same time as any other.
             let withdrawn = self.peers.get(node).map(|it| it.applied.withdrawn);
@@ -125,11 +135,21 @@ impl Replica {
     }
 
     /// Limits resolved timestamps to the stable timestamp.
-    pub(super) fn stable(&self, now: Now, mut resolved: Resolved) -> Resolved {
+    pub(super) fn stable(&self, now: Now, mut resolved: Resolved, level: ChangeLevel) -> Resolved {
+        let writers_only = level == ChangeLevel::StableInWriters && self.writes_format_4();
         let mut settled = self.settled_everywhere();
+        if writers_only {
+            settled.extend(self.remembered_settled());
+        }
         if !settled.is_empty() {
             self.skip_settled_regions(&mut resolved, &mut settled);
         }
+        let writes = |node: NodeId| {
+            self.shards_read_for(&resolved)
+                .any(|it| it.placement.writers().contains(node))
+        };
+        let is_skipped = |it: &NodeId| writers_only && writes(*it);
+        let skipped: Vec<NodeId> = settled.iter().copied().filter(is_skipped).collect();
         let own = resolved
             .writers
             .iter()
@@ -137,31 +157,48 @@ impl Replica {
             .min();
         let (own, stage) = (own.unwrap_or_default(), self.moves().since);
         let report = |node| match self.peers.get(&node) {
+            // This peer may have heard from the new store of a skipped writer, so its report can cover entries that this node lacks.
+            Some(peer) if !skipped.iter().all(|it| self.is_settled_at(peer, *it)) => Hlc::ZERO,
             Some(peer) if !self.rules.broken(Mutant::StableHere) => {
                 peer.applied.of(resolved.keyspace, stage)
             }
             _ => own,
         };
-        let sets: BTreeSet<&Vec<NodeId>> = self
+        let counts = |region: RegionId| {
+            !writers_only
+                || resolved.writers.contains(&region)
+                || self.rules.broken(Mutant::WritersOnlyWaitsForReaders)
+        };
+        let sets: BTreeMap<&Vec<NodeId>, bool> = self
             .shards_read_for(&resolved)
-            .flat_map(|it| it.placement.readers().regions().values())
+            .flat_map(|it| it.placement.readers().regions())
+            .map(|(region, set)| (set, counts(*region)))
             .collect();
         // An older node, and an older backup process, assume that every replica has the stable changes.
         let leaves_out = settled.is_empty()
             && self.writes_format_4()
             && !self.rules.broken(Mutant::StableWaitsForAll);
+        let by_majority = writers_only
+            && (settled.is_empty() || !self.rules.broken(Mutant::WritersOnlyNeedsAllInEviction));
         let (mut all, mut awaited) = (BTreeSet::new(), BTreeSet::new());
-        for set in sets {
+        for (set, is_counted) in sets {
             let replicas: Vec<NodeId> = set
                 .iter()
                 .copied()
                 .filter(|it| !self.is_outdated(*it))
                 .collect();
             all.extend(replicas.iter().copied());
-            awaited.extend(match leaves_out {
-                true => self.awaited_among(&replicas, report),
-                false => replicas,
-            });
+            if !is_counted {
+                continue;
+            }
+            if by_majority {
+                let time = self.time_of_majority(&replicas, report);
+                awaited.extend(replicas.into_iter().filter(|it| report(*it) >= time));
+            } else if leaves_out {
+                awaited.extend(self.awaited_among(&replicas, report));
+            } else {
+                awaited.extend(replicas);
+            }
         }
         let reached =
             |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| report(*it)).fold(own, Hlc::min);
@@ -170,10 +207,17 @@ impl Replica {
             // Report the unresponsive nodes first. They are the likely cause, because they also hold back every node that waits for their
             // writes. If there are none, report the slowest replicas.
             let held = || self.shards_read_for(&resolved);
+            // Until an evicted writer is settled, every replica can be the cause.
+            let is_unsettled = |it: &NodeId| self.is_evicted(*it) && !settled.contains(it);
+            let needs_all =
+                !writers_only || self.peers.keys().any(|it| is_unsettled(it) && writes(*it));
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
-                let matters =
-                    || !self.writes_format_4() || held().any(|it| it.holders().contains(**node));
+                let holds = || held().any(|it| it.holders().contains(**node));
+                let matters = || match needs_all {
+                    true => !self.writes_format_4() || holds(),
+                    false => writes(**node),
+                };
                 says_nothing && self.delays_stable(**node, it, &settled) && matters()
             });
             let mut waits_for: Vec<NodeId> = silent.map(|it| *it.0).collect();
