@@ -20,10 +20,10 @@ use hansa_consistency::changes::{self, ChangesError, Cursor, Ends, Filter, Page}
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{KeyspaceId, ShardId, is_index_entry};
 use hansa_consistency::port::{Family, Reader, Write};
-use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
+use hansa_consistency::replica::{Replica, Resolved};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::Refusal;
 use hansa_consistency::unstable::site::Unsent;
+use hansa_consistency::unstable::{ChangeLevel, Refusal};
 use tokio::sync::watch;
 
 pub(crate) use self::demand::Demand;
@@ -174,7 +174,7 @@ impl Listener {
 
     fn due(&mut self, replica: &Replica, now: Now, may_have_moved: bool) -> Option<PendingTip> {
         let ((keyspace, level), is_idle) = (self.source, now.monotonic >= self.idle_until);
-        if !is_idle && (level == ChangeLevel::Stable || !may_have_moved) {
+        if !is_idle && (level.is_stable() || !may_have_moved) {
             return None;
         }
         let may_defer = !is_idle && self.awaited.is_none() && self.has_covered(&self.needed);
@@ -266,7 +266,7 @@ impl Listeners {
     /// Whether any listener uses a level other than `stable`, the level that reports a change only once every region has it. The driver
     /// asks the replica for faster heartbeats only in that case, because faster heartbeats do not help at level `stable`.
     pub(super) fn are_eager(&self) -> bool {
-        self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)
+        self.all.iter().any(|it| !it.source.1.is_stable())
     }
 
     /// Returns the tips that are due. They must be published with the group that contains the replica's latest writes.

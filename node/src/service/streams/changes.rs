@@ -32,10 +32,10 @@ use bytes::Bytes;
 use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Command, Reason, Refusal};
+use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -183,7 +183,7 @@ impl Edge {
     /// Returns the reason if the stable time has stopped at this node because it cannot reach some replicas. Other nodes of its region may
     /// still reach them.
     fn cut_off_from_stable(&self, reply_options: &ReplyOptions) -> Option<Failure> {
-        if reply_options.source.1 != ChangeLevel::Stable {
+        if !reply_options.source.1.is_stable() {
             return None;
         }
         let (tip, status) = (
@@ -214,7 +214,7 @@ impl Edge {
         })?;
         // Without a reachable peer there are no heartbeats, so an idle replica does not read its clock. Make it read the clock, because
         // otherwise the stable time would not advance.
-        if reply_options.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
+        if reply_options.source.1.is_stable() && !self.has_reachable_peer() {
             self.driver.resolve_now();
         }
         let (feed, _waiting) = (self.feed(reply_options), self.metrics.streams.follower());

@@ -156,6 +156,12 @@ impl Edge {
             );
             return Err(Failure::invalid("create.slices", message));
         }
+        // A node of an earlier version would drop the option when it saves the consumer's position.
+        if spec.writers_only && !self.greeting().is_some_and(|it| it.writes_format_5()) {
+            let message = "a consumer with `writers_only` requires stored format 5; omit the option, or upgrade \
+                           and start every node of this cluster, and remove the setting `format_max`";
+            return Err(Failure::invalid("create.writers_only", message));
+        }
         let or = |given: u32, default: u32| if given == 0 { default } else { given };
         let checked = Spec {
             keyspace: spec.keyspace.clone(),
@@ -166,6 +172,7 @@ impl Edge {
                 0 => v1::Level::Eventual.into(),
                 level => level,
             },
+            writers_only: spec.writers_only,
             slices: or(spec.slices, CONSUMER_SLICES.min(most)),
             tries: or(spec.tries, CONSUMER_TRIES),
             dead_letters: spec.dead_letters.clone(),
@@ -434,6 +441,7 @@ fn described(name: String, stored: Stored, now_ms: u64) -> v1::ConsumerStatus {
             without_parts: spec.without_parts,
             current_only: spec.current_only,
             level: spec.level,
+            writers_only: spec.writers_only,
             slices: spec.slices,
             tries: spec.tries,
             dead_letters: spec.dead_letters,

@@ -91,7 +91,31 @@ async fn a_new_change_stream_at_level_stable_advances_after_a_node_is_force_remo
         client.put("key-after", "value", Level::Eventual).await
     })
     .await;
-    follow(&cluster, 3, Level::Stable, rows.cursor, 1).await;
+    follow(&cluster, 3, Level::Stable, rows.cursor.clone(), 1).await;
+
+    // The same cursor works with `writers_only`, which other levels reject.
+    let with_option = async |level: Level| {
+        let mut request = v1::ChangesRequest {
+            keyspace: KEYSPACE.to_owned(),
+            from: Some(From::Cursor(rows.cursor.clone())),
+            writers_only: true,
+            ..v1::ChangesRequest::default()
+        };
+        request.options.get_or_insert_default().set_level(level);
+        let mut client = cluster.client(3).await;
+        client.kv.changes(request).await
+    };
+    let rejected = with_option(Level::Eventual).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument, "{rejected:?}");
+    until(async || {
+        let reply = with_option(Level::Stable).await;
+        let changes = reply.map_err(|it| it.to_string())?.into_inner().changes;
+        match changes.iter().any(|it| it.key == "key-after") {
+            true => Ok(()),
+            false => Err(format!("delivered so far: {changes:?}")),
+        }
+    })
+    .await;
     cluster.stop_all().await;
 }
 

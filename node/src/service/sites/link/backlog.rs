@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::unstable::site::{SiteWrite, Unsent, Written};
-use hansa_consistency::unstable::{Command, Reason, Request};
+use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Request};
 use tokio::time::{sleep, timeout};
 
 use super::view::show_error;

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use hansa_consistency::changes::Page;
-use hansa_consistency::replica::ChangeLevel;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{ChangeLevel, Reason};
 
 use super::Start;
 use super::wire::ReplyOptions;
@@ -38,7 +37,7 @@ impl Edge {
         let (names, (keyspace, level)) = (self.names(), reply_options.source);
         let level = match level {
             ChangeLevel::Eventual => "eventual",
-            ChangeLevel::Stable => "stable",
+            ChangeLevel::Stable | ChangeLevel::StableInWriters => "stable",
             ChangeLevel::Strong => "strong",
         };
         let streams = &self.metrics.streams;

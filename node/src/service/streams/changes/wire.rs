@@ -9,10 +9,10 @@ use hansa_consistency::changes::{Cursor, Filter, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{FieldType, RegionId, Row, ShardId, key_prefix, sort_prefix};
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
-use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::{Found, Level, Receipt};
 use hansa_consistency::session::{Context, TokenError};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::ChangeLevel;
 use hansa_consistency::unstable::transaction::TransactionNumber;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
@@ -195,7 +195,7 @@ impl Edge {
         let (names, mut page) = (self.names(), served.page);
         let level = match reply_options.source.1 {
             ChangeLevel::Eventual => v1::Level::Eventual,
-            ChangeLevel::Stable => v1::Level::Stable,
+            ChangeLevel::Stable | ChangeLevel::StableInWriters => v1::Level::Stable,
             ChangeLevel::Strong => v1::Level::Strong,
         };
         let staleness = served.staleness.filter(|_| !page.more);
@@ -248,6 +248,14 @@ fn level(
     request: &v1::ChangesRequest,
     requested: i32,
 ) -> Result<ChangeLevel, Failure> {
+    if request.writers_only {
+        if requested == i32::from(v1::Level::Stable) {
+            return Ok(ChangeLevel::StableInWriters);
+        }
+        let message =
+            "`writers_only` applies only to level stable; set that level, or omit the option";
+        return Err(Failure::invalid("writers_only", message));
+    }
     let has_versions = matches!(
         target.policy.value_type,
         ValueType::Register | ValueType::Bundle

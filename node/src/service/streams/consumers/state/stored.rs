@@ -30,6 +30,8 @@ pub(crate) struct Spec {
     pub(crate) current_only: bool,
     /// A value of the enum `hansa.v1.Level`.
     pub(crate) level: i32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) writers_only: bool,
     pub(crate) slices: u32,
     pub(crate) tries: u32,
     /// The keyspace for dead letters. If it is empty, a change is retried forever.
@@ -102,6 +104,7 @@ impl Spec {
             key_prefix: self.key_prefix.clone().into(),
             current_only: self.current_only,
             without_parts: self.without_parts,
+            writers_only: self.writers_only,
             slice,
             slices: self.slices,
             from: place.map(|it| match it {
@@ -280,6 +283,7 @@ mod tests {
                 without_parts: random.random(),
                 current_only: random.random(),
                 level: random.random(),
+                writers_only: random.random(),
                 slices: random.random_range(1..4),
                 tries: random.random(),
                 dead_letters: text.clone(),
