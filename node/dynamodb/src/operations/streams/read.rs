@@ -189,6 +189,7 @@ impl Reader<'_> {
             slices: self.slices,
             wait_ms,
             options: Some(at(Level::Stable)),
+            writers_only: true,
             ..Default::default()
         };
         self.call.service.node.logged_values(request).await
