@@ -225,11 +225,20 @@ impl Changes {
     /// one or two seconds of delay.
     ///
     /// Changes have the same order at every node, and a failover does not repeat any. While a
-    /// replica is down, the stream delivers no changes, and [`waits_for`](ChangePage::waits_for)
-    /// names the replica.
+    /// region is away, the stream delivers no changes, and [`waits_for`](ChangePage::waits_for)
+    /// names its nodes.
     pub fn stable(mut self) -> Changes {
         let options = self.request.options.get_or_insert_default();
         options.set_level(v1::Level::Stable);
+        self
+    }
+
+    /// Makes a [`stable`](Changes::stable) stream wait only for a majority of the replicas in each
+    /// region that writes the keyspace, and not for read-only regions.
+    ///
+    /// The order and the cursors stay the same. At other levels, the stream fails with `INVALID`.
+    pub fn writers_only(mut self) -> Changes {
+        self.request.writers_only = true;
         self
     }
 

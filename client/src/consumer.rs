@@ -79,6 +79,13 @@ impl ConsumerSpec {
         self
     }
 
+    /// At level stable, waits only for the regions that write. See
+    /// [`Changes::writers_only`](crate::Changes::writers_only).
+    pub fn writers_only(mut self) -> ConsumerSpec {
+        self.spec.writers_only = true;
+        self
+    }
+
     /// Uses level strong. See [`Changes::strong`](crate::Changes::strong).
     pub fn strong(mut self) -> ConsumerSpec {
         self.spec.set_level(v1::Level::Strong);

@@ -34,6 +34,8 @@ export interface WatchOptions extends ProjectionOptions {
   keyPrefix?: Bytes;
   /** The default is `eventual`. */
   level?: StreamLevel;
+  /** At level stable, waits only for a majority of the replicas in each region that writes the keyspace. */
+  writersOnly?: boolean;
   /** Omits the values. */
   keysOnly?: boolean;
   /** Reports a change when a value expires. A watch does this by default, except at level strong. */
@@ -109,6 +111,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       keysOnly: options.keysOnly,
       ...wire.slice(options.slice),
       withoutParts: options.withoutParts,
+      writersOnly: options.writersOnly,
     };
     this.#level = wire.level(options.level ?? "eventual");
     this.#fields = wire.fields(options.fields);

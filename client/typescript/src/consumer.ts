@@ -29,6 +29,8 @@ export interface ConsumerSpec {
   /** Omits changes that are not `current`. */
   currentOnly?: boolean;
   level?: StreamLevel;
+  /** At level stable, waits only for a majority of the replicas in each region that writes the keyspace. */
+  writersOnly?: boolean;
   /** The number of nodes that can share the work, at most 32. The default is 8, or the number of shards if that is smaller. */
   slices?: number;
   /** The number of attempts after which a change becomes a dead letter. The default is 12. */

@@ -29,7 +29,7 @@ const ROW = ["sort", "field"];
 const PAGE = [...READ, "pageSize", "pageToken", "limit"];
 const RANGE = [...PAGE, "gte", "gt", "lte", "lt", "descending"];
 const FILTER = ["key", "sortPrefix", "keyPrefix", "keysOnly", "fields"];
-const WATCH = [...FILTER, "level", "ends", "slice", "withoutParts", "signal", "onError"];
+const WATCH = [...FILTER, "level", "writersOnly", "ends", "slice", "withoutParts", "signal", "onError"];
 /** The other properties of a row or a change, which can be passed as a batch key. */
 const RESULT = [
   "value",
@@ -271,7 +271,10 @@ export const SHAPES = {
   export: { ...NO_ROWS, at: 0, has: ["ahead"] },
 
   "the consumer's spec": {
-    has: ["keyspace", "keyPrefix", "withoutParts", "currentOnly", "level", "slices", "tries", "deadLetters", "from"],
+    has: [
+      ...["keyspace", "keyPrefix", "withoutParts", "currentOnly", "level", "writersOnly"],
+      ...["slices", "tries", "deadLetters", "from"],
+    ],
     advice: { ...every(["key", "prefix", "sortPrefix", "sort"], "use `keyPrefix`"), field: IN_WORKER },
     narrowing: { keyPrefix: { effect: ALL_KEYS } },
   },
@@ -352,6 +355,7 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
   ["slice", /^slices?$/, "`scan`, `changes` and `watch` take `slice: { index, of }`"],
   ["currentOnly", /^currentonly$/, "`changes` takes `currentOnly`"],
   ["withoutParts", /^withoutparts$/],
+  ["writersOnly", /^writersonly$/],
   ["level", /^((read|write|default|consistency)?level|consisten(cy|t|tread)|strong|quorum)$/, USE_LEVEL],
   ["maxStalenessMs", /^(max)?stale(ness)?(ms)?$/, USE_LEVEL],
   ["wishes", /^wish(es)?$/, USE_LEVEL],

@@ -191,6 +191,7 @@ class AsyncClient(AsyncOperations):
         keys_only: bool = False,
         ends: bool = False,
         without_parts: bool = False,
+        writers_only: bool = False,
         slice: tuple[int, int] = (0, 1),
         retry: bool = False,
     ) -> AsyncChanges:
@@ -204,6 +205,7 @@ class AsyncClient(AsyncOperations):
             keys_only: Omits the values.
             ends: Also reports a change when a value's time to live expires.
             without_parts: Excludes the key prefixes that are stored in other regions.
+            writers_only: At level `stable`, waits only for a majority of the replicas in each region that writes.
             slice: `(index, count)` reads one of `count` slices of the shards, so that readers can share the work.
             retry: Logs temporary errors and retries indefinitely, instead of raising them.
         """
@@ -216,6 +218,7 @@ class AsyncClient(AsyncOperations):
             keys_only=bool(keys_only),
             ends=ends,
             without_parts=without_parts,
+            writers_only=writers_only,
             slice=slice[0],
             slices=slice[1],
             options=_wire.field_options(fields),
@@ -238,6 +241,7 @@ class AsyncClient(AsyncOperations):
         fields: Iterable[str] | None = None,
         keys_only: bool = False,
         without_parts: bool = False,
+        writers_only: bool = False,
         slice: tuple[int, int] = (0, 1),
         retry: bool = False,
     ) -> AsyncChanges:
@@ -259,6 +263,7 @@ class AsyncClient(AsyncOperations):
             keys_only=keys_only,
             ends=level != "strong",
             without_parts=without_parts,
+            writers_only=writers_only,
             slice=slice,
         )
         stream._request.options.MergeFrom(_wire.field_options(fields))
@@ -285,6 +290,7 @@ class AsyncClient(AsyncOperations):
         level: StreamLevel | None = None,
         current_only: bool = False,
         without_parts: bool = False,
+        writers_only: bool = False,
         slices: int | None = None,
         tries: int | None = None,
         dead_letters: str | None = None,
@@ -300,6 +306,7 @@ class AsyncClient(AsyncOperations):
             level=_wire.encode_level(level),
             current_only=current_only,
             without_parts=without_parts,
+            writers_only=writers_only,
             slices=slices,
             tries=tries,
             dead_letters=dead_letters,

@@ -445,6 +445,7 @@ class ConsumerStatus:
     tries: int
     dead_letters: str | None
     slices: tuple[ConsumerSlice, ...]
+    writers_only: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

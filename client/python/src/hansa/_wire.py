@@ -286,6 +286,7 @@ def consumer_status(message: pb.ConsumerStatus) -> ConsumerStatus:
         key_prefix=spec.key_prefix,
         without_parts=spec.without_parts,
         current_only=spec.current_only,
+        writers_only=spec.writers_only,
         level=_LEVEL_NAMES.get(spec.level),
         tries=spec.tries,
         dead_letters=spec.dead_letters or None,

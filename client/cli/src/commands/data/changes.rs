@@ -65,6 +65,9 @@ pub(crate) struct StreamOptions {
     /// Consistency level of the stream, which determines when a change is delivered
     #[arg(long, value_enum, default_value_t)]
     pub(crate) level: ChangeLevel,
+    /// With --level stable, wait only for a majority of the replicas in each region that writes the keyspace
+    #[arg(long)]
+    pub(crate) writers_only: bool,
     /// Resume from the cursor in this file if the file exists, and update the file after each batch of changes
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor_file: Option<PathBuf>,
@@ -278,10 +281,11 @@ fn narrowed(args: &StreamOptions, mut stream: Changes) -> Result<Changes, Failur
         stream = stream.slice(slice, of);
     }
     type StreamModifier = fn(Changes) -> Changes;
-    let switches: [(bool, StreamModifier); 4] = [
+    let switches: [(bool, StreamModifier); 5] = [
         (args.without_parts, Changes::without_parts),
         (args.keys_only, Changes::keys_only),
         (args.level == ChangeLevel::Stable, Changes::stable),
+        (args.writers_only, Changes::writers_only),
         (args.level == ChangeLevel::Strong, Changes::strong),
     ];
     stream = switches

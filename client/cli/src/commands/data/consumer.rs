@@ -65,6 +65,9 @@ pub(crate) struct NewConsumer {
     /// Consistency level of the stream, which determines when a change is delivered
     #[arg(long, value_enum, default_value_t)]
     pub(crate) level: ChangeLevel,
+    /// With --level stable, wait only for a majority of the replicas in each region that writes the keyspace
+    #[arg(long)]
+    pub(crate) writers_only: bool,
     /// Starting position: now, rows (all current rows first), a time ago such as 2h, or a Unix time in milliseconds
     #[arg(long, value_name = "START", value_parser = start, default_value = "now")]
     pub(crate) from: StartArg,
@@ -120,10 +123,11 @@ fn spec(new: &NewConsumer, from: Start) -> ConsumerSpec {
         .dead_letters(new.dead_letters.clone().unwrap_or_default())
         .tries(new.tries.unwrap_or_default());
     type SpecModifier = fn(ConsumerSpec) -> ConsumerSpec;
-    let switches: [(bool, SpecModifier); 4] = [
+    let switches: [(bool, SpecModifier); 5] = [
         (new.without_parts, ConsumerSpec::without_parts),
         (new.current_only, ConsumerSpec::current_only),
         (new.level == ChangeLevel::Stable, ConsumerSpec::stable),
+        (new.writers_only, ConsumerSpec::writers_only),
         (new.level == ChangeLevel::Strong, ConsumerSpec::strong),
     ];
     let switches = switches.into_iter().filter(|it| it.0);
@@ -169,6 +173,7 @@ fn object(consumer: &ConsumerStatus) -> Json {
         ("without_parts", spec.without_parts.into()),
         ("current_only", spec.current_only.into()),
         ("level", level.to_lowercase().into()),
+        ("writers_only", spec.writers_only.into()),
         ("tries", spec.tries.into()),
         ("dead_letters", given(&spec.dead_letters)),
         ("slices", consumer.slices.iter().map(slice).collect()),
