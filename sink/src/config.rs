@@ -107,6 +107,7 @@ impl Config {
                 name: name.clone(),
                 keyspace: String::new(),
                 key_prefix: String::new(),
+                writers_only: false,
                 health: Health::new(name),
                 pseudonyms: None,
                 fields: Fields::default(),

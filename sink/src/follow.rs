@@ -27,6 +27,8 @@ pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) keyspace: String,
     pub(crate) key_prefix: String,
+    /// Whether level `stable` waits only for the regions that write the keyspace.
+    pub(crate) writers_only: bool,
     pub(crate) health: Arc<Health>,
     /// `None` if the sink delivers the real keys.
     pub(crate) pseudonyms: Option<Arc<Pseudonyms>>,
@@ -41,9 +43,13 @@ pub(crate) struct Follower<'a> {
 
 impl Source {
     pub(crate) fn follow(&self, client: &Client, start: Start) -> Follower<'_> {
+        let changes = self.changes(client).stable().from(start);
         Follower {
             source: self,
-            changes: self.changes(client).stable().from(start),
+            changes: match self.writers_only {
+                true => changes.writers_only(),
+                false => changes,
+            },
         }
     }
 

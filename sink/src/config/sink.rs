@@ -142,6 +142,9 @@ struct Followed {
     start: Option<Beginning>,
     /// Webhook and Kafka: the number of slices, which is the number of nodes that can share the work. Default: 8.
     slices: Option<u32>,
+    /// Delta table and alerts: whether to wait only for a majority of the replicas in each region that writes the
+    /// keyspace, and not for read-only regions. Default: `false`.
+    writers_only: Option<bool>,
 }
 
 #[derive(Deserialize, Clone, Copy)]
@@ -176,6 +179,7 @@ impl Sink {
             name: self.name.clone(),
             keyspace: self.from.keyspace.clone(),
             key_prefix: self.from.key_prefix.clone().unwrap_or_default(),
+            writers_only: self.from.writers_only.unwrap_or(false),
             health: Health::new(&self.name),
             pseudonyms: pseudonyms.map(Arc::new),
             fields: Fields::new(self.from.fields.clone(), required)?,
@@ -251,6 +255,7 @@ impl Sink {
             ("match", self.from.filter.is_some()),
             ("start", self.from.start.is_some()),
             ("slices", self.from.slices.is_some()),
+            ("writers_only", self.from.writers_only.is_some()),
         ] {
             ensure!(
                 !is_given || own.iter().any(|it| it.contains(&setting)),
@@ -261,7 +266,7 @@ impl Sink {
     }
 
     fn rule(&self, count: &Count, alerts: &str) -> anyhow::Result<SinkKind> {
-        self.takes_only("alerts", &[])?;
+        self.takes_only("alerts", &[&["writers_only"]])?;
         let own = format!("{}/", self.name);
         let prefix = self.from.key_prefix.as_deref().unwrap_or_default();
         let overlaps = own.starts_with(prefix) || prefix.starts_with(&own);
@@ -410,6 +415,20 @@ mod tests {
     fn warnings(filters: &str) -> Vec<String> {
         let text = format!("name = 'hook'\n[from]\nkeyspace = 'orders'\n{filters}");
         toml::from_str::<Sink>(&text).unwrap().warnings()
+    }
+
+    #[test]
+    fn writers_only_applies_only_to_sinks_at_level_stable() {
+        let sink = |kind: &str| {
+            let from = "from = { keyspace = 'orders', writers_only = true }";
+            toml::from_str::<Sink>(&format!("name = 'n'\n{from}\n{kind}")).unwrap()
+        };
+        let alerts = sink("alerts = 'alerts'\ncount = { by = 'key', window = '1m', above = 1 }");
+        let source = alerts.source().unwrap();
+        assert!(source.writers_only && alerts.work(&source).is_ok());
+        let error = sink("to = 'kafka://k:9092/orders'").work(&source).err();
+        let expected = "`writers_only` does not apply to Kafka: remove it";
+        assert_eq!(error.unwrap().to_string(), expected);
     }
 
     #[test]

@@ -87,6 +87,7 @@ mod tests {
             name: name.to_owned(),
             keyspace: "orders".to_owned(),
             key_prefix: String::new(),
+            writers_only: false,
             health: Health::new(name),
             pseudonyms: None,
             fields: Fields::default(),

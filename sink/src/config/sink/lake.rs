@@ -26,7 +26,10 @@ const STORAGE_CLASSES: [&str; 5] = [
 
 impl Sink {
     pub(super) fn lake(&self, to: &str) -> anyhow::Result<SinkKind> {
-        self.takes_only("a table", &[&["every", "keep", "storage_class"]])?;
+        self.takes_only(
+            "a table",
+            &[&["every", "keep", "storage_class", "writers_only"]],
+        )?;
         let location = TableLocation::parse(to)?;
         ensure!(
             self.storage_class.is_none() || matches!(location, TableLocation::Bucket { .. }),
