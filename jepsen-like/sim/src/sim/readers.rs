@@ -16,13 +16,13 @@
 //! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind.
 //! - R7: at level `stable`, a majority of the shard's replicas in every region has a version by the time it is delivered.
-//!   Every replica has it by the time a backup reads it at that level.
+//!   With `writers_only`, this holds for every region that writes. Every replica has it by the time a backup reads it at that level.
 //! - R11: rebalancing does not shorten the change history.
 //! - R12: a change is marked current exactly if it describes the row at the time of the read. This includes rows whose
 //!   tombstones were collected.
 //! - R13: a feed returns the same changes as reads of the store at each of its tips.
 //! - R14: if a majority of each shard's replicas in every region of a keyspace has worked for 20 seconds, the stable
-//!   timestamp at those replicas is less than 20 seconds old.
+//!   timestamp at those replicas is less than 20 seconds old. With `writers_only`, only the regions that write must work.
 //! - R15: the replay of a backup equals the database, also when tombstones are collected.
 //! - R16: in a backup, a strong write counts no later than its acknowledgment, and no change counts before it was sent.
 //!
@@ -58,7 +58,8 @@ use bytes::Bytes;
 use hansa_consistency::changes::{ChangesError, Cursor, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-use hansa_consistency::replica::{ChangeLevel, Resolved, Status};
+use hansa_consistency::replica::{Resolved, Status};
+use hansa_consistency::unstable::ChangeLevel;
 use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;
 
@@ -111,6 +112,8 @@ struct Reader {
     cursor: Option<Cursor>,
     begins_with_rows: bool,
     level: ChangeLevel,
+    /// Whether a reader at level `stable` turns `writers_only` on or off whenever it moves to another node.
+    alternates: bool,
     copy: BTreeMap<Row, RowChange>,
     told: BTreeSet<Version>,
     /// The versions delivered since the reader last went back or restarted.
@@ -169,6 +172,8 @@ impl Readers {
     #[must_use]
     pub fn new(seed: u64, keyspaces: u16) -> Readers {
         let mut random = Random::new(!seed);
+        let stable_mode =
+            |number: u16| Random::new(seed.rotate_left(32) ^ u64::from(number)).below(3);
         let reader = |number: u16| Reader {
             keyspace: KeyspaceId(number / 3),
             at: NodeId(0),
@@ -180,9 +185,11 @@ impl Readers {
             cursor: None,
             begins_with_rows: number % 3 == 1,
             level: match number % 3 {
+                2 if stable_mode(number) == 0 => ChangeLevel::StableInWriters,
                 2 => ChangeLevel::Stable,
                 _ => ChangeLevel::Eventual,
             },
+            alternates: stable_mode(number) == 1,
             copy: BTreeMap::new(),
             told: BTreeSet::new(),
             told_lately: BTreeSet::new(),
@@ -323,6 +330,11 @@ impl Readers {
         if reader.rejections > 0 || random.chance(if is_served { 50 } else { 100 }) {
             reader.at = random.pick(ids).copied().unwrap_or(reader.at);
             reader.gathers = random.chance(400);
+            reader.level = match reader.level {
+                ChangeLevel::Stable if reader.alternates => ChangeLevel::StableInWriters,
+                ChangeLevel::StableInWriters if reader.alternates => ChangeLevel::Stable,
+                level => level,
+            };
         }
         if reader.is_slow && random.chance(100) {
             let longest = match random.chance(200) {
@@ -365,9 +377,7 @@ impl Readers {
             return reader.rejected();
         }
         reader.waited += 1;
-        if !shares.cover(cursor)
-            && (reader.waited < PATIENCE || reader.level == ChangeLevel::Stable)
-        {
+        if !shares.cover(cursor) && (reader.waited < PATIENCE || reader.level.is_stable()) {
             return None;
         }
         reader.waited = 0;
@@ -558,8 +568,9 @@ impl Reader {
                     if !self.told_lately.insert(version) && clock_of(&stamp) > repeats_until {
                         wrong.push(format!("R3: {change:?} was told twice"));
                     }
-                    if self.level == ChangeLevel::Stable
-                        && let Some(region) = stable::region_without(world, facts, &row, &stamp)
+                    if self.level.is_stable()
+                        && let Some(region) =
+                            stable::region_without(world, facts, self.level, &row, &stamp)
                     {
                         wrong.push(format!(
                             "R7: no majority in region {} has {change:?}",
@@ -576,7 +587,7 @@ impl Reader {
                     }
                 }
                 None if !is_row => {
-                    let region = change.region.filter(|_| self.level != ChangeLevel::Stable);
+                    let region = change.region.filter(|_| !self.level.is_stable());
                     if last.insert(region, change.hlc) > Some(change.hlc) {
                         wrong.push(format!("R4: {change:?} comes after a later one"));
                     }

@@ -9,8 +9,9 @@ use hansa_consistency::changes::{self, Cursor, Filter, LoggedChange, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::Found;
+use hansa_consistency::unstable::ChangeLevel;
 use hansa_jepsen_check::random::Random;
 
 use super::facts::Facts;

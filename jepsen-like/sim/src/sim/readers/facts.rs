@@ -16,6 +16,8 @@ use crate::sim::profile::Profile;
 pub(in crate::sim) struct Facts {
     /// The topology, unless it changes during the run.
     topology: Option<Arc<Topology>>,
+    /// Whether regions may become read-only, or stop being read-only.
+    pub(super) changes_roles: bool,
     /// Whether an acknowledged write may be stored on only one disk.
     has_sole_replicas: bool,
     /// Whether a node that logs a value in place of its proposer may omit the time at which the value took effect. It does so before
@@ -36,6 +38,7 @@ impl Facts {
     pub(in crate::sim) fn new(profile: &Profile, topology: &Arc<Topology>) -> Facts {
         Facts {
             topology: has_fixed_topology(profile).then(|| Arc::clone(topology)),
+            changes_roles: profile.read_only,
             has_sole_replicas: profile.replicas == 1 || profile.seals,
             may_omit_dates: profile.upgraded_us > 0 || profile.compare_us > 0,
             ..Facts::default()

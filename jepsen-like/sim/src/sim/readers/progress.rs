@@ -1,4 +1,5 @@
-//! Checks that the stable timestamp advances while every region has a working majority (R14).
+//! Checks that the stable timestamp advances while every region has a working majority (R14). With `writers_only`, read-only regions
+//! need none.
 //!
 //! The check uses the simulator's own faults, and ignores the nodes that store none of a keyspace. Each replica must have been in one of
 //! three states for the whole period:
@@ -14,13 +15,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::quorum::is_majority;
-use hansa_consistency::replica::{ChangeLevel, Retention, Standing, Status};
+use hansa_consistency::replica::{Retention, Standing, Status};
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::ChangeLevel;
 use hansa_jepsen_check::nemesis::{Disk, Wire};
 
 use super::Surroundings;
 use super::facts::has_fixed_topology;
 use super::history::true_ms;
+use super::stable::awaited_sets;
 use crate::sim::network::{CUT, LOSS_MAX, Network};
 use crate::sim::node::Node;
 use crate::sim::profile::Profile;
@@ -29,14 +32,16 @@ use crate::sim::sizes::Sizes;
 /// The period for which the majorities must have worked, and the limit for the age of the stable timestamp, in microseconds.
 const WITHIN_US: u64 = 20_000_000;
 
-/// The keyspaces whose stable timestamps are checked.
+/// The keyspaces and levels whose stable timestamps are checked.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct StableProgress(BTreeMap<KeyspaceId, Replicas>);
+pub(in crate::sim) struct StableProgress(BTreeMap<(KeyspaceId, ChangeLevel), Replicas>);
 
 /// The replicas of one keyspace.
 #[derive(Debug, Default)]
 struct Replicas {
-    /// The replica sets of all shards in all regions.
+    /// All replicas of the keyspace.
+    ids: BTreeSet<NodeId>,
+    /// The replica sets of all shards in the regions that the level waits for.
     sets: BTreeSet<Vec<NodeId>>,
     /// `None` unless every set has a working majority, and all other replicas are silent or regional.
     state: Option<Availability>,
@@ -64,10 +69,15 @@ impl StableProgress {
             && profile.weather.loss <= LOSS_MAX
             && profile.retention.heartbeat_logs >= Retention::default().heartbeat_logs
             && sizes.is_default();
-        let mut keyspaces: BTreeMap<KeyspaceId, Replicas> = BTreeMap::new();
+        let mut keyspaces: BTreeMap<_, Replicas> = BTreeMap::new();
         for shard in topology.shards().filter(|_| applies) {
-            let replicas = keyspaces.entry(shard.keyspace).or_default();
-            replicas.sets.extend(topology.replicas(shard).into_values());
+            for level in [ChangeLevel::Stable, ChangeLevel::StableInWriters] {
+                let replicas = keyspaces.entry((shard.keyspace, level)).or_default();
+                let all = topology.replicas(shard).into_values();
+                replicas.ids.extend(all.flatten());
+                let awaited = awaited_sets(topology, shard, level);
+                replicas.sets.extend(awaited.map(|it| it.1));
+            }
         }
         StableProgress(keyspaces)
     }
@@ -80,12 +90,12 @@ impl StableProgress {
         statuses: &[Status],
     ) -> Vec<String> {
         let mut violations = Vec::new();
-        for (keyspace, replicas) in &mut self.0 {
+        for ((keyspace, level), replicas) in &mut self.0 {
             let state = replicas.availability(world, network, statuses);
             if state != replicas.state {
                 (replicas.state, replicas.since_us) = (state, world.now_us);
             }
-            if let Some(violation) = replicas.stall(world, *keyspace) {
+            if let Some(violation) = replicas.stall(world, *keyspace, *level) {
                 violations.push(violation);
                 replicas.since_us = world.now_us;
             }
@@ -101,7 +111,7 @@ impl Replicas {
         network: &Network,
         statuses: &[Status],
     ) -> Option<Availability> {
-        let ids: BTreeSet<NodeId> = self.sets.iter().flatten().copied().collect();
+        let ids = &self.ids;
         let nodes: Vec<&Node> = ids.iter().filter_map(|it| world.nodes.get(it)).collect();
         let is_heard = |node: &Node| {
             let is_cut = |to: NodeId| [CUT, Wire::Blackhole].contains(&network.wire(node.id, to));
@@ -140,18 +150,23 @@ impl Replicas {
     }
 
     /// Describes a working replica whose stable timestamp is too old.
-    fn stall(&self, world: &Surroundings<'_>, keyspace: KeyspaceId) -> Option<String> {
+    fn stall(
+        &self,
+        world: &Surroundings<'_>,
+        keyspace: KeyspaceId,
+        level: ChangeLevel,
+    ) -> Option<String> {
         let is_due = world.now_us >= self.since_us + WITHIN_US;
         let working = &self.state.as_ref().filter(|_| is_due)?.working;
         working.iter().find_map(|id| {
             let node = world.nodes.get(id)?;
             let (replica, now) = (node.replica.as_ref()?, node.now(world.now_us));
-            let resolved = replica.resolved_times(now, keyspace, ChangeLevel::Stable);
+            let resolved = replica.resolved_times(now, keyspace, level);
             let time = resolved.as_ref().map_or(Hlc::ZERO, |it| it.times.newest());
             let age_ms = true_ms(world.now_us).saturating_sub(time.ms());
             (age_ms >= WITHIN_US / 1000).then(|| {
                 format!(
-                    "R14: at {} ms, the stable timestamp of keyspace {} at node {} is {age_ms} ms old, although {working:?} have worked since {} ms; it waits for {:?}",
+                    "R14: at {} ms, the timestamp at {level:?} of keyspace {} at node {} is {age_ms} ms old, although {working:?} have worked since {} ms; it waits for {:?}",
                     world.now_us / 1000,
                     keyspace.0,
                     id.0,

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Page};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::Resolved;
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::ChangeLevel;
 
 use super::feeds::Feeds;
 use super::{Surroundings, store};

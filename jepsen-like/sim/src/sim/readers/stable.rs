@@ -7,27 +7,30 @@
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::{NodeId, RegionId, Row};
+use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::quorum::is_majority;
 use hansa_consistency::record::Record;
-use hansa_consistency::replica::ChangeLevel;
+use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::ChangeLevel;
 
 use super::Surroundings;
 use super::facts::Facts;
 use crate::sim::node::Node;
 
-/// Finds a region in which no majority of the shard's replicas has this version of a register, or a newer one.
+/// Finds a region in which no majority of the shard's replicas has this version of a register, or a newer one. With `writers_only`,
+/// only the regions that write count.
 pub(super) fn region_without(
     world: &Surroundings<'_>,
     facts: &Facts,
+    level: ChangeLevel,
     row: &Row,
     version: &Bytes,
 ) -> Option<RegionId> {
     let lacking = lacking(world, facts, row, version);
     let has = |id: NodeId| lacking.iter().all(|it| it.id != id);
     if let Some(topology) = facts.intact_topology() {
-        let mut regions = topology.replicas(row.shard()).into_iter();
+        let mut regions = awaited_sets(topology, row.shard(), level);
         return regions.find(|it| !is_majority(&it.1, has)).map(|it| it.0);
     }
     // The nodes may disagree on the replica sets, so require only that some node of the region has the version.
@@ -37,8 +40,29 @@ pub(super) fn region_without(
             .values()
             .any(|it| it.region == region && has(it.id))
     };
-    let mut replicas = lacking.iter().filter(|it| is_up_to_date(world, it, row));
+    let is_writer = |node: &Node| {
+        let tip = world.tip(node.id, row.shard().keyspace, ChangeLevel::Eventual);
+        tip.is_some_and(|it| it.1.is_written_by(node.region))
+    };
+    // A region that has just become a writer may not have been one when the version was delivered.
+    let is_awaited =
+        |node: &Node| level == ChangeLevel::Stable || (!facts.changes_roles && is_writer(node));
+    let mut replicas = lacking
+        .iter()
+        .filter(|it| is_awaited(it) && is_up_to_date(world, it, row));
     replicas.find(|it| !is_in(it.region)).map(|it| it.region)
+}
+
+/// The replicas of a shard in each region that a stream at this level waits for.
+pub(super) fn awaited_sets(
+    topology: &Topology,
+    shard: ShardId,
+    level: ChangeLevel,
+) -> impl Iterator<Item = (RegionId, Vec<NodeId>)> {
+    let sets = topology.replicas(shard).into_iter();
+    sets.filter(move |it| {
+        level == ChangeLevel::Stable || !topology.read_only.contains(&(shard.keyspace, it.0))
+    })
 }
 
 /// Finds a replica that has neither this version of a register nor a newer one.
