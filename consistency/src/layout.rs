@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
-//!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16>
+//!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16> | settled
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
 //!        unrecoverable/<shard> | unchecked/<keyspace u16><number u64>
 //!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16>
@@ -94,6 +94,8 @@ pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
 pub const EVICTED: &[u8] = b"evicted/";
 /// The key prefix of each node's renewal: the time of the eviction after which the node replaced its store.
 pub const RENEWED: &[u8] = b"renewed/";
+/// The key of the evicted nodes whose entries all replicas have. It requires stored format 5.
+pub(crate) const SETTLED: &[u8] = b"settled";
 /// The key prefix of the seals of each shard's writers.
 pub const SEALS: &[u8] = b"seals/";
 /// The key prefix of rosters.

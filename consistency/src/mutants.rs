@@ -833,6 +833,12 @@ rules! {
     StableWaitsForAll: Simulator, Script("a_stable_stream_continues_with_a_majority_of_each_region");
     /// The stable timestamp continues with the fastest replica of a region, without a majority.
     StableByOne: Simulator, Script("a_stable_stream_waits_for_a_majority_of_each_region");
+    /// A stable stream with `writers_only` waits for read-only regions.
+    WritersOnlyWaitsForReaders: Simulator, Script("a_stream_of_writers_does_not_wait_for_a_read_only_region");
+    /// A stable stream with `writers_only` waits for every replica while a region is evicted.
+    WritersOnlyNeedsAllInEviction: Script("a_stream_of_writers_continues_with_a_majority_during_an_eviction");
+    /// A replica does not store that an evicted node is settled, so a restart needs the reports of all replicas again.
+    SettledForgotten: Script("a_stream_of_writers_continues_with_a_majority_during_an_eviction");
     /// A replica does not ask other replicas for the closed timestamp of a writer that it cannot reach.
     ClosedTimestampNotRelayed: Simulator, Script("a_stable_stream_continues_while_a_replica_reaches_only_its_region");
     /// A strong write that another node logs for its failed proposer counts from the time of that entry.

@@ -9,6 +9,7 @@
 //! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
+//! | `change_level.rs` | The levels of change streams |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
 //! | `transaction.rs` | Transactions across rows |
 //! | `index.rs` | Secondary indexes |
@@ -19,6 +20,7 @@
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
 
 pub mod availability;
+mod change_level;
 mod claim;
 pub mod clear;
 mod delegation;
@@ -41,6 +43,7 @@ pub mod transaction;
 pub use crate::register::batches::{Batch, Batches, Combined, Executed};
 pub use crate::register::operation::{Action, Operation, Outcome};
 pub use crate::register::route::{Taken, take_delegated};
+pub use change_level::ChangeLevel;
 pub use delegation::{Delegate, Delegated};
 pub use durability::{BatchSequence, DiskProgress, EarlyRelease};
 pub use effect::Effect;

@@ -5,6 +5,7 @@
 //! changes NODE KEYSPACE READER         reads one page after that reader's cursor; a new reader starts at the present
 //! changes .. rows                      a new reader starts with the existing rows
 //! changes .. stable, changes .. strong reads at this consistency level instead of `eventual`
+//! changes .. stable writers_only       waits only for a majority in each region that writes
 //! changes .. ends                      also reports expirations
 //! changes .. room=BYTES                the size of a page
 //! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
@@ -25,8 +26,9 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::port::{Family, Reader};
 use hansa_consistency::record::Entry;
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::Found;
+use hansa_consistency::unstable::ChangeLevel;
 
 use super::cluster::Cluster;
 use super::words::{self, Words};
@@ -159,6 +161,7 @@ pub(crate) fn read(
     let replica = machine.replica.as_ref().expect("a node that runs");
     let row = words::row(&format!("{}/any", words.at(2)), None).expect("a keyspace");
     let level = match (has("stable"), has("strong")) {
+        (true, _) if has("writers_only") => ChangeLevel::StableInWriters,
         (true, _) => ChangeLevel::Stable,
         (_, true) => ChangeLevel::Strong,
         _ => ChangeLevel::Eventual,
@@ -176,6 +179,10 @@ pub(crate) fn read(
         });
     if cursor.predates_store(&resolved).is_some() {
         return vec!["too old".to_owned()];
+    }
+    // A node never moves a stable cursor back.
+    if resolved.is_stable && !cursor.is_covered(&resolved) {
+        return vec!["behind".to_owned()];
     }
     let all = Filter::all(&resolved);
     let find_ends = || has("ends").then(|| Ends::find(&machine.disk, &resolved).expect("rows"));

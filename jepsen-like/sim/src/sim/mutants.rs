@@ -322,6 +322,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::CollectedPutIsCurrent => Some(Focus::Streams),
         Mutant::StableByOne
         | Mutant::StableWaitsForAll
+        | Mutant::WritersOnlyWaitsForReaders
         | Mutant::ClosedTimestampNotRelayed
         | Mutant::ProgressIgnoresWriters
         | Mutant::ForwardedOnlyWithinRegion

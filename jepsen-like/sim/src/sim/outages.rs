@@ -6,7 +6,7 @@
 pub(super) mod conditions;
 mod streams;
 
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::replica::Retention;
 use hansa_consistency::topology::Topology;
 use hansa_jepsen_check::nemesis::Action;
@@ -40,6 +40,8 @@ pub(super) struct Outage {
     actions: Vec<(u64, Action)>,
     /// The number of regions that have one node more than a shard has replicas.
     sparse_regions: usize,
+    /// Whether the last region is read-only for the last keyspace.
+    has_read_only_region: bool,
     /// The start of the probes in microseconds, if the run has any.
     probes_from_us: Option<u64>,
     /// Whether the run must not lose data, except through its actions.
@@ -78,11 +80,16 @@ impl Outage {
         }
     }
 
-    /// Adds the further nodes of the sparse regions.
+    /// Adds the further nodes of the sparse regions, and the role of a read-only region.
     pub(super) fn add_nodes(&self, topology: &mut Topology) {
         let fresh = (topology.nodes().count() as u16..).map(NodeId);
         let sparse = topology.regions.values_mut().take(self.sparse_regions);
         sparse.zip(fresh).for_each(|(nodes, id)| nodes.push(id));
+        if self.has_read_only_region {
+            let keyspace = KeyspaceId(topology.keyspaces.len() as u16 - 1);
+            let region = RegionId(SIZE as u8 - 1);
+            topology.read_only.insert((keyspace, region));
+        }
     }
 
     /// Schedules the actions. Call this before the run starts.

@@ -73,6 +73,7 @@ pub(crate) struct EvictionState {
     pub(crate) remembers: bool,
     late: LateWrites,
     last_writes: Option<last_writes::LastWrites>,
+    settled: settled::SettledNodes,
 }
 
 /// The `meta` records with which a node's new store starts after an eviction. They include the old store's evictions and its *rosters*,
@@ -122,6 +123,7 @@ impl Replica {
         let evictions = &mut self.membership.evicted;
         evictions.remembers = reader.get(Family::Meta, layout::REMEMBERS)?.is_some();
         evictions.last_writes = read_meta(reader, layout::LAST_WRITES)?;
+        evictions.settled = read_meta(reader, layout::SETTLED)?.unwrap_or_default();
         if let Some(late) = reader.get(Family::Meta, layout::LATE)? {
             evictions.late = match late == MERGED.to_record() {
                 true => LateWrites::Merged,
@@ -259,6 +261,7 @@ impl Replica {
             // (`sessions/vouching.rs`), on the basis of entries that are now gone.
             self.forget_stated(node);
         }
+        self.forget_settled(turn, node);
         self.membership.evicted.known.renewed.insert(node, at);
         turn.store(Family::Meta, layout::renewed(node), &at);
     }

@@ -178,6 +178,7 @@ impl Case {
                 (Condition::ZoneDown, 1) => SIZE,
                 _ => 0,
             },
+            has_read_only_region: false,
             limits_loss: moves || self.condition == Condition::LostDisk,
             excludes_readers: matches!(self.load, Load::Regional | Load::Indexes),
         }

@@ -14,14 +14,16 @@ use crate::sim::profile::Profile;
 pub(super) fn setup(mut profile: Profile, turn: u64, random: &mut Random) -> Setup {
     adapt(&mut profile);
     profile.add_readers_with_history(0);
+    let has_read_only_region = turn % 8 == 5;
     let actions = match turn % 4 {
         0 => failed_minority(&mut profile, random),
-        1 => failed_region(&mut profile),
+        1 => failed_region(&mut profile, has_read_only_region),
         2 => deaf_majority(&mut profile),
         _ => one_way_cut(&mut profile),
     };
     let outage = Outage {
         actions: actions.into_iter().map(|it| (BEGINS_US, it)).collect(),
+        has_read_only_region,
         ..Outage::default()
     };
     Setup {
@@ -56,10 +58,10 @@ fn failed_minority(profile: &mut Profile, random: &mut Random) -> Vec<Action> {
     actions
 }
 
-/// The last region is down. One keyspace is stored only in the other regions.
-fn failed_region(profile: &mut Profile) -> Vec<Action> {
+/// The last region is down. One keyspace is stored only in the other regions, or is read-only in the last region.
+fn failed_region(profile: &mut Profile, is_read_only: bool) -> Vec<Action> {
     profile.replicas = 1;
-    (profile.idle_shards, profile.idle_regions) = (2, SIZE - 1);
+    (profile.idle_shards, profile.idle_regions) = (2, SIZE - usize::from(!is_read_only));
     vec![Action::Kill(SIZE - 1)]
 }
 

@@ -9,18 +9,51 @@
 //!
 //! Each heartbeat lists the sender's settled nodes.
 //!
-//! If all replicas consider a node settled, they have the same entries from its old store, and will not get any others. When the node
-//! returns with a new store, it writes only after it has received rows from a replica that no longer considers it settled. The node's clock
-//! is then above every time that the replica reported while listing the node as settled. The stable timestamp is the minimum of the
-//! reported times, so no entry of the node can arrive at or below it.
+//! If all replicas consider a node settled, they have the same entries from its old store, and will not get any others. No smaller set of
+//! replicas is enough, because a replica that is away may have an entry that the others lack. From stored format 5, each replica stores
+//! this result. It then survives a restart, after which an absent replica could not confirm the entries again.
+//!
+//! When the node returns with a new store, it writes only after its readmission, which needs a response from every replica that has its
+//! data (`lost.rs`). A replica responds only when it no longer considers the node settled. The node's clock is then above every time that
+//! any replica reported while listing the node as settled. The stable timestamp is at most such a time, so no entry of the node can arrive
+//! at or below it. This holds for any subset of the reports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::eviction::Renewed;
 use crate::key::NodeId;
-#[cfg(feature = "mutants")]
+use crate::layout;
 use crate::mutants::Mutant;
+use crate::port::Family;
 use crate::replica::Replica;
+use crate::replica::peer::Peer;
+use crate::replica::step::Turn;
+
+/// The nodes that all replicas have reported as settled.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct SettledNodes {
+    /// The rebalancing stage in which they did. In a later stage, this node can share shards with other replicas.
+    stage: u64,
+    /// The renewal that identifies each node's outdated store.
+    stores: BTreeMap<NodeId, Hlc>,
+}
+
+impl Encode for SettledNodes {
+    fn encode(&self, out: &mut Encoder) {
+        out.number(self.stage);
+        let pairs = self.stores.iter();
+        out.list(pairs.map(|(node, at)| (u64::from(node.0), *at)));
+    }
+    fn decode(input: &mut Decoder) -> Decoded<SettledNodes> {
+        let node = |number| u16::try_from(number).ok().map(NodeId);
+        Ok(SettledNodes {
+            stage: input.number("stage of the settled nodes")?,
+            stores: BTreeMap::from_iter(input.map("settled nodes", node)?),
+        })
+    }
+}
 
 impl Replica {
     /// The nodes that this replica considers settled, in the form that heartbeats carry.
@@ -45,6 +78,7 @@ impl Replica {
                 }
             }
         }
+        nodes.extend(self.remembered_settled());
         nodes.into_iter().map(|it| self.as_settled(it)).collect()
     }
 
@@ -63,6 +97,50 @@ impl Replica {
         settled.into_iter().map(|it| it.node).collect()
     }
 
+    /// Whether a peer's last heartbeat has listed a node as settled.
+    pub(crate) fn is_settled_at(&self, peer: &Peer, node: NodeId) -> bool {
+        peer.settled.contains(&self.as_settled(node))
+    }
+
+    /// The nodes that were settled everywhere at some time in this rebalancing stage, and have not replaced their stores since.
+    pub(crate) fn remembered_settled(&self) -> BTreeSet<NodeId> {
+        let known = &self.membership.evicted.settled;
+        if known.stage != self.moves().since || self.is_outdated(self.me.node) {
+            return BTreeSet::new();
+        }
+        let stores = known.stores.iter();
+        let current = stores.filter(|(node, at)| self.renewed(**node) == **at);
+        let nodes = current.map(|it| *it.0);
+        nodes.filter(|it| self.is_evicted(*it)).collect()
+    }
+
+    /// Stores the nodes that have become settled everywhere.
+    pub(crate) fn remember_settled(&mut self, turn: &mut Turn<'_>) {
+        if !self.writes_format_5() || !self.votes() || self.rules.broken(Mutant::SettledForgotten) {
+            return;
+        }
+        let (mut nodes, known) = (self.settled_everywhere(), self.remembered_settled());
+        if nodes.is_subset(&known) {
+            return;
+        }
+        nodes.extend(known);
+        let settled = SettledNodes {
+            stage: self.moves().since,
+            stores: nodes.into_iter().map(|it| (it, self.renewed(it))).collect(),
+        };
+        turn.store(Family::Meta, layout::SETTLED.into(), &settled);
+        self.membership.evicted.settled = settled;
+    }
+
+    /// Forgets that a node was settled, because it has another store. If its old store returns later, the entries of the store in between
+    /// are not settled.
+    pub(super) fn forget_settled(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+        let settled = &mut self.membership.evicted.settled;
+        if settled.stores.remove(&node).is_some() {
+            turn.store(Family::Meta, layout::SETTLED.into(), &*settled);
+        }
+    }
+
     /// Builds the heartbeat's report that a node is settled. The report identifies the outdated store, so that it does not apply to a later
     /// eviction of the node's next store.
     fn as_settled(&self, node: NodeId) -> Renewed {
@@ -73,3 +151,6 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(SettledNodes);
