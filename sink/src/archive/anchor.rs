@@ -5,8 +5,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::coverage::{MISSING_AFTER_MS, RegionTimes};
+use super::coverage::RegionTimes;
 use super::{Chain, Full};
+
+/// The time within which a write reaches every region, except during an outage.
+const REPLICATED_WITHIN_MS: u64 = 15_000;
 
 /// The fields of a [`Chain`] at an earlier moment.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
@@ -37,12 +40,12 @@ impl Chain {
             self.anchor = Some(position.clone());
         }
         // During a partition, the age of a position does not show that the other side has it.
-        if position.newest_ms() > self.through_ms + MISSING_AFTER_MS {
+        if position.newest_ms() > self.through_ms + REPLICATED_WITHIN_MS {
             self.next_anchor = None;
             return;
         }
         let through_ms = self.through_ms;
-        let is_old = |it: &mut Anchor| it.newest_ms() + MISSING_AFTER_MS <= through_ms;
+        let is_old = |it: &mut Anchor| it.newest_ms() + REPLICATED_WITHIN_MS <= through_ms;
         if let Some(anchor) = self.next_anchor.take_if(is_old) {
             self.anchor = Some(anchor);
         }
@@ -55,7 +58,7 @@ impl Chain {
         let Some(oldest) = self.fulls.first() else {
             return;
         };
-        let is_of_outage = oldest.passed_ms > self.through_ms + MISSING_AFTER_MS;
+        let is_of_outage = oldest.passed_ms > self.through_ms + REPLICATED_WITHIN_MS;
         let is_earlier = |it: &Anchor| it.next_segment < oldest.first_segment;
         if is_of_outage && self.anchor.as_ref().is_some_and(is_earlier) {
             (self.anchor, self.next_anchor) = (None, None);

@@ -15,8 +15,8 @@ use super::calendar::Calendar;
 use super::{Chain, RestorePoint};
 use crate::clock::format_time;
 
-/// A region is missing if it is further behind the newest region than this. A restart or the loss of one replica delays it for less.
-pub(super) const MISSING_AFTER_MS: u64 = 15_000;
+/// A region is missing if it is further behind the newest region than this. The loss of one of three replicas delays it for less.
+const MISSING_AFTER_MS: u64 = 6_000;
 
 /// For each region that writes a keyspace, the time up to which its writes were read.
 pub(crate) type RegionTimes = BTreeMap<String, u64>;
@@ -207,8 +207,8 @@ mod tests {
         let mut chain = Chain::new(1);
         for (seconds, end_s, expected) in [
             (vec![100, 101, 102], 100, ""),
-            (vec![100, 113, 115], 100, ""),
-            (vec![100, 114, 116], 114, "a"),
+            (vec![100, 104, 106], 100, ""),
+            (vec![100, 105, 107], 105, "a"),
             (vec![100, 120, 200], 200, "a b"),
             (vec![190, 201, 201], 200, "a"),
             (vec![0, 201, 201], 200, "a"),
