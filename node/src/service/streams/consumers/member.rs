@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::state::{Spec, Stored, Window};
+use super::state::{IDLE_RENEWAL_AFTER, SaveTime, Spec, Stored, Window, pause_between_saves};
 use crate::access::grant::KeyPrefixes;
 use crate::failure::Failure;
 use crate::limits::{CONSUMER_LEASE, CONSUMER_RENEWED_EVERY, CONSUMER_SAVED_EVERY};
@@ -52,6 +52,7 @@ pub(super) struct MemberState {
     /// No changes are delivered after this time.
     pub(super) lease_until: Duration,
     saved_at: Duration,
+    save_time: SaveTime,
     /// The random number that changes when the consumer is rewound ([`Stored::run`]).
     pub(super) run: u64,
     /// The number of requests to retry the dead letters ([`Stored::retries`]).
@@ -218,22 +219,25 @@ impl Edge {
 
     /// Saves progress and renews the lease. Returns when workers have stopped pulling or the consumer is rewound.
     async fn maintain_lease(&self, name: &str, member: &Member, run: u64) -> Result<(), Failure> {
-        let mut members = 1;
+        let mut pause = CONSUMER_SAVED_EVERY;
         loop {
-            match self.save(name, member, run, true).await {
-                Ok(Some(count)) => members = count.max(1),
+            let began = self.driver.monotonic();
+            let saved = self.save(name, member, run, true).await;
+            let took = self.driver.monotonic().saturating_sub(began);
+            member.send_if_modified(|state| {
+                state.save_time.record(took);
+                false
+            });
+            match saved {
+                Ok(Some(next)) => pause = next,
                 Ok(None) => return Ok(()),
-                Err(failure) if self.driver.monotonic() >= member.borrow().lease_until => {
-                    return Err(failure);
-                }
+                Err(failure) if self.ends_membership(member, &failure) => return Err(failure),
                 Err(Failure { message, .. }) => tracing::debug!(
                     message,
                     name,
                     "cannot save the consumer's position and lease; retrying"
                 ),
             }
-            // All members write the same register. This pause keeps the total near one write per second, and makes collisions rare.
-            let pause = (CONSUMER_SAVED_EVERY * members as u32).min(CONSUMER_RENEWED_EVERY);
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 4.0)).await;
             let now = self.driver.monotonic();
             member.send_if_modified(|state| state.expire(now));
@@ -245,7 +249,21 @@ impl Edge {
         }
     }
 
-    /// Saves the progress, and either renews the lease or leaves. Returns the number of members, or `None` if the consumer was
+    /// Whether a failed save ends the membership. A node that is cut off or cannot write sends its workers to other nodes as soon as its
+    /// lease ends. A node that is only slow keeps its windows for longer, because it may still hold its slices at the next save.
+    fn ends_membership(&self, member: &Member, failure: &Failure) -> bool {
+        let cannot_save = failure.has_reason(Reason::QuorumUnreachable)
+            || failure.has_reason(Reason::StoreFailed)
+            || !self.disk_answers();
+        let state = member.borrow();
+        let end = match cannot_save || state.lease_until.is_zero() {
+            true => state.lease_until,
+            false => state.saved_at + CONSUMER_LEASE - CONSUMER_SAVED_EVERY,
+        };
+        self.driver.monotonic() >= end
+    }
+
+    /// Saves the progress, and either renews the lease or leaves. Returns the pause before the next save, or `None` if the consumer was
     /// rewound or deleted.
     async fn save(
         &self,
@@ -253,8 +271,9 @@ impl Edge {
         member: &Member,
         run: u64,
         stays: bool,
-    ) -> Result<Option<usize>, Failure> {
+    ) -> Result<Option<Duration>, Failure> {
         let (me, deadline) = (self.names().node_name(self.node).to_owned(), self.soon());
+        let (began, save_time) = (self.driver.monotonic(), member.borrow().save_time);
         loop {
             let found = self.consumer(name, deadline).await?;
             let Some((before, expect)) = found.filter(|it| it.0.run == run) else {
@@ -272,7 +291,7 @@ impl Edge {
                 for (number, it) in &state.windows {
                     stored.save(&me, *number, it.progress(), it.is_surplus && !it.is_out());
                 }
-                let is_old = now.monotonic >= state.saved_at + CONSUMER_RENEWED_EVERY;
+                let is_old = now.monotonic >= state.saved_at + IDLE_RENEWAL_AFTER;
                 is_due =
                     std::mem::take(&mut state.is_busy) || is_old || state.lease_until.is_zero();
                 state.windows.len() < count
@@ -281,6 +300,8 @@ impl Edge {
                 true => stored.renew(&me, now.wall_ms),
                 false => stored.leave(&me),
             }
+            let lease = save_time.lease(stored.members(), now.monotonic.saturating_sub(began));
+            stored.shorten_lease(&me, lease);
             is_due |= stored.held_by(&me) != before.held_by(&me);
             if is_due && stored != before {
                 let write = self.store_consumer(name, expect, Some(&stored), deadline);
@@ -294,11 +315,16 @@ impl Edge {
                 if is_due && stays {
                     // Shorten the local lease by a margin, so that this node stops delivering before other nodes consider the lease
                     // expired. This holds unless the clock skew exceeds the margin.
-                    let lease = CONSUMER_LEASE - CONSUMER_SAVED_EVERY;
+                    let lease = lease - CONSUMER_SAVED_EVERY;
                     (state.saved_at, state.lease_until) = (now.monotonic, now.monotonic + lease);
                 }
             });
-            return Ok(Some(stored.members()));
+            // Save again as soon as the lease of another member ends, to take over its slices.
+            let pause = pause_between_saves(stored.members());
+            let expiry = stored.until_next_expiry(&me, self.driver.now().wall_ms);
+            return Ok(Some(
+                expiry.map_or(pause, |it| it.clamp(CONSUMER_SAVED_EVERY, pause)),
+            ));
         }
     }
 

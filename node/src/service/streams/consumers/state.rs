@@ -17,16 +17,18 @@
 //!
 //! # Reading order
 //!
-//! 1. `state/stored.rs`: the register's contents, including the leases.
+//! 1. `state/stored.rs`: the register's contents, including the leases. `state/lease.rs` chooses their length.
 //! 2. `state/window.rs`: delivery order, acknowledgements and retries within one slice.
 //! 3. `state/parked.rs`: the snapshots of parked changes.
 
+mod lease;
 mod parked;
 mod stored;
 #[cfg(test)]
 mod tests;
 mod window;
 
+pub(crate) use lease::{IDLE_RENEWAL_AFTER, SaveTime, pause_between_saves};
 pub(crate) use parked::{Manifest, Parked, Usage};
 pub(crate) use stored::{Progress, ResumePoint, Slice, Spec, Stored};
 pub(crate) use window::{DeadLetterWrite, Handle, Parking, Window};

@@ -5,6 +5,7 @@
 //! the slice's position can move past it. A change that has used up its attempts becomes a *dead letter*.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_proto::v1;
@@ -93,6 +94,10 @@ pub(crate) struct Stored {
     pub(crate) retries: u64,
     /// The time of each member's last save, by its own clock.
     members: BTreeMap<String, u64>,
+    /// The length of each member's lease in milliseconds, if it is not [`CONSUMER_LEASE`]. Versions up to 0.3.0 ignore this field and
+    /// drop it when they save. That only lengthens the leases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    leases: BTreeMap<String, u64>,
     pub(crate) slices: Vec<Slice>,
 }
 
@@ -120,6 +125,10 @@ impl Spec {
     }
 }
 
+fn lease_ms(leases: &BTreeMap<String, u64>, member: &str) -> u64 {
+    leases.get(member).copied().unwrap_or(LEASE_MS)
+}
+
 impl Stored {
     pub(crate) fn new(spec: Spec, place: &ResumePoint, run: u64, now_ms: u64) -> Stored {
         let slice = Slice {
@@ -142,6 +151,7 @@ impl Stored {
             run,
             retries: 0,
             members: BTreeMap::new(),
+            leases: BTreeMap::new(),
         };
         stored.rewind(place, run, now_ms);
         stored
@@ -179,7 +189,14 @@ impl Stored {
     pub(crate) fn holder<'a>(&self, slice: &'a Slice, now_ms: u64) -> Option<(&'a str, u64)> {
         let holder = slice.holder.as_deref()?;
         let saved = *self.members.get(holder)?;
-        (now_ms < saved + LEASE_MS).then_some((holder, saved))
+        (now_ms < saved + lease_ms(&self.leases, holder)).then_some((holder, saved))
+    }
+
+    /// The time until the first lease of another member ends.
+    pub(crate) fn until_next_expiry(&self, member: &str, now_ms: u64) -> Option<Duration> {
+        let others = self.members.iter().filter(|it| it.0 != member);
+        let ends = others.map(|(name, saved)| saved + lease_ms(&self.leases, name));
+        Some(Duration::from_millis(ends.min()?.saturating_sub(now_ms)))
     }
 
     /// The lag of a slice at its last save, or at the current time if the slice has no holder.
@@ -240,7 +257,8 @@ impl Stored {
     /// members as slices.
     pub(crate) fn renew(&mut self, member: &str, now_ms: u64) {
         self.members
-            .retain(|name, saved| name == member || now_ms < *saved + LEASE_MS);
+            .retain(|name, saved| name == member || now_ms < *saved + lease_ms(&self.leases, name));
+        self.leases.remove(member);
         if self.members.contains_key(member) || self.members.len() < self.slices.len() {
             self.members.insert(member.to_owned(), now_ms);
         }
@@ -253,12 +271,21 @@ impl Stored {
             .for_each(|it| it.holder = Some(member.to_owned()));
     }
 
+    /// Shortens the lease that a member has just renewed.
+    pub(crate) fn shorten_lease(&mut self, member: &str, lease: Duration) {
+        if self.members.contains_key(member) && lease < CONSUMER_LEASE {
+            self.leases
+                .insert(member.to_owned(), lease.as_millis() as u64);
+        }
+    }
+
     pub(crate) fn leave(&mut self, member: &str) {
         self.members.remove(member);
         self.free_slices();
     }
 
     fn free_slices(&mut self) {
+        self.leases.retain(|it, _| self.members.contains_key(it));
         for slice in &mut self.slices {
             slice.holder.take_if(|it| !self.members.contains_key(it));
         }
@@ -295,6 +322,7 @@ mod tests {
             let mut stored = Stored::new(spec, &place, random.random(), random.random());
             stored.retries = random.random();
             stored.members.insert(text.clone(), random.random());
+            stored.leases.insert(text.clone(), random.random());
             for slice in &mut stored.slices {
                 slice.holder = random.random::<bool>().then(|| text.clone());
                 slice.progress.failing = random.random();

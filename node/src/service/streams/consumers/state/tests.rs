@@ -180,6 +180,25 @@ fn members_balance_their_slices_and_take_over_when_a_lease_expires() {
 }
 
 #[test]
+fn short_lease_ends_early_unless_an_older_version_has_saved_since() {
+    let mut short = stored(1);
+    short.renew("a", 0);
+    short.shorten_lease("a", 7 * SECOND);
+    assert_eq!(short.until_next_expiry("b", 5000), Some(2 * SECOND));
+    assert_eq!(short.until_next_expiry("a", 5000), None);
+    let mut json: serde_json::Value = serde_json::from_slice(&short.encode()).unwrap();
+    json.as_object_mut().unwrap().remove("leases").unwrap();
+    let long = Stored::decode(json.to_string().as_bytes()).unwrap();
+    for (mut stored, end_ms) in [(short, 7000), (long, 15_000)] {
+        stored.renew("b", end_ms - 1);
+        assert!(stored.held_by("b").is_empty());
+        assert!(stored.holder(&stored.slices[0], end_ms).is_none());
+        stored.renew("b", end_ms);
+        assert_eq!(stored.held_by("b"), [(0, false)]);
+    }
+}
+
+#[test]
 fn consumer_state_in_format_1_is_readable() {
     let text = r#"{"format":1,"spec":{"keyspace":"orders","key_prefix":[101],"without_parts":false,"current_only":true,"level":1,
         "slices":1,"tries":12,"dead_letters":"dead"},"run":5,"retries":0,"members":{"eu-1":9000},"slices":[{"holder":"eu-1",
