@@ -10,6 +10,7 @@ mod conflicts;
 mod defaults;
 mod faces;
 mod fields;
+mod full_disk;
 mod groups;
 mod index_values;
 mod indexes;
@@ -53,7 +54,7 @@ use crate::metrics::Metrics;
 use crate::open::{Plan, open};
 use crate::service::now;
 use crate::settings::{Names, TopologySpec};
-use crate::store::{Engine, Options};
+use crate::store::{Engine, Options, Store};
 use crate::traces::Traces;
 
 /// A topology with one node in one region, and keyspaces of registers, counters, sets and distinct counts.
@@ -139,6 +140,15 @@ pub(crate) async fn run(topology: &str) -> Running {
 
 /// Like `run`, but the node exports its traces through the `Traces` that `traces` returns.
 async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Running {
+    run_with_store(topology, traces, |store| store).await
+}
+
+/// Like `run_traced`, but the driver uses the store that `wrap` returns.
+async fn run_with_store(
+    topology: &str,
+    traces: impl FnOnce(&Names) -> Traces,
+    wrap: impl FnOnce(Arc<dyn Store>) -> Arc<dyn Store>,
+) -> Running {
     let topology = TopologySpec::from_text(Path::new("t"), topology).unwrap();
     let names = Arc::new(topology.names().unwrap());
     let (dir, node) = (TempDir::new().unwrap(), NodeId(0));
@@ -155,8 +165,9 @@ async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Ru
         },
     };
     let opened = open(plan, &AtomicBool::new(false)).unwrap();
+    let store = wrap(opened.store);
     let metrics = Arc::new(Metrics::new(Arc::clone(&names), node));
-    let kept = (Arc::clone(&opened.store), Arc::clone(&metrics));
+    let kept = (Arc::clone(&store), Arc::clone(&metrics));
     let formats = Formats::new(kept, 2, None);
     let greeting = Greeting::new(&names, node, opened.opened, formats);
     let mut starts = opened.opened.start;
@@ -164,7 +175,7 @@ async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Ru
         replica: opened.replica,
         config: opened.config,
         opened: opened.opened,
-        store: opened.store,
+        store,
         sequence: opened.sequence,
         next_start: Box::new(move || {
             starts += 1;

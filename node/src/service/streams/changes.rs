@@ -12,13 +12,14 @@
 //! # Reading order
 //!
 //! 1. `changes/wire.rs`: parsing the request and building the reply.
-//! 2. This file: reading and waiting on the local node.
+//! 2. This file: reading and waiting on the local node. `changes/disk.rs` ends the wait if the disk cannot store new changes.
 //! 3. `changes/gather.rs`: fetching from other nodes the shards that this node cannot serve.
 //! 4. `changes/stalled.rs`: detecting readers that do not advance.
 //! 5. `changes/log.rs`: `Admin.ReadLog`, which reads the same stream for continuous backups.
 //! 6. `changes/anywhere.rs`: reading from other regions, for the DynamoDB API.
 
 mod anywhere;
+mod disk;
 mod gather;
 mod log;
 mod stalled;
@@ -40,6 +41,7 @@ use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::disk::DISK_CHECKED_EVERY;
 use self::wire::ReplyOptions;
 pub(in crate::service) use self::wire::allow_for_waiting;
 use crate::driver::{ChangeSource, Tip, plain};
@@ -297,6 +299,15 @@ impl Edge {
             let closing = self.streams.changes.closing.notified();
             self.check_accepts_clients()?;
             let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
+            let advances = match &look {
+                FeedRead::Page(page, _) => {
+                    page.has_news() || page.more || wanted.start.reads_rows()
+                }
+                FeedRead::Behind(..) | FeedRead::NoTip(_) => false,
+            };
+            if !advances {
+                self.check_stores_changes(&wanted.filter)?;
+            }
             // A write to any row can bring this node up to the cursor.
             let _interest =
                 matches!(look, FeedRead::Behind(..)).then(|| feed.demand.follow(Bytes::new()));
@@ -324,11 +335,17 @@ impl Edge {
                     )
                 }
             };
-            let (bell, closing) = (pin!(bell), pin!(closing));
-            tokio::select! {
-                () = bell => {}
-                () = closing => {}
-                () = sleep_until(until) => {}
+            let (mut bell, mut closing) = (pin!(bell), pin!(closing));
+            loop {
+                let check_at = until.min(Instant::now() + DISK_CHECKED_EVERY);
+                tokio::select! {
+                    () = &mut bell => break,
+                    () = &mut closing => break,
+                    () = sleep_until(check_at) => {}
+                }
+                if check_at == until || self.check_stores_changes(&wanted.filter).is_err() {
+                    break;
+                }
             }
             // Skip the changes to other rows without reading them, or every waiting call would cost time for every write.
             if let Start::Cursor(cursor) = &mut wanted.start
@@ -550,6 +567,7 @@ fn is_specific_to_node(failure: &Failure) -> bool {
         Reason::NotHere,
         Reason::AwaitingReadmission,
         Reason::Damaged,
+        Reason::StoreFailed,
     ];
     failure.is_cursor_too_old() || reasons.into_iter().any(|it| failure.has_reason(it))
 }

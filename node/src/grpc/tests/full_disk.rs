@@ -1,0 +1,122 @@
+//! Tests the change streams of a node whose disk is so full that it drops the log entries of its peers, although it still writes.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use hansa_consistency::port::{Family, Write};
+
+use super::*;
+use crate::store::{Stats, StoreError, View, VisitEach};
+
+/// A second region for [`ALONE`]. Its node never starts.
+const OTHER_REGION: &str = r#"
+[[regions]]
+name = "there"
+nodes = [{ name = "other", peer_address = "127.0.0.1:3", client_address = "127.0.0.1:4" }]
+"#;
+
+struct NearlyFull {
+    inner: Arc<dyn Store>,
+    is_full: Arc<AtomicBool>,
+}
+
+impl View for NearlyFull {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.inner.get(family, key)
+    }
+
+    fn scan_each(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut VisitEach<'_>,
+    ) -> Result<(), StoreError> {
+        self.inner.scan_each(family, from, to, visit)
+    }
+}
+
+impl Store for NearlyFull {
+    fn shortage(&self) -> Option<(u64, u64)> {
+        self.is_full.load(Ordering::SeqCst).then_some((60, 100))
+    }
+
+    fn engine(&self) -> Engine {
+        self.inner.engine()
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn View>, StoreError> {
+        self.inner.snapshot()
+    }
+
+    fn apply(&self, batch: &[Write]) -> Result<(), StoreError> {
+        self.inner.apply(batch)
+    }
+
+    fn forget(&self, family: Family, from: Bytes, to: Bytes) {
+        self.inner.forget(family, from, to);
+    }
+
+    fn write_format(&self, format: u8) {
+        self.inner.write_format(format);
+    }
+
+    fn room_for(&self, bytes: u64) -> Result<(), StoreError> {
+        self.inner.room_for(bytes)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.inner.sync()
+    }
+
+    fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
+        self.inner.checkpoint(dir)
+    }
+
+    fn maintain(&self) -> Result<(), StoreError> {
+        self.inner.maintain()
+    }
+
+    fn stats(&self) -> Stats {
+        self.inner.stats()
+    }
+}
+
+/// Fills the disk while a call waits for changes, and returns the outcome of that call.
+async fn wait_while_the_disk_fills(
+    topology: &str,
+    wait_ms: u32,
+) -> Result<v1::ChangesReply, Failure> {
+    let is_full = Arc::new(AtomicBool::new(false));
+    let wrap = |inner: Arc<dyn Store>| -> Arc<dyn Store> {
+        let is_full = Arc::clone(&is_full);
+        Arc::new(NearlyFull { inner, is_full })
+    };
+    let node = run_with_store(topology, |_| Traces::default(), wrap).await;
+    let mut request = v1::ChangesRequest {
+        keyspace: "profiles".into(),
+        ..v1::ChangesRequest::default()
+    };
+    let now = node.edge.changes(request.clone(), None).await.unwrap();
+    request.from = Some(v1::changes_request::From::Cursor(now.cursor));
+    request.wait_ms = wait_ms;
+    request.options.get_or_insert_default().deadline_ms = 60_000;
+    let fill = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        is_full.store(true, Ordering::SeqCst);
+    };
+    let waiting = tokio::time::timeout(Duration::from_secs(20), node.edge.changes(request, None));
+    let (outcome, ()) = tokio::join!(waiting, fill);
+    outcome.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_disk_ends_a_wait_for_changes_only_if_another_replica_exists() {
+    let two_regions = format!("{ALONE}{OTHER_REGION}");
+    let (replicated, alone) = tokio::join!(
+        wait_while_the_disk_fills(&two_regions, 30_000),
+        wait_while_the_disk_fills(ALONE, 2500),
+    );
+    assert_eq!(replicated.unwrap_err().reason, "STORE_FAILED");
+    assert!(alone.unwrap().changes.is_empty());
+}
