@@ -386,14 +386,15 @@ pub const CONSUMER_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::fr
 /// The minimum, default and maximum time in which a client must acknowledge a change, in milliseconds.
 pub const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
 
-/// How long a *member*, a node that delivers some of a consumer's changes, holds its slices after it last saved its progress.
+/// The longest time for which a *member*, a node that delivers some of a consumer's changes, holds its slices after it last saved its
+/// progress. A member whose saves are fast takes a shorter lease.
 pub const CONSUMER_LEASE: Duration = Duration::from_secs(15);
 
 /// How often a member saves its progress while changes are being acknowledged.
 pub const CONSUMER_SAVED_EVERY: Duration = Duration::from_secs(1);
 
-/// How often an idle member saves its progress, to renew its lease. The member gives up its slices if no worker has pulled from it for
-/// this long.
+/// The longest pause between two saves, each of which renews a member's lease. The member gives up its slices if no worker has pulled
+/// from it for this long.
 pub const CONSUMER_RENEWED_EVERY: Duration = Duration::from_secs(5);
 
 /// A slice reads no further page while it has this many unfinished changes. This also limits the changes in one pull or one ack.

@@ -12,7 +12,7 @@
 //! | `link/ballast.rs` | The task that holds disk space for uploads |
 //! | `link/backlog.rs` | The task that counts the unsent writes |
 //! | `link/gate.rs` | The rules for the requests of applications |
-//! | `link/connection.rs` | The connection to the hub |
+//! | `link/connection.rs`, `link/silence.rs` | The connection to the hub, and the detection of a silent node |
 //! | `link/view.rs` | The shared state, and the status that operators see |
 
 mod backlog;
@@ -25,6 +25,7 @@ mod held;
 mod keyspaces;
 mod outbox;
 mod pace;
+mod silence;
 mod sweep;
 mod upload;
 mod view;

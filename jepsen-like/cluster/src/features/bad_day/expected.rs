@@ -75,37 +75,6 @@ pub(super) const EXPECTED: &[Expected] = &[
         cause: "The stream of a DynamoDB table reads at `stable`, so it stops everywhere while any region lacks a majority of a shard.",
         ..NOTHING
     },
-    Expected {
-        features: &[ContinuousBackup],
-        cases: REGION_FAILS,
-        cause: "A continuous backup waits for a missing region for 15 seconds before its restorable time advances again.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[Sink, Stream, Consumer],
-        cases: &[(ANY, &[FullDisk])],
-        cause: "A sink or stream reader that uses a node with a full disk can stop receiving changes, instead of moving to another node.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[SiteLink, SiteUpload],
-        cases: &[(ANY, &[ZoneDown])],
-        cause: "An edge site can need more than 15 seconds to leave a hub node that has gone silent.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[Consumer, Sink],
-        cases: &[
-            (ANY, &[NodeDown]),
-            (ANY, &[ZoneDown]),
-            (ANY, &[RegionDown]),
-            (ANY, &[RegionCut]),
-            (ANY, &[RestartsInCut]),
-            (ANY, &[LostDisk]),
-        ],
-        cause: "If a failed node held slices of a consumer or sink, other nodes take them over only after its lease of 15 seconds.",
-        ..NOTHING
-    },
 ];
 
 impl Expected {

@@ -20,6 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use tonic_types::StatusExt as _;
 
+use super::silence::{self, COMPARED_EVERY, GRACE, LATE_AFTER};
 use crate::driver::now;
 use crate::failure::Failure;
 use crate::limits::MESSAGE_BYTES_MAX;
@@ -37,7 +38,7 @@ const TRANSFER_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 /// The silence after which the site pings the hub. With [`PONG_WITHIN`], it bounds the time that the site stays with a silent node.
 /// The pings also keep the mapping of a NAT router alive.
-const PING_AFTER: Duration = Duration::from_secs(4);
+const PING_AFTER: Duration = Duration::from_secs(2);
 
 /// The time limit for the answer to a ping.
 const PONG_WITHIN: Duration = Duration::from_secs(8);
@@ -150,12 +151,15 @@ struct State {
     is_isolated: bool,
     /// Cancelled when the site leaves the current node.
     left: CancellationToken,
+    /// The current node is not compared with the next node before this time, on the monotonic clock.
+    compare_from: Duration,
 }
 
 impl State {
     fn select_next_url(&mut self, alternatives: usize) {
         (self.generation, self.session) = (self.generation.wrapping_add(1), None);
         (self.alternatives, self.is_isolated) = (alternatives, false);
+        self.compare_from = Duration::ZERO;
         std::mem::take(&mut self.left).cancel();
     }
 }
@@ -279,6 +283,51 @@ impl Connection {
         outcome
     }
 
+    /// Whether a node answers over a new connection.
+    async fn answers(&self, url: &str) -> bool {
+        let Ok(Session { channel, token, .. }) = self.open(url, PONG_WITHIN) else {
+            return false;
+        };
+        let mut request = Request::new(v1::DescribeSiteRequest {});
+        request.metadata_mut().insert("authorization", token);
+        let mut hub = SitesClient::new(channel);
+        hub.describe(request).await.is_ok()
+    }
+
+    /// Whether a late call should compare its node with the next one. If so, records the comparison.
+    fn begins_comparison(&self, generation: usize) -> bool {
+        let (mut state, now) = (lock(&self.state), now().monotonic);
+        let begins = self.settings.urls.len() > 1
+            && generation == state.generation
+            && now >= state.compare_from;
+        if begins {
+            state.compare_from = now + COMPARED_EVERY;
+        }
+        begins
+    }
+
+    /// Runs a call to the current node. Ends the call with an error of the transport if it is late and the node proves to be silent.
+    async fn unless_silent<R>(
+        &self,
+        call: impl Future<Output = Result<Response<R>, Status>>,
+    ) -> Result<Response<R>, Status> {
+        let generation = lock(&self.state).generation;
+        let proves_silent = async {
+            sleep(LATE_AFTER).await;
+            let current = self.answers(self.url(generation));
+            let next = self.answers(self.url(generation.wrapping_add(1)));
+            self.begins_comparison(generation) && silence::is_silent(current, next, GRACE).await
+        };
+        tokio::select! {
+            biased;
+            outcome = call => outcome,
+            true = Box::pin(proves_silent) => {
+                let error = std::io::Error::other("the node does not answer, although the next node does");
+                Err(Status::from_error(Box::new(error)))
+            }
+        }
+    }
+
     fn record(&self, generation: usize, error: Option<&LinkError>) {
         let mut state = lock(&self.state);
         let is_silent = matches!(error, Some(LinkError::Unreachable(_)));
@@ -353,7 +402,7 @@ impl Connection {
             v1::DescribeSiteRequest {},
             ANSWER_WITHIN,
             PONG_WITHIN,
-            |mut hub, it| async move { hub.describe(it).await },
+            |mut hub, it| async move { self.unless_silent(hub.describe(it)).await },
         );
         let hub = described.await?;
         self.record_description(generation, &hub);
@@ -384,7 +433,13 @@ impl Connection {
             request,
             TRANSFER_WITHIN,
             pong_within,
-            |mut hub, it| async move { hub.upload(it).await },
+            |mut hub, it| async move {
+                // A large page is always late, and would be costly to send again.
+                match patience > 1 {
+                    true => hub.upload(it).await,
+                    false => self.unless_silent(hub.upload(it)).await,
+                }
+            },
         );
         sent.await.map(drop)
     }
@@ -455,6 +510,19 @@ mod tests {
                 failed.unwrap_err().to_string()
             );
         }
+    }
+
+    #[test]
+    fn connection_compares_each_node_with_the_next_once_per_interval() {
+        let connection = connection("token".as_ref());
+        assert!(connection.begins_comparison(0));
+        assert!(!connection.begins_comparison(0));
+        connection.record(0, Some(&LinkError::Unreachable(String::new())));
+        assert!(
+            !connection.begins_comparison(0),
+            "the call is to the old node"
+        );
+        assert!(connection.begins_comparison(1));
     }
 
     #[test]
