@@ -202,13 +202,25 @@ impl Replica {
             handed.append(&mut group.handed);
         }
         for forwarded in handed {
-            let message = Message::Nack {
-                vote: forwarded.vote,
-                ballot: Ballot::ZERO,
-                promised: winner(forwarded.batch.proposer),
-            };
-            self.send(turn, forwarded.from, message);
+            let promised = winner(forwarded.batch.proposer);
+            self.return_batch(turn, forwarded.from, forwarded.vote, promised);
         }
+    }
+
+    /// Returns a forwarded batch to its coordinator. `promised` is a ballot of the node that should propose the batch.
+    pub(super) fn return_batch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        coordinator: NodeId,
+        vote: Vote,
+        promised: Ballot,
+    ) {
+        let rejection = Message::Nack {
+            vote,
+            ballot: Ballot::ZERO,
+            promised,
+        };
+        self.send(turn, coordinator, rejection);
     }
 
     /// Handles a batch that the owner has returned, and makes the proposer of `promised` the new owner. Returns `false` if
@@ -413,12 +425,7 @@ impl Replica {
             return;
         }
         if let Some(promised) = self.better_proposer(turn.now.monotonic, &vote.row, &batch) {
-            let rejection = Message::Nack {
-                vote,
-                ballot: Ballot::ZERO,
-                promised,
-            };
-            return self.send(turn, from, rejection);
+            return self.return_batch(turn, from, vote, promised);
         }
         let row = vote.row.clone();
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();

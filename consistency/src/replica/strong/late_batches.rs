@@ -20,7 +20,6 @@ use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::tombstone::Collect;
-use crate::unstable::Message;
 use crate::version::{Ballot, Origin};
 
 /// An upper bound for the time of each row's latest event. It is exact for the rows with recent events.
@@ -102,15 +101,9 @@ impl Replica {
         vote: Vote,
         origin: Origin,
     ) {
-        if self.rules.broken(Mutant::LateBatchDropped) {
-            return;
+        if !self.rules.broken(Mutant::LateBatchDropped) {
+            self.return_batch(turn, from, vote, Ballot { n: 1, origin });
         }
-        let message = Message::Nack {
-            vote,
-            ballot: Ballot::ZERO,
-            promised: Ballot { n: 1, origin },
-        };
-        self.send(turn, from, message);
     }
 }
 
