@@ -43,6 +43,8 @@ pub(super) struct Monitor {
     cells: BTreeMap<Cell, Trial>,
     /// The cell of each attempt without a reply.
     open: BTreeMap<AttemptId, Cell>,
+    /// The hurried transactions without a reply whose rule has held so far. Their errors decide whether they count as attempts.
+    hurried: BTreeMap<AttemptId, Attempt>,
     next_sample_us: u64,
     probes: Probes,
     pub(super) violations: Vec<String>,
@@ -77,26 +79,48 @@ fn is_caused_by_request(reason: Reason) -> bool {
     )
 }
 
+/// Whether a short deadline can cause an error, because the call has expired behind other transactions.
+fn is_caused_by_hurry(reason: Reason) -> bool {
+    matches!(reason, Reason::Contended | Reason::DeadlineExceeded)
+}
+
 impl Monitor {
     fn begin(&mut self, id: AttemptId, cell: Cell, attempt: Attempt) {
         self.open.insert(id, cell);
         self.cells.entry(cell).or_default().add(attempt);
     }
 
+    fn begin_hurried(&mut self, id: AttemptId, cell: Cell, attempt: Attempt) {
+        self.open.insert(id, cell);
+        self.hurried.insert(id, attempt);
+    }
+
     fn end(&mut self, id: AttemptId, error: Option<&Refusal>, now_us: u64) {
-        let cell = self.open.remove(&id);
-        let Some(trial) = cell.and_then(|it| self.cells.get_mut(&it)) else {
+        let Some(cell) = self.open.remove(&id) else {
             return;
         };
-        match error.filter(|it| !is_caused_by_request(it.reason)) {
-            Some(refusal) => trial.error = Some(refusal.reason),
-            None => trial.succeed(now_us),
+        let (trial, hurried) = (
+            self.cells.entry(cell).or_default(),
+            self.hurried.remove(&id),
+        );
+        let Some(refusal) = error.filter(|it| !is_caused_by_request(it.reason)) else {
+            return trial.succeed(now_us);
+        };
+        trial.error = Some(refusal.reason);
+        if let Some(mut attempt) = hurried.filter(|_| !is_caused_by_hurry(refusal.reason)) {
+            // A trial needs its attempts in order, and after its last success.
+            attempt.sent_us = now_us;
+            trial.add(attempt);
         }
     }
 
     /// Discards the attempts whose rule does not hold now, and reports the cells that stall.
     fn sample(&mut self, world: &World) {
         let (view, now_us) = (View::of(world), world.now_us);
+        self.hurried.retain(|id, attempt| {
+            let situation = view.situation(&self.open[id], attempt);
+            situation.is_some_and(|it| it.meets_rule())
+        });
         for (cell, trial) in &mut self.cells {
             if trial.attempts.iter().any(|it| it.is_delivered(world)) {
                 trial.succeed(now_us);
@@ -156,7 +180,7 @@ impl World {
     }
 
     /// Shows the monitor the call that the coordinator with this number serves. A hurried call cannot wait for several other transactions,
-    /// so only its success counts.
+    /// so it does not count if it ends with `CONTENDED` or `DEADLINE_EXCEEDED`.
     pub(super) fn monitor_transaction(
         &mut self,
         coordinator: u64,
@@ -166,7 +190,7 @@ impl World {
     ) {
         let id = AttemptId::Transaction(coordinator);
         match Attempt::of_transaction(self, node, call) {
-            Some((cell, _)) if is_hurried => self.progress.open.extend([(id, cell)]),
+            Some((cell, attempt)) if is_hurried => self.progress.begin_hurried(id, cell, attempt),
             Some((cell, attempt)) => self.progress.begin(id, cell, attempt),
             None => {}
         }

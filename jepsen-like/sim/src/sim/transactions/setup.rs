@@ -275,7 +275,7 @@ impl Settings {
         let load_us = profile.load_us;
         self.burst_every_us = Some(load_us / BURST_INTERVALS);
         (self.shares_node, self.clients, self.keys) = (true, BURST_CLIENTS, 2);
-        // A hurried call could use up its deadline in the queue, and the progress check ignores its failure.
+        // A hurried call could use up its deadline in the queue, and the progress check ignores that failure.
         self.is_hurried = false;
         // Stored format 4 has no groups.
         self.format_5_from_us = self.format_5_from_us.min(load_us / 2);
