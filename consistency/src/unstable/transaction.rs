@@ -174,6 +174,8 @@ pub struct Call {
     pub function: Option<FunctionRun>,
     /// The keyspaces of the targets, which [`Call::describe`] sets.
     pub keyspaces: BTreeMap<KeyspaceId, KeyspaceFacts>,
+    /// The quorums of those keyspaces, which [`Call::describe`] sets. They select the call's lane in the queue.
+    pub quorums: Quorums,
     /// Whether the cluster writes stored format 5, which groups and separate deciding records need.
     pub has_format_5: bool,
     /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
@@ -204,6 +206,7 @@ impl Call {
             kept_claims: None,
             function: None,
             keyspaces: BTreeMap::new(),
+            quorums: Quorums::new(),
             has_format_5: false,
             is_restricted: false,
             cleanup_time: Duration::ZERO,
@@ -222,6 +225,8 @@ impl Call {
                 default_ttl: topology.keyspace(id).and_then(|it| it.ttl),
             });
         }
+        let keyspaces = self.keyspaces.values();
+        self.quorums = keyspaces.map(|it| it.voters.clone()).collect();
     }
 
     /// Whether a verdict may write a target.
@@ -235,6 +240,9 @@ impl Call {
         self.request_id.filter(|_| self.may_write())
     }
 }
+
+/// The voting regions of each quorum that a call needs.
+pub type Quorums = BTreeSet<BTreeSet<RegionId>>;
 
 /// The settings of a keyspace that a coordinator uses. Only availability and the expiry in a reply depend on them being current.
 #[derive(Clone, Debug)]

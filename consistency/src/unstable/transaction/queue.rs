@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::contention::{Claims, Reservation, lock};
-use super::{Call, Member};
-use crate::key::{RegionId, Row};
+use super::{Call, Member, Quorums};
+use crate::key::Row;
 use crate::limits::transactions::{GROUP_MEMBERS_MAX, GROUP_ROWS_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
@@ -36,9 +36,6 @@ struct Lanes<M> {
     tickets: u64,
     by_quorums: BTreeMap<Quorums, Lane<M>>,
 }
-
-/// The voting regions of each quorum that a call needs.
-type Quorums = BTreeSet<BTreeSet<RegionId>>;
 
 /// The calls that need the same quorums. The queue shares a lane with its running groups.
 struct Lane<M>(Arc<Mutex<State<M>>>);
@@ -168,18 +165,18 @@ impl<M: Member> Queue<M> {
 
 impl<M> Lanes<M> {
     fn of(&mut self, call: &Call) -> &Lane<M> {
+        let shared = Quorums::new();
         let quorums = match self.rules.broken(Mutant::QuorumsShareLane) {
-            true => Quorums::new(),
-            false => call
-                .keyspaces
-                .values()
-                .map(|it| it.voters.clone())
-                .collect(),
+            true => &shared,
+            false => &call.quorums,
         };
-        if self.by_quorums.len() >= LANES_KEPT && !self.by_quorums.contains_key(&quorums) {
-            self.by_quorums.retain(|_, it| !it.is_idle());
+        if !self.by_quorums.contains_key(quorums) {
+            if self.by_quorums.len() >= LANES_KEPT {
+                self.by_quorums.retain(|_, it| !it.is_idle());
+            }
+            self.by_quorums.insert(quorums.clone(), Lane::new());
         }
-        self.by_quorums.entry(quorums).or_insert_with(Lane::new)
+        &self.by_quorums[quorums]
     }
 }
 
