@@ -15,7 +15,7 @@ use crate::unstable::transaction::{
     Host, IntentAnswer, IntentStep, Member, NewVersion, Owner, Prepare, TransactionId,
     TransactionTag, Verdict,
 };
-use crate::unstable::{Refusal, Reply, Request};
+use crate::unstable::{Answer, Refusal, Reply, Request};
 
 impl Attempt {
     /// The list in the deciding record's intent.
@@ -66,13 +66,9 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             false => first.split_off(attempt.narrow),
         };
         let mut results = self.steps().send(first).await;
-        let is_prepared = |it: &Result<Reply, Refusal>| {
-            matches!(
-                it.clone().and_then(intent_answer),
-                Ok(IntentAnswer::Prepared(_))
-            )
-        };
-        if results.iter().all(is_prepared) {
+        let is_prepared =
+            |it: &Reply| matches!(it.answer, Answer::Intent(IntentAnswer::Prepared(_)));
+        if results.iter().all(|it| it.as_ref().is_ok_and(is_prepared)) {
             let (count, unused) = (rest.len(), self.unused_claims(attempt));
             let (steps, withdraw) = (self.steps(), IntentStep::Withdraw(attempt.priority));
             rest.extend(unused.iter().map(|it| steps.request(it, withdraw.clone())));
@@ -127,6 +123,8 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                 context.clone_from(&self.members[planned.users[0]].call.context);
                 for user in &planned.users[1..] {
                     context.join(&self.members[*user].call.context);
+                }
+                if planned.users.len() > 1 {
                     // One session's old mark and another's new position would report a loss. The reads have checked each session.
                     context.set_loss_mark(self.reader.steps.summary.context.loss_mark());
                 }
