@@ -341,7 +341,9 @@ impl Sale {
                     println!("function at {node:?} among {buyers} buyers: {result:?}, {runs} runs");
                     results.push(result);
                     *left -= 1;
-                    *function = self.start_function(node, time);
+                    if *left > 0 {
+                        *function = self.start_function(node, time);
+                    }
                 }
                 *left > 0
             });
