@@ -67,6 +67,13 @@ pub(crate) const INTENT_DEFERRAL_MS_MAX: u64 = 10_000;
 /// other regions within this time.
 pub(crate) const INTENT_STAGGER_MS: u64 = 250;
 
+/// The same interval for an attempt on which nodes work slowly. A message of an overloaded node can take this long.
+pub(crate) const INTENT_SLOW_STAGGER_MS: u64 = 1000;
+
+/// Milliseconds of ballots on an attempt's rows after which the work on it counts as slow. Slow work counts as ended after an equally
+/// long time without a ballot.
+pub(crate) const INTENT_SLOW_MS: u64 = 4000;
+
 /// Written bytes that add one millisecond to that timeout. This allows for a link of 4 Mbit/s.
 pub(crate) const INTENT_BYTES_PER_MS: u64 = 512;
 

@@ -2,6 +2,8 @@
 //!
 //! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
 //! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
+//! If the ballots continue for seconds, the nodes are overloaded, and a further recovery would slow down the others. The acceptors then
+//! wait longer for each other.
 //!
 //! An acceptor outside the quorum can miss the step that removes an intent. If its row shows that a later ballot was chosen, it first
 //! *refreshes* its slot with a strong read. It starts a recovery only if the slot still has the intent after that.
@@ -15,9 +17,9 @@ use std::time::Duration;
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::transactions::{
     INTENT_DEFERRAL_MS_MAX, INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX, INTENT_SEARCH_MS,
-    INTENT_STAGGER_MS,
+    INTENT_SLOW_MS, INTENT_SLOW_STAGGER_MS, INTENT_STAGGER_MS,
 };
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, Rules};
 use crate::register::StrongValue;
 use crate::register::intent::lock_backoff;
 use crate::unstable::transaction::{
@@ -77,6 +79,18 @@ impl HeldIntent {
     fn due_at(&self, active_at: Duration) -> Duration {
         let latest = self.since + Duration::from_millis(INTENT_DEFERRAL_MS_MAX);
         active_at.clamp(self.since, latest) + self.timeout
+    }
+
+    /// When this node starts a recovery, if `ahead` voters go first.
+    fn recovery_at(&self, active_at: Duration, ahead: u32, rules: Rules) -> Duration {
+        let ms = Duration::from_millis;
+        let due_at = self.due_at(active_at);
+        if active_at < self.since + ms(INTENT_SLOW_MS) || rules.broken(Mutant::SlowRecoveryJoined) {
+            return due_at + ms(INTENT_STAGGER_MS) * ahead;
+        }
+        // The work may never end, so the voters still join it, but one at a time.
+        let latest = due_at + ms(INTENT_DEFERRAL_MS_MAX) * ahead;
+        (active_at + ms(INTENT_SLOW_MS)).clamp(due_at, latest) + ms(INTENT_SLOW_STAGGER_MS) * ahead
     }
 
     /// Starts the longer wait for the next report.
@@ -264,11 +278,13 @@ impl Replica {
         let mut outdated: Vec<Row> = Vec::new();
         for (row, intents) in &mut rows {
             let is_due = |it: &HeldIntent| {
-                let Some(due_at) = activity.get(&it.id).map(|at| it.due_at(*at)) else {
+                let Some(&active_at) = activity.get(&it.id) else {
                     return false;
                 };
+                let ahead = || self.voters_ahead(now, row.shard());
+                let due_at = it.due_at(active_at);
                 now >= due_at.max(it.refresh_ends.unwrap_or_default())
-                    && now >= due_at + self.recovery_stagger(now, row.shard())
+                    && now >= it.recovery_at(active_at, ahead(), self.rules)
             };
             let may_recover = || {
                 self.votes_in(now, row.shard())
@@ -335,14 +351,13 @@ impl Replica {
         }
     }
 
-    /// The time that this node leaves to the reachable voters with lower IDs to start a recovery.
-    fn recovery_stagger(&self, now: Duration, shard: ShardId) -> Duration {
+    /// The number of reachable voters with lower IDs, which start a recovery before this node.
+    fn voters_ahead(&self, now: Duration, shard: ShardId) -> u32 {
         let is_ahead = |node: &NodeId| {
             *node < self.me.node && self.peers.get(node).is_some_and(|it| it.is_voting(now))
         };
         let held = self.shards.get(&shard);
-        let ahead = held.map_or(0, |it| it.voters().nodes().filter(is_ahead).count());
-        Duration::from_millis(INTENT_STAGGER_MS) * ahead as u32
+        held.map_or(0, |it| it.voters().nodes().filter(is_ahead).count() as u32)
     }
 
     /// Serves a read or write that met a lock again after a pause, or fails it if the next try might not end before its deadline. From now

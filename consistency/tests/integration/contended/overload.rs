@@ -71,6 +71,18 @@ fn concurrent_recoveries(rules: Rules, overload: Overload) -> usize {
     recoveries
 }
 
+/// Whether node a1 holds no intents after 50 seconds in which each message of a ballot takes a second.
+fn recovers_during_slow_ballots(rules: Rules) -> bool {
+    const HOLD: &str = "hold prepare,promised,accept,accepted,delegate,delegated,combine,combined,nack,read,read_answer *>*";
+    let mut play = abandoned_transaction(rules);
+    (0..50).any(|_| {
+        for line in [HOLD, "tick 1s", "release"] {
+            play.run(line);
+        }
+        !play.run("intents a1").contains("write")
+    })
+}
+
 #[test]
 fn writes_to_a_contended_key_succeed_on_slow_nodes() {
     for (queueing_ms, processing_ms) in [(0, 100), (100, 0)] {
@@ -125,6 +137,11 @@ fn very_slow_nodes_recover_a_transaction() {
 }
 
 #[test]
+fn recoveries_do_not_keep_preempting_each_other_if_ballots_take_seconds() {
+    assert!(recovers_during_slow_ballots(Rules::default()));
+}
+
+#[test]
 fn neither_waiting_requests_nor_a_silent_first_node_hold_back_a_recovery() {
     let mut play = abandoned_transaction(Rules::default());
     play.run("cut a1-*");
@@ -145,4 +162,6 @@ fn mutants_that_compete_with_a_slow_node_are_detected() {
     assert!(failed_writes(rules, Overload::new(0, 100)) > 0);
     let rules = Rules::without(Mutant::RecoveryIgnoresOtherNodes);
     assert!(concurrent_recoveries(rules, Overload::new(0, 50)) > 1);
+    let rules = Rules::without(Mutant::SlowRecoveryJoined);
+    assert!(!recovers_during_slow_ballots(rules));
 }
