@@ -30,6 +30,7 @@
 //! | [`legacy`] | Only the `legacy` modules use deprecated items. |
 //! | [`mutants`] | The documented tables of mutants match the code. |
 //! | [`scripts`] | Scenario scripts have unique names. |
+//! | [`long_tests`] | The long tests that take turns in CI exist. |
 //!
 //! The idea of testing code style comes from TigerBeetle's `tidy`.
 
@@ -41,6 +42,7 @@ mod extensible;
 mod features;
 mod legacy;
 mod limits;
+mod long_tests;
 mod modules;
 mod mutants;
 mod purity;
@@ -96,6 +98,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(docs::check(tree));
     violations.extend(mutants::check(tree));
     violations.extend(scripts::check(tree));
+    violations.extend(long_tests::check(tree));
     violations.extend(legacy::check(sources));
     violations.extend(tokens::check(sources));
     violations.extend(wings::check(sources));

@@ -9,7 +9,7 @@ use super::cargo::Metadata;
 use super::source::Sources;
 use super::tree::Tree;
 use super::violation::Violation;
-use super::{arrows, check_files, crates, extensible, modules, mutants, purity, wings};
+use super::{arrows, check_files, crates, extensible, long_tests, modules, mutants, purity, wings};
 
 /// A small workspace that breaks no rule.
 const CLEAN: &[(&str, &str)] = &[
@@ -178,6 +178,19 @@ fn leftover_notes_in_code_are_reported() {
     );
     let script = format!("#!/bin/sh\n# {}\n", concat!("FIX", "ME"));
     assert_eq!(found(&[(".ci/run", &script)]), [".ci/run:2: left-over"]);
+}
+
+#[test]
+fn a_long_test_that_does_not_exist_is_reported() {
+    let list = "const LONG_TESTS: A = [\n\"a::kept\",\n\"group::\",\n\"renamed\",\n];\n";
+    let (_folder, tree) = plant(&[
+        ("xtask/src/ci/gates.rs", list),
+        ("a.rs", "mod group;\nfn kept() {}\n"),
+    ]);
+    assert_eq!(
+        short(long_tests::check(&tree)),
+        ["xtask/src/ci/gates.rs:4: long-test"]
+    );
 }
 
 #[test]
