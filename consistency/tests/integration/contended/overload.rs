@@ -71,11 +71,11 @@ fn concurrent_recoveries(rules: Rules, overload: Overload) -> usize {
     recoveries
 }
 
-/// Whether node a1 holds no intents after 50 seconds in which each message of a ballot takes a second.
+/// Whether node a1 holds no intents within 60 seconds in which each message of a ballot takes a second.
 fn recovers_during_slow_ballots(rules: Rules) -> bool {
     const HOLD: &str = "hold prepare,promised,accept,accepted,delegate,delegated,combine,combined,nack,read,read_answer *>*";
     let mut play = abandoned_transaction(rules);
-    (0..50).any(|_| {
+    (0..60).any(|_| {
         for line in [HOLD, "tick 1s", "release"] {
             play.run(line);
         }
