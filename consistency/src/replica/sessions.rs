@@ -64,6 +64,7 @@
 //! # Reading order
 //!
 //! 1. `waiting.rs`: the coverage check, waiting and forwarding. `waiters.rs` queues the waiting requests.
+//!    `failover.rs` forwards the requests that this region cannot commit.
 //! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
 //! 3. `vouching.rs`: the closed timestamp of an unresponsive writer. `relaying.rs` gets it for a writer that only some replicas reach.
 //! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
@@ -73,6 +74,7 @@
 //! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
 //! 9. `precision.rs`: the nodes that a token names. `weak.rs`: strong requests that need not wait for their token.
 
+mod failover;
 pub(super) mod heartbeat;
 mod leaving;
 mod losses;

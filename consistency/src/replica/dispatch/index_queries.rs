@@ -258,6 +258,16 @@ impl Replica {
         let (me, query) = (self.me.node, query_of(request)?);
         let (mut own, mut open) = (Vec::new(), Vec::new());
         for shard in shards {
+            // A strong part may have to log a row, so it prefers a region that has a majority of its replicas.
+            let mut intact = Vec::new();
+            if request.level == Level::Strong && !self.region_reachable(now, shard) {
+                intact = self.intact_servers(now, request, shard);
+                intact.retain(|it| !state.failed.contains(it));
+            }
+            if !intact.is_empty() {
+                open.push((shard, intact));
+                continue;
+            }
             match self.admit_index_shard(request, query, shard) {
                 Ok(()) if !state.failed.contains(&me) => {
                     own.push(shard);

@@ -88,6 +88,10 @@ impl Replica {
             self.finish(turn, id, Err(refusal));
             return;
         }
+        if let Some(node) = self.failover_target(turn.now.monotonic, id) {
+            self.forward(turn, id, node);
+            return;
+        }
         match job.request.level {
             Level::Strong => self.serve_strong(turn, id),
             Level::Eventual | Level::Session if !self.covers_for(turn.now.monotonic, id, shard) => {

@@ -294,6 +294,21 @@ impl Replica {
         Some(attempt.to)
     }
 
+    /// Whether this node has no earlier attempt of a request to answer for, so that any replica may serve it.
+    pub(crate) fn is_new_request(&self, request: &Request) -> bool {
+        if request.retry_of.is_some_and(|it| it.1 != request.level) {
+            return false;
+        }
+        match (request.request_id, request.command.row()) {
+            (Some(id), Some(row)) if is_remembered_here(request) => {
+                let watermark = self.recall_watermark(request);
+                let status = self.eventual.recent.status_of(id, row, watermark);
+                matches!(status, RetryStatus::New)
+            }
+            _ => true,
+        }
+    }
+
     /// Rejects a write that would have to wait or be forwarded, if it may already have been accepted. Returns whether the
     /// request has ended.
     pub(crate) fn refuse_repeated(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {

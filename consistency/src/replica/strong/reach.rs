@@ -96,13 +96,16 @@ impl Replica {
 
     /// Whether a majority of the replicas in this region is reachable, so that this node can commit an entry.
     pub(crate) fn region_reachable(&self, now: Duration, shard: ShardId) -> bool {
-        let takes = |node: NodeId| {
-            let peer = self.peers.get(&node);
-            let up = peer.is_some_and(|p| p.reachable(now) && !p.clock_disputed(now) && !p.lost);
-            node == self.me.node || up
-        };
+        let takes = |node: NodeId| self.stores_entries(now, node);
         self.shards.contains_key(&shard)
             && self.committers(shard).is_none_or(|it| it.reached(takes))
+    }
+
+    /// Whether a node can store new log entries, as far as this node knows.
+    pub(crate) fn stores_entries(&self, now: Duration, node: NodeId) -> bool {
+        let peer = self.peers.get(&node);
+        let up = peer.is_some_and(|p| p.reachable(now) && !p.clock_disputed(now) && !p.lost);
+        node == self.me.node || up
     }
 
     /// Whether a quorum of a shard's voters is reachable and voting. That is enough to read a value that is already logged here.
