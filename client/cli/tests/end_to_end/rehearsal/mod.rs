@@ -151,10 +151,11 @@ async fn rehearse(
         .await;
     };
     let mut all = all_probes(cluster, keyspaces).await;
-    // A region that cannot commit any write has no change to deliver. Its `eventual-writes` probe verifies that prediction.
+    // A region that cannot commit any write forwards them all, and so has no change to deliver. Its `regional-writes` probe verifies
+    // that prediction.
     let source = Probe {
-        feature: "eventual-writes",
-        keyspace: "plain",
+        feature: "regional-writes",
+        keyspace: "regional",
         node: cluster.servers().await[0],
     };
     if effect_on(source).is_some_and(|it| it["shards"] == it["all_shards"]) {
@@ -297,7 +298,8 @@ async fn loss_of_a_node_and_then_of_its_crowded_zone_is_predicted() {
         ["quota-shares"]
     );
     let stopped = rehearse(&cluster, "a/x", &["a1", "a2"], &["plain", "regional"]).await;
-    assert!(stopped.contains(&"eventual-writes".to_owned()));
+    assert!(stopped.contains(&"regional-writes".to_owned()));
+    assert!(!stopped.contains(&"eventual-writes".to_owned()));
     await_check(
         &cluster,
         &["2 of 3 regions are up", "zone x of region a is down"],

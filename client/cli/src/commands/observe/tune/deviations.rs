@@ -3,52 +3,9 @@
 //! Each case is a fault of the product, which a prediction must include. When you fix a fault, delete its functions and their calls.
 //! The rule then applies alone.
 
-use std::time::Duration;
-
-use hansa_consistency::unstable::availability::ReplicaCount;
-
 use super::feature::{Outcome, at_risk, unless};
 use super::outage::CountsByRegion;
 use super::shard::{ShardState, Shards};
-use crate::commands::observe::latency::RoundTripMatrix;
-
-/// A node may forward a request to any region whose round trip is within a fifth, plus this time, of the shortest.
-const ROUND_TRIP_NOISE: Duration = Duration::from_millis(10);
-
-/// Whether nodes send writes to a region. One running replica suffices, although a commit needs a majority.
-pub(super) fn attracts_writes(replicas: &ReplicaCount) -> bool {
-    replicas.up > 0
-}
-
-/// A write fails if the nearest region that attracts it cannot commit, even if another region could.
-pub(super) fn write_does_not_fail_over(
-    matrix: &RoundTripMatrix,
-    shard: &ShardState<'_>,
-    from: &str,
-) -> Option<Outcome> {
-    if let Some(own) = shard.voters.get(from).filter(|it| attracts_writes(it)) {
-        return unless(own.has_majority());
-    }
-    let running = shard.voters.iter().filter(|it| attracts_writes(it.1));
-    let running = running.map(|(to, count)| (matrix.between(from, to), count.has_majority()));
-    let limit = running
-        .clone()
-        .filter_map(|it| it.0)
-        .min()
-        .map(|it| it + it / 5 + ROUND_TRIP_NOISE);
-    let mut candidates = running.filter(|it| it.0 <= limit).map(|it| it.1);
-    unless(candidates.clone().any(|commits| commits))
-        .or_else(|| at_risk(candidates.any(|commits| !commits)))
-}
-
-/// A strong read fails like a write, but only if it finds a value that the region has not logged.
-pub(super) fn strong_read_does_not_fail_over(
-    matrix: &RoundTripMatrix,
-    shard: &ShardState<'_>,
-    from: &str,
-) -> Option<Outcome> {
-    at_risk(write_does_not_fail_over(matrix, shard, from).is_some())
-}
 
 /// Whether a region has lost its majority for the shard, but keeps writing to other shards. `regions` counts all nodes.
 fn is_stalled(shard: &ShardState<'_>, regions: &CountsByRegion<'_>) -> bool {

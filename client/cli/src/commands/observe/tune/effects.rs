@@ -162,20 +162,6 @@ impl<'a> Rehearsal<'a> {
             .collect()
     }
 
-    fn read(&self, rule: Rule, shard: &ShardState<'_>, from: &str) -> Option<Outcome> {
-        let matrix = &self.seen.then.matrix;
-        unless(shard.meets(rule, Some(from))).or_else(|| match rule {
-            Rule::Strong => deviations::strong_read_does_not_fail_over(matrix, shard, from),
-            _ => None,
-        })
-    }
-
-    fn write(&self, rule: Rule, shard: &ShardState<'_>, from: &str) -> Option<Outcome> {
-        let matrix = &self.seen.then.matrix;
-        unless(shard.meets(rule, Some(from)))
-            .or_else(|| deviations::write_does_not_fail_over(matrix, shard, from))
-    }
-
     fn on_requests(&self, keyspace: &KeyspaceInfo, shards: &Shards<'_>) -> Vec<Effect<'a>> {
         let stores = |region: &str| keyspace.regions.iter().any(|it| it == region);
         let mut effects = Vec::new();
@@ -185,10 +171,8 @@ impl<'a> Rehearsal<'a> {
                 self.seen.offers(operation, keyspace, region)
                     && (level != Level::Regional || stores(region))
             };
-            let outcome = |shard: &ShardState<'_>, from: &str| match operation {
-                Operation::Read(_) => self.read(rule, shard, from),
-                _ => self.write(rule, shard, from),
-            };
+            let outcome =
+                |shard: &ShardState<'_>, from: &str| unless(shard.meets(rule, Some(from)));
             effects.extend(self.by_region(Feature::of(operation), shards, is_offered, outcome));
         }
         effects.extend(
@@ -204,7 +188,7 @@ impl<'a> Rehearsal<'a> {
                 self.seen
                     .offers(Operation::Read(Level::Eventual), keyspace, it)
             },
-            |shard, from| self.write(Rule::Strong, shard, from),
+            |shard, from| unless(shard.meets(Rule::Strong, Some(from))),
         ));
         effects
     }
@@ -270,7 +254,8 @@ impl<'a> Rehearsal<'a> {
     fn on_cluster(&self) -> Vec<Effect<'a>> {
         let placement = &self.outage.placement;
         let system = states(self.outage, placement.system.as_slice());
-        let outcome = |shard: &ShardState<'_>, from: &str| self.write(Rule::Consumer, shard, from);
+        let outcome =
+            |shard: &ShardState<'_>, from: &str| unless(shard.meets(Rule::Consumer, Some(from)));
         let mut effects = self.by_region(Feature::Consumers, &system, |_| true, outcome);
         let voters = self.outage.count(&placement.configuration_voters);
         let can_decide = match placement.needs_all_voters {

@@ -77,7 +77,7 @@ fn model(operation: Operation, level: Level, routes: Routes, costs: &LocalCosts)
     } else {
         let away = routes.writer?;
         let quorum = match level {
-            Level::Regional => (away.is_zero() && routes.can_commit).then_some(Duration::ZERO)?,
+            Level::Regional => away.is_zero().then_some(Duration::ZERO)?,
             _ => routes.quorum?,
         };
         let trips = if routes.voting_regions > ONE_TRIP_REGIONS_MAX {
@@ -92,8 +92,7 @@ fn model(operation: Operation, level: Level, routes: Routes, costs: &LocalCosts)
             Operation::Transaction => (away * 2 + quorum * trips, hop + commit * 3),
         }
     };
-    (routes.can_commit || matches!(operation, Operation::Read(_)))
-        .then_some(Cost { network, local })
+    Some(Cost { network, local })
 }
 
 /// Carries a median that was measured at the cost `now` over to the cost `then`.

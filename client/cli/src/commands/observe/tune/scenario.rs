@@ -6,7 +6,6 @@ use hansa_client::admin::KeyspaceInfo;
 use hansa_consistency::quorum::majority_time;
 use hansa_consistency::unstable::availability::ReplicaCount;
 
-use super::deviations;
 use super::outage::Outage;
 use crate::commands::observe::latency::RoundTripMatrix;
 use crate::terminal::exit::Failure;
@@ -25,12 +24,10 @@ pub(super) struct Scenario {
 pub(super) struct Routes {
     /// To the nearest replica.
     pub(super) reader: Option<Duration>,
-    /// To the nearest region that accepts writes.
+    /// To the nearest region that accepts writes and has a majority of its replicas.
     pub(super) writer: Option<Duration>,
     /// From that region to its nearest quorum.
     pub(super) quorum: Option<Duration>,
-    /// Whether that region has a majority of its own replicas, which a write needs.
-    pub(super) can_commit: bool,
     pub(super) voting_regions: usize,
 }
 
@@ -127,13 +124,10 @@ impl Scenario {
                 .cloned()
                 .collect()
         };
-        let (readers, writers) = (
-            passing(&holders, |it| it.up > 0),
-            passing(&voters, deviations::attracts_writes),
-        );
+        let readers = passing(&holders, |it| it.up > 0);
         let intact = passing(&voters, ReplicaCount::has_majority);
         move |from| {
-            let writer = self.matrix.nearest(from, &writers);
+            let writer = self.matrix.nearest(from, &intact);
             let quorum = writer.and_then(|(at, _)| {
                 let mut times: Vec<Duration> = intact
                     .iter()
@@ -146,7 +140,6 @@ impl Scenario {
                 reader: self.matrix.nearest(from, &readers).map(|it| it.1),
                 writer: writer.map(|it| it.1),
                 quorum,
-                can_commit: writer.is_some_and(|(at, _)| intact.iter().any(|it| it == at)),
                 voting_regions: voters.len(),
             }
         }

@@ -146,7 +146,10 @@ fn estimates_use_the_nearest_majority_that_is_left() {
     let after = |changes: &[&str], operation| ms(&assuming(seen(), changes), operation);
     assert_eq!(after(&["lose n0"], Read(Strong)), "ap 150, eu 90, us 90");
     assert_eq!(after(&["lose us"], Read(Strong)), "ap 220, eu 220");
-    assert_eq!(after(&["lose us/a"], Write(Strong)), "ap 228, eu 228, us -");
+    assert_eq!(
+        after(&["lose us/a"], Write(Strong)),
+        "ap 228, eu 228, us 318"
+    );
     assert_eq!(after(&["lose us", "lose eu"], Read(Strong)), "ap -");
 }
 
@@ -234,8 +237,7 @@ fn rehearsal_distinguishes_a_node_a_crowded_zone_and_a_region() {
     );
     assert_eq!(
         features(&["lose zone us/a"], Outcome::Unavailable),
-        "eventual-writes@us session-writes@us strong-writes@us transactions@us session-tokens bounded-reads stream-delivery \
-         stable-streams consumers@us"
+        "session-tokens bounded-reads stream-delivery stable-streams"
     );
     assert_eq!(features(&["lose us", "lose eu"], Outcome::Lost), "");
     assert_eq!(
