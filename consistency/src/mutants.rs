@@ -1115,6 +1115,10 @@ rules! {
     OvertakenReplyEndsPulls: Stories("replication");
     /// A node does not forward a request to another region while the shard's replicas in its own region are down.
     ForwardedOnlyWithinRegion: Simulator;
+    /// A replica without a majority in its region does not forward writes and strong requests to an intact region.
+    MinorityDoesNotForward: Simulator, Script("a_replica_without_a_majority_forwards_writes_to_an_intact_region");
+    /// A node forwards a write to the nearest replica, although only another region has a majority.
+    ForwardedToMinority: Script("a_node_forwards_writes_to_a_region_that_has_a_majority");
     /// A retry of the last batch of tombstones abandons the search in another shard.
     RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
     /// Cluster time adopts a jump of a majority's wall clocks at once.
@@ -1153,6 +1157,8 @@ rules! {
     SlowOwnerPreempted: Stories("contended");
     /// An acceptor starts to recover a transaction although it sees another node working on it.
     RecoveryIgnoresOtherNodes: Stories("contended");
+    /// All acceptors join a slow recovery at nearly the same time, so that the recoveries keep preempting each other.
+    SlowRecoveryJoined: Stories("contended");
     /// A put that keeps the expiry ignores the writes in its node's uncommitted log entries.
     UncommittedExpiryNotKept: Script("a_put_keeps_the_expiry_of_an_uncommitted_write");
     /// The timeout of a delegation ignores how long recent delegations have waited, so a busy node repeats its batches in another region.

@@ -29,6 +29,7 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::PullPurpose;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
 use crate::replica::replies::{OTHER_LEVEL, context_of, unknown};
+use crate::replica::sessions::failover::needs_intact_region;
 use crate::replica::sessions::losses::session_lost;
 use crate::replica::sessions::waiters::Awaited;
 use crate::replica::step::Turn;
@@ -460,7 +461,7 @@ impl Replica {
         }
     }
 
-    /// Forwards a job that this node cannot serve to the nearest replica that can.
+    /// Forwards a job that this node cannot serve to the nearest replica that can. Prefers a region that can commit the job.
     pub(crate) fn forward_to_holder(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -469,14 +470,22 @@ impl Replica {
         let placement = self.placement_of(shard);
         let stays_near = self.rules.broken(Mutant::ForwardedOnlyWithinRegion)
             && placement.servers().regions().contains_key(&own);
+        let commits =
+            needs_intact_region(&job.request) && !self.rules.broken(Mutant::ForwardedToMinority);
         let target = self.role_for(&job.request)(&placement)
             .regions()
             .iter()
             .filter(|(region, _)| !stays_near || **region == own)
-            .flat_map(|(region, nodes)| nodes.iter().map(move |n| (*region != own, *n)))
-            .filter_map(|(far, node)| {
+            .flat_map(|(region, nodes)| {
+                let rank = (
+                    commits && !self.is_region_intact(now, nodes),
+                    *region != own,
+                );
+                nodes.iter().map(move |n| (rank, *n))
+            })
+            .filter_map(|(rank, node)| {
                 let round_trip = self.serves_others(now, node)?;
-                Some((far, round_trip, node))
+                Some((rank, round_trip, node))
             })
             .min();
         let why = match target.filter(|_| job.may_forward) {
@@ -493,7 +502,7 @@ impl Replica {
     }
 
     /// Whether every node can execute a command. Nodes that do not read format 3 have no descending scans.
-    fn peers_understand(&self, command: &Command) -> bool {
+    pub(super) fn peers_understand(&self, command: &Command) -> bool {
         let descends = matches!(command, Command::Scan(scan) if scan.order.is_descending());
         !descends || self.writes_format_3()
     }
@@ -515,7 +524,8 @@ impl Replica {
         self.finish(turn, id, Err(refusal));
     }
 
-    fn forward(&mut self, turn: &mut Turn<'_>, id: JobId, to: NodeId) {
+    /// Forwards a job that no node has applied.
+    pub(crate) fn forward(&mut self, turn: &mut Turn<'_>, id: JobId, to: NodeId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };

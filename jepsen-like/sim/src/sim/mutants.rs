@@ -326,6 +326,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::ClosedTimestampNotRelayed
         | Mutant::ProgressIgnoresWriters
         | Mutant::ForwardedOnlyWithinRegion
+        | Mutant::MinorityDoesNotForward
         | Mutant::ProgressNotByKeyspace => Some(Focus::Outages),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
         Mutant::WriteIgnoresIntent

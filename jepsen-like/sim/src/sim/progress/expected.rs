@@ -6,7 +6,7 @@
 use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::availability::{Feature, ReplicaCount};
+use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::random::Random;
 
 use super::situation::Situation;
@@ -23,7 +23,7 @@ struct ExpectedFailure {
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 5] = [
+static EXPECTED_FAILURES: [ExpectedFailure; 4] = [
     ExpectedFailure {
         cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
         explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
@@ -33,11 +33,6 @@ static EXPECTED_FAILURES: [ExpectedFailure; 5] = [
         cause: "A node that restarts without a quorum of each of its shards does not vote, and holds back sessions and streams.",
         explains: |it| !it.is_local_read() && it.has_unconfirmed_node(),
         example: Case::new(Condition::RestartsDuringCut, 1, Load::Levels),
-    },
-    ExpectedFailure {
-        cause: "A replica without a majority in its region does not forward writes and strong requests to an intact region.",
-        explains: |it| !it.is_local_read() && it.uses_minority(),
-        example: Case::new(Condition::MajorityDown, 3, Load::Levels),
     },
     ExpectedFailure {
         cause: "A stream has one resolved timestamp per region, so a failed node holds back the writes of the other nodes there.",
@@ -101,16 +96,6 @@ impl Situation<'_> {
             matches!(standing, Some(Standing::Asking { .. }))
         };
         self.group.len() < self.world.nodes.len() && self.members().any(is_unconfirmed)
-    }
-
-    /// Whether the request may be served by a replica that lacks a majority in its region.
-    fn uses_minority(&self) -> bool {
-        let is_minority = |it: &ReplicaCount| it.up > 0 && !it.has_majority();
-        let mut reaches = self.shards.iter().map(|it| self.reach(it));
-        reaches.any(|it| match it.local.up {
-            0 => it.voters.iter().any(is_minority),
-            _ => is_minority(&it.local),
-        })
     }
 
     /// Whether a region has lost its majority of a shard, but still has a working node.
