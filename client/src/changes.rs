@@ -242,6 +242,16 @@ impl Changes {
         self
     }
 
+    /// Orders only the changes of each partition key, instead of all changes of a region.
+    ///
+    /// With one replica per region, a failed node then does not hold back the changes of the other
+    /// nodes. Its own last changes follow when it returns. At level stable, the stream fails with
+    /// `INVALID`.
+    pub fn order_by_key(mut self) -> Changes {
+        self.request.order_by_key = true;
+        self
+    }
+
     /// Uses level strong, which delivers only versions that a strong read can return. The versions
     /// of each row arrive in increasing order. For registers and bundles only.
     ///

@@ -6,7 +6,8 @@
 //!
 //! # Terms
 //!
-//! - A *cursor* has one timestamp per region. The reader has received the region's entries up to that timestamp.
+//! - A *cursor* has one timestamp per region. The reader has received the region's entries up to that timestamp. It can
+//!   have an earlier timestamp for a failed writer (`replica/sessions/by_node.rs`).
 //! - A region's [*resolved timestamp*](Resolved) is the time up to which this node has applied all of the region's
 //!   writes to the keyspace. Every entry that arrives later has a higher timestamp.
 //! - The *change history* is the log entries that a node retains for change streams.
@@ -71,7 +72,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::record::{Change, Entry, Record};
 use crate::replica::{Resolved, damaged, found};
 use crate::request::Found;
-use crate::session::Context;
+use crate::session::{Context, Writer};
 use crate::unstable::Answer;
 use crate::value::State;
 use crate::version::{Ballot, Stamp};
@@ -407,7 +408,7 @@ impl ChangeReader<'_> {
             if self.budget == 0 && last.is_some_and(|it| it < hlc) {
                 return Ok(last);
             }
-            let Some((region, entry, bytes)) = entries.take(self.store)? else {
+            let Some((region, node, entry, bytes)) = entries.take(self.store)? else {
                 break;
             };
             last = last.max(Some(hlc));
@@ -425,10 +426,16 @@ impl ChangeReader<'_> {
                     false => {}
                 }
             }
+            let writer = Writer::new(
+                &self.resolved.topology,
+                region,
+                node,
+                self.resolved.names_nodes,
+            );
             for change in &mut self.changes[reported_before..] {
                 change.logged = hlc;
                 reported_bytes += change.size();
-                self.seen.raise(region, hlc);
+                self.seen.add_write(writer, hlc);
                 self.seen.join(&entry.deps);
             }
             self.budget = self.budget.saturating_sub(bytes.max(reported_bytes));

@@ -213,6 +213,9 @@ pub const ENDS_MAX: usize = 1_000_000;
 /// timestamp is the time up to which every replica has all writes. The normal lag is two heartbeats plus their network delays.
 pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
 
+/// The most late writers that a change stream continues without. Its cursor lists them, and must fit into a session token.
+pub(crate) const CURSOR_NODES_MAX: usize = 8;
+
 /// For how long a session token names the node of a write, in milliseconds. Within this time, all peers receive a later heartbeat of that
 /// node, or the node notices that it is cut off from them.
 pub(crate) const TOKEN_NODE_KEPT_MS: u64 = PEER_SILENT_MS + 2 * HEARTBEAT_IDLE_MS;

@@ -971,6 +971,12 @@ rules! {
     RestoredRowUnmarked: Script("a_strong_only_request_waits_for_a_restored_row");
     /// A weak write has no mark although a peer still knows its keyspace as `strong_only`.
     EarlyWeakWriteUnmarked: Script("a_strong_request_waits_at_a_node_that_still_assumes_strong_only");
+    /// A stream that needs only the order of each key waits for a failed node before it delivers the writes of that node's region.
+    LateWriterHoldsRegion: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
+    /// A stream passes a late writer without listing it in its cursor, so it misses that writer's last entries.
+    LateWriterSkipped: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
+    /// A stream passes a late writer that shares a shard with another node of its region, so a key's changes arrive out of order.
+    SharedShardPassesWriter: Script("a_stream_by_key_keeps_the_order_of_a_shared_shard");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.

@@ -211,8 +211,7 @@ impl Context {
     #[doc(hidden)]
     #[must_use]
     pub fn in_regions(&self, is_kept: impl Fn(RegionId) -> bool) -> Context {
-        let time = |region, hlc, _| if is_kept(region) { hlc } else { Hlc::ZERO };
-        let times = self.combined(&Context::new(), time);
+        let times = self.map_times(|region, hlc| if is_kept(region) { hlc } else { Hlc::ZERO });
         Context {
             regions: times.regions,
             nodes: times.nodes,

@@ -36,6 +36,8 @@ export interface WatchOptions extends ProjectionOptions {
   level?: StreamLevel;
   /** At level stable, waits only for a majority of the replicas in each region that writes the keyspace. */
   writersOnly?: boolean;
+  /** Orders only the changes of each key, so that a failed node does not hold back the changes of the other nodes. */
+  orderByKey?: boolean;
   /** Omits the values. */
   keysOnly?: boolean;
   /** Reports a change when a value expires. A watch does this by default, except at level strong. */
@@ -112,6 +114,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       ...wire.slice(options.slice),
       withoutParts: options.withoutParts,
       writersOnly: options.writersOnly,
+      orderByKey: options.orderByKey,
     };
     this.#level = wire.level(options.level ?? "eventual");
     this.#fields = wire.fields(options.fields);

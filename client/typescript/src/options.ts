@@ -29,7 +29,7 @@ const ROW = ["sort", "field"];
 const PAGE = [...READ, "pageSize", "pageToken", "limit"];
 const RANGE = [...PAGE, "gte", "gt", "lte", "lt", "descending"];
 const FILTER = ["key", "sortPrefix", "keyPrefix", "keysOnly", "fields"];
-const WATCH = [...FILTER, "level", "writersOnly", "ends", "slice", "withoutParts", "signal", "onError"];
+const WATCH = [...FILTER, "level", "writersOnly", "orderByKey", "ends", "slice", "withoutParts", "signal", "onError"];
 /** The other properties of a row or a change, which can be passed as a batch key. */
 const RESULT = [
   "value",
@@ -356,6 +356,7 @@ const GUARDS: readonly (readonly [option: string, spellings: RegExp, advice?: st
   ["currentOnly", /^currentonly$/, "`changes` takes `currentOnly`"],
   ["withoutParts", /^withoutparts$/],
   ["writersOnly", /^writersonly$/],
+  ["orderByKey", /^orderbykey$/, "`changes` and `watch` take `orderByKey`"],
   ["level", /^((read|write|default|consistency)?level|consisten(cy|t|tread)|strong|quorum)$/, USE_LEVEL],
   ["maxStalenessMs", /^(max)?stale(ness)?(ms)?$/, USE_LEVEL],
   ["wishes", /^wish(es)?$/, USE_LEVEL],

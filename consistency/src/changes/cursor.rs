@@ -1,8 +1,8 @@
 //! A reader's position in a change stream: one timestamp per region.
 //!
-//! A cursor does not name a node, shard or log, so it is valid on every replica, even after the membership changes. A read advances it
-//! up to the *resolved timestamps*: for each region, the time up to which this node has applied all of that region's writes. Its
-//! encoding, version 1, contains a [session token](crate::session):
+//! A cursor does not name a shard or log, and names only the writers that it has left behind, so it is valid on every replica, even after the
+//! membership changes. A read advances it up to the *resolved timestamps*: for each region, the time up to which this node has applied all
+//! of that region's writes. Its encoding, version 1, contains a [session token](crate::session):
 //!
 //! ```text
 //! version u8 | keyspace u16 | length u8 | session token | while rows are read: 1, place | checksum u32
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::Page;
 use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
-use crate::key::{ClusterId, KeyspaceId, RegionId};
+use crate::key::{ClusterId, KeyspaceId, NodeId, RegionId};
 use crate::mutants::Mutant;
 use crate::replica::Resolved;
 use crate::session::{Context, SessionToken, TokenError};
@@ -75,18 +75,15 @@ impl Cursor {
     /// Moves the cursor back to just before the writes at `moment`.
     #[must_use]
     pub fn before(self, moment: Hlc) -> Cursor {
-        let (before, mut times) = (Hlc(moment.0.saturating_sub(1)), Context::new());
-        for (region, time) in self.times.iter() {
-            times.raise(region, time.min(before));
-        }
-        times.set_stage(self.times.stage());
+        let before = Hlc(moment.0.saturating_sub(1));
+        let times = self.times.map_times(|_, time| time.min(before));
         Cursor { times, ..self }
     }
 
     /// Whether the replica has every entry that the reader has received. If not, the caller should give the replica
     /// time to catch up.
     pub fn is_covered(&self, resolved: &Resolved) -> bool {
-        let has = |it: &RegionId| self.times.get(*it) <= resolved.times.get(*it);
+        let has = |it: &RegionId| resolved.times.covers_in(*it, &self.times);
         let has_all =
             self.times.stage() <= resolved.times.stage() && resolved.writers.iter().all(has);
         has_all || resolved.rules.broken(Mutant::ResumesUncovered)
@@ -108,7 +105,8 @@ impl Cursor {
     pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
         if !resolved.rules.broken(Mutant::ResumesUncovered) {
-            cursor.times = resolved.each(|region, time| time.min(self.times.get(region)));
+            cursor.times = resolved.times.combined(&self.times, |_, a, b| a.min(b));
+            cursor.times.set_stage(resolved.times.stage());
         }
         cursor
     }
@@ -131,8 +129,7 @@ impl Cursor {
 
     /// Whether the reader has received each region's entries up to the region's timestamp in `clocks`.
     pub fn has_told(&self, clocks: &Context) -> bool {
-        let mut clocks = clocks.iter();
-        clocks.all(|(region, hlc)| hlc <= self.times.get(region))
+        self.times.covers(clocks)
     }
 
     /// The time ranges of lost writes to report when the cursor advances to `next`. A range is reported when the cursor passes its end, so
@@ -141,8 +138,9 @@ impl Cursor {
         if resolved.rules.broken(Mutant::LossNotStreamed) {
             return Vec::new();
         }
-        let is_passed = |(region, gap): &(RegionId, Gap)| {
-            self.times.get(*region) < gap.to && gap.to <= next.times.get(*region)
+        let is_passed = |(region, node, gap): &(RegionId, NodeId, Gap)| {
+            self.times.of_node(*region, *node) < gap.to
+                && gap.to <= next.times.of_node(*region, *node)
         };
         let given_up = resolved.given_up.iter();
         let given_up = given_up.filter(|it| self.times.stage() < *it.1);
@@ -157,16 +155,23 @@ impl Cursor {
         // The reader may have received the lost writes while such a node still held them.
         let has_moved = self.times.stage() < next.times.stage()
             && !resolved.rules.broken(Mutant::FormerWriterLossNotStreamed);
-        let is_inside = |(region, gap): &(RegionId, Gap)| gap.holds(self.times.get(*region));
+        let is_inside = |(region, node, gap): &(RegionId, NodeId, Gap)| {
+            gap.holds(self.times.of_node(*region, *node))
+        };
         let former = resolved.former_gaps.iter().copied();
         let gaps = gaps.chain(former.filter(|it| has_moved && is_inside(it)));
+        let gaps = gaps.map(|(region, _, gap)| (region, gap));
         gaps.chain(given_up.map(|(region, reported)| (region, until(reported))))
             .collect()
     }
 
     /// Encodes the cursor for a client.
     pub fn encode(&self, cluster: ClusterId, keyspace: KeyspaceId) -> Bytes {
-        let token = SessionToken::encode(cluster, &self.times);
+        // A token that is too long would get later times, which skip changes. Earlier times only repeat some.
+        let token = SessionToken::encode_exactly(cluster, &self.times).unwrap_or_else(|| {
+            let lowest = self.times.map_times(|region, _| self.times.lowest(region));
+            SessionToken::encode(cluster, &lowest)
+        });
         let mut out = vec![VERSION];
         out.extend(keyspace.0.to_be_bytes());
         out.push(token.len() as u8);

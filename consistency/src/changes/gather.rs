@@ -17,16 +17,14 @@ impl Resolved {
     #[must_use]
     pub fn between(&self, from: &Context, until: &Context) -> Resolved {
         let mut resolved = self.clone();
-        resolved.times = Context::new();
-        for (region, time) in until.iter() {
-            // If a region does not write these shards, this node has all of that region's entries up to the present time, `self.moment`. A
-            // node that starts to write the shards later first advances its clock past that time.
-            let most = match self.writers.contains(&region) {
-                true => self.times.get(region),
-                false => self.moment,
-            };
-            resolved.times.raise(region, time.min(most));
-        }
+        // If a region does not write these shards, this node has all of that region's entries up to the present time, `self.moment`. A
+        // node that starts to write the shards later first advances its clock past that time.
+        resolved.times = until.combined(&self.times, |region, until, own| {
+            match self.writers.contains(&region) {
+                true => until.min(own),
+                false => until.min(self.moment),
+            }
+        });
         let stage = until.stage().min(self.times.stage());
         resolved.times.set_stage(stage);
         // A stream at level `stable` must not repeat changes, so its timestamps never fall below the cursor `from`.
@@ -40,15 +38,9 @@ impl Resolved {
 /// Combines the per-region timestamps of several nodes by taking each region's minimum. A region that no longer writes gets the maximum
 /// instead, because each node knows only the last entry in its own shards.
 pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
-    let mut met = Context::new();
-    for (region, _) in all.iter().flat_map(|it| it.iter()) {
-        let times = all.iter().map(|it| it.get(region));
-        let time = match writes(region) {
-            true => times.min(),
-            false => times.max(),
-        };
-        met.raise(region, time.unwrap_or(Hlc::ZERO));
-    }
+    let both = |region, a: Hlc, b| if writes(region) { a.min(b) } else { a.max(b) };
+    let first = all.first().map_or_else(Context::new, |it| (*it).clone());
+    let mut met = all.iter().fold(first, |met, it| met.combined(it, both));
     met.set_stage(all.iter().map(|it| it.stage()).min().unwrap_or(0));
     met
 }

@@ -10,19 +10,20 @@ use std::ops::ControlFlow;
 
 use super::{ChangeReader, ChangesError, decode};
 use crate::clock::Hlc;
-use crate::key::{RegionId, ShardId};
+use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
 use crate::replica::{LogPosition, history_begin};
+use crate::session::Context;
 use crate::version::{Origin, Seq};
 
 /// Reads one log, starting at a given entry.
 pub(super) struct LogReader {
     pub(super) shard: ShardId,
     origin: Origin,
-    pub(super) region: RegionId,
+    region: RegionId,
     /// The log's last applied entry.
     pub(super) end: LogPosition,
     /// The first entry that has not been read from the store.
@@ -53,6 +54,11 @@ impl ChangeReader<'_> {
 }
 
 impl LogReader {
+    /// The time of this log's writer in a cursor or in the resolved timestamps.
+    pub(super) fn time_in(&self, times: &Context) -> Hlc {
+        times.of_node(self.region, self.origin.node)
+    }
+
     /// Seeks to the first entry with a timestamp after `above`. If some of the entries after `above` have been discarded, seeks to the
     /// oldest retained entry and returns the time from which the log is complete.
     pub(super) fn enter(&mut self, store: &dyn Reader, above: Hlc) -> Result<Option<Hlc>, Damaged> {
@@ -117,7 +123,7 @@ impl LogReader {
 
 /// The entries above a cursor and up to the resolved timestamps.
 pub(super) struct MergedLogs {
-    /// Each log with the resolved timestamp of its region.
+    /// Each log with the resolved timestamp of its writer.
     logs: Vec<(LogReader, Hlc)>,
     /// The next entry of each log that has one: its sort key, its origin, and the log's index in `logs`.
     order: BinaryHeap<Reverse<(Hlc, Origin, usize)>>,
@@ -129,8 +135,8 @@ impl MergedLogs {
         let (store, rules) = (reading.store, reading.resolved.rules);
         let (mut logs, mut oldest) = (Vec::new(), None);
         for mut log in reading.logs() {
-            let above = reading.from.times.get(log.region);
-            let upto = reading.resolved.times.get(log.region);
+            let above = log.time_in(&reading.from.times);
+            let upto = log.time_in(&reading.resolved.times);
             if above < upto.min(log.end.1) {
                 oldest = oldest.max(log.enter(store, above)?);
                 logs.push((log, upto));
@@ -165,16 +171,18 @@ impl MergedLogs {
         self.logs[*index].0.ahead.front().map(|it| it.0.hlc)
     }
 
-    /// Removes the next entry, and returns it with the region that logged it and its size.
+    /// Removes the next entry, and returns it with the region and the node that logged it, and its size.
     pub(super) fn take(
         &mut self,
         store: &dyn Reader,
-    ) -> Result<Option<(RegionId, Entry, usize)>, ChangesError> {
+    ) -> Result<Option<(RegionId, NodeId, Entry, usize)>, ChangesError> {
         let Some(Reverse((.., index))) = self.order.pop() else {
             return Ok(None);
         };
         let log = &mut self.logs[index].0;
-        let taken = log.take().map(|(entry, bytes)| (log.region, entry, bytes));
+        let taken = log
+            .take()
+            .map(|(entry, bytes)| (log.region, log.origin.node, entry, bytes));
         self.queue(store, index)?;
         Ok(taken)
     }

@@ -58,7 +58,7 @@ impl ChangeReader<'_> {
             let Some(versions) = shards.get_mut(&log.shard) else {
                 continue;
             };
-            let reported = self.from.times.get(log.region);
+            let reported = log.time_in(&self.from.times);
             let oldest = versions.values().flatten().map(|it| it.0.hlc).min();
             let Some(oldest) = oldest.filter(|it| *it <= reported.min(log.end.1)) else {
                 continue;

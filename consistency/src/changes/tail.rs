@@ -52,7 +52,8 @@ fn size(page: &Page) -> usize {
 
 /// Maps a cursor's timestamps to a number that increases from page to page, for a binary search of the cached pages.
 fn rank(times: &Context) -> u128 {
-    let clocks = times.iter().map(|(_, it)| u128::from(it.0));
+    let clocks = times.iter();
+    let clocks = clocks.map(|(region, it)| u128::from(it.0) + u128::from(times.lowest(region).0));
     clocks.sum::<u128>() + u128::from(times.stage())
 }
 

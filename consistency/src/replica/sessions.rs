@@ -67,13 +67,15 @@
 //!    `failover.rs` forwards the requests that this region cannot commit.
 //! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
 //! 3. `vouching.rs`: the closed timestamp of an unresponsive writer. `relaying.rs` gets it for a writer that only some replicas reach.
-//! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
+//! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams. `by_node.rs` lets them
+//!    pass a late writer.
 //! 5. `stable.rs`: the stable timestamp, which extends them to the other replicas. `progress.rs` exchanges their reports.
 //! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
 //! 7. `time.rs`: protection against wrong wall clocks. `timekeeping.rs` applies it to the replica.
 //! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
 //! 9. `precision.rs`: the nodes that a token names. `weak.rs`: strong requests that need not wait for their token.
 
+mod by_node;
 mod failover;
 pub(super) mod heartbeat;
 mod leaving;

@@ -13,6 +13,7 @@ use super::Context;
 use crate::clock::Hlc;
 use crate::codec::{Decoder, Encoder};
 use crate::key::{NodeId, RegionId};
+use crate::topology::Topology;
 
 /// The node that has logged a write. Without `node`, any node of the region may have logged it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,6 +23,18 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
+    /// Names a node, unless it is the only node of its region or `is_named` is false.
+    pub(crate) fn new(
+        topology: &Topology,
+        region: RegionId,
+        node: NodeId,
+        is_named: bool,
+    ) -> Writer {
+        let is_named = is_named && topology.regions.get(&region).is_none_or(|it| it.len() > 1);
+        let node = is_named.then_some(node);
+        Writer { region, node }
+    }
+
     /// The key under which an encoding lists this writer's time. Keys have the same order as the items of [`NodeTimes`].
     pub(super) fn key(self) -> u64 {
         let slot = self.node.map_or(0, |it| 1 + u64::from(it.0));
@@ -142,6 +155,13 @@ impl Context {
             combined.set_region(region, floor, listed);
         }
         combined
+    }
+
+    /// Returns a context in which the time of each node is `of` its region and its time in `self`. It keeps the stage, and no other part.
+    pub(crate) fn map_times(&self, of: impl Fn(RegionId, Hlc) -> Hlc) -> Context {
+        let mut times = self.combined(&Context::new(), |region, time, _| of(region, time));
+        times.stage = self.stage;
+        times
     }
 
     /// Raises each node of a region to its time in `other`.

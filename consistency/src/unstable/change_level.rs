@@ -7,6 +7,8 @@ use crate::replica;
 pub enum ChangeLevel {
     /// When the change is visible in this region.
     Eventual,
+    /// Level `eventual` with the option `order_by_key`: a failed node does not hold back the changes of its region's other nodes.
+    EventualByKey,
     /// When the replicas in every region hold the change, except for a minority that is far behind.
     Stable,
     /// Level `stable` with the option `writers_only`: when a majority of the replicas in every region that writes holds the change.
@@ -16,6 +18,11 @@ pub enum ChangeLevel {
 }
 
 impl ChangeLevel {
+    /// Whether a change is delivered as soon as it is visible in this region.
+    pub fn is_eventual(self) -> bool {
+        matches!(self, ChangeLevel::Eventual | ChangeLevel::EventualByKey)
+    }
+
     /// Whether changes have the same order at every node.
     pub fn is_stable(self) -> bool {
         matches!(self, ChangeLevel::Stable | ChangeLevel::StableInWriters)

@@ -167,9 +167,7 @@ struct Listener {
 
 impl Listener {
     fn has_covered(&self, times: &Context) -> bool {
-        times
-            .iter()
-            .all(|(region, time)| self.told.get(region) >= time)
+        self.told.covers(times)
     }
 
     fn due(&mut self, replica: &Replica, now: Now, may_have_moved: bool) -> Option<PendingTip> {

@@ -33,10 +33,7 @@ pub(super) struct Waiters {
 }
 
 fn covers(later: &Context, earlier: &Context) -> bool {
-    later.stage() >= earlier.stage()
-        && earlier
-            .iter()
-            .all(|(region, time)| later.get(region) >= time)
+    later.stage() >= earlier.stage() && later.covers(earlier)
 }
 
 fn wake(waiters: HashMap<u64, Arc<Waiter>>, position: &Context) {

@@ -181,14 +181,15 @@ fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
                 (name, text.into())
             }
             (
-                "current_only" | "ends" | "keys_only" | "without_parts" | "writers_only",
+                "current_only" | "ends" | "keys_only" | "order_by_key" | "without_parts"
+                | "writers_only",
                 word @ ("true" | "false"),
             ) => (name, (word == "true").into()),
             _ => {
                 let message = "unknown query parameter or invalid value; the parameters are \
                                from, level, fields, key, key_prefix, sort_prefix, slice and slices, \
                                and the flags (true or false) current_only, ends, keys_only, \
-                               without_parts and writers_only";
+                               order_by_key, without_parts and writers_only";
                 return Err(Failure::invalid("query", message));
             }
         };

@@ -1459,6 +1459,16 @@ pub struct ChangesRequest {
     /// a separate stream.
     #[prost(bool, tag = "15")]
     pub without_parts: bool,
+    /// At level stable, delivers a change once a majority of its replicas in every region that writes the keyspace
+    /// has stored it, without waiting for read-only regions. The order and the cursors are the same as without this
+    /// option. Other levels reject it. A node of version 0.3.0 or earlier ignores it.
+    #[prost(bool, tag = "16")]
+    pub writers_only: bool,
+    /// At level eventual, orders only the changes of each partition key. A failed node that is the only replica of its
+    /// shards in its region then does not hold back the changes of the region's other nodes. The failed node's last
+    /// changes follow when it returns. Level stable rejects the option. It has no effect before stored format 5.
+    #[prost(bool, tag = "17")]
+    pub order_by_key: bool,
     /// The starting position. If absent, the stream starts now.
     #[prost(oneof = "changes_request::From", tags = "5, 6, 7")]
     pub from: ::core::option::Option<changes_request::From>,
@@ -1799,6 +1809,9 @@ pub struct ConsumerSpec {
     /// indefinitely.
     #[prost(string, tag = "8")]
     pub dead_letters: ::prost::alloc::string::String,
+    /// As in ChangesRequest. Requires level stable and stored format 5.
+    #[prost(bool, tag = "9")]
+    pub writers_only: bool,
 }
 /// A list of consumers, ordered by name.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2175,7 +2188,7 @@ pub enum Level {
     /// Read at the first level in `wishes` that can be met. The reply reports the level used. For single-row
     /// reads and batches only.
     Sla = 5,
-    /// Deliver a change only after every replica of the keyspace has stored it. Changes have the same order at
+    /// Deliver a change only after every region of the keyspace has stored it. Changes have the same order at
     /// every node, and a failover does not repeat any. For change streams only.
     Stable = 6,
     /// The request is linearizable among the requests to one region, and needs no other region. Across regions, the
@@ -8416,6 +8429,9 @@ pub struct PeerHeartbeat {
     /// Whether `clock_ms` is established, as opposed to being the sender's guess after startup.
     #[prost(bool, tag = "24")]
     pub is_time_established: bool,
+    /// Whether the sender marks the writes for which a strong request must wait in a `strong_only` keyspace.
+    #[prost(bool, tag = "25")]
+    pub marks_weak_writes: bool,
 }
 /// A roster that a shard's replicas in the sender's region may choose. A receiver that knows only older
 /// rosters must ignore what the heartbeat reports about those replicas' shards.

@@ -192,6 +192,7 @@ class AsyncClient(AsyncOperations):
         ends: bool = False,
         without_parts: bool = False,
         writers_only: bool = False,
+        order_by_key: bool = False,
         slice: tuple[int, int] = (0, 1),
         retry: bool = False,
     ) -> AsyncChanges:
@@ -206,6 +207,7 @@ class AsyncClient(AsyncOperations):
             ends: Also reports a change when a value's time to live expires.
             without_parts: Excludes the key prefixes that are stored in other regions.
             writers_only: At level `stable`, waits only for a majority of the replicas in each region that writes.
+            order_by_key: Orders only the changes of each key, so that a failed node does not hold back the others.
             slice: `(index, count)` reads one of `count` slices of the shards, so that readers can share the work.
             retry: Logs temporary errors and retries indefinitely, instead of raising them.
         """
@@ -219,6 +221,7 @@ class AsyncClient(AsyncOperations):
             ends=ends,
             without_parts=without_parts,
             writers_only=writers_only,
+            order_by_key=order_by_key,
             slice=slice[0],
             slices=slice[1],
             options=_wire.field_options(fields),
@@ -242,6 +245,7 @@ class AsyncClient(AsyncOperations):
         keys_only: bool = False,
         without_parts: bool = False,
         writers_only: bool = False,
+        order_by_key: bool = False,
         slice: tuple[int, int] = (0, 1),
         retry: bool = False,
     ) -> AsyncChanges:
@@ -264,6 +268,7 @@ class AsyncClient(AsyncOperations):
             ends=level != "strong",
             without_parts=without_parts,
             writers_only=writers_only,
+            order_by_key=order_by_key,
             slice=slice,
         )
         stream._request.options.MergeFrom(_wire.field_options(fields))

@@ -61,13 +61,14 @@ impl Confirmed {
 }
 
 impl Replica {
+    /// Whether contexts may name nodes.
+    pub(super) fn names_nodes(&self) -> bool {
+        self.writes_format_5() && !self.rules.broken(Mutant::TokenOmitsNode)
+    }
+
     /// How contexts name the writes of a node.
     pub(crate) fn writer(&self, region: RegionId, node: NodeId) -> Writer {
-        let is_named = self.writes_format_5()
-            && (self.topology.regions.get(&region)).is_none_or(|it| it.len() > 1)
-            && !self.rules.broken(Mutant::TokenOmitsNode);
-        let node = is_named.then_some(node);
-        Writer { region, node }
+        Writer::new(&self.topology, region, node, self.names_nodes())
     }
 
     /// How contexts name the writes of this node.

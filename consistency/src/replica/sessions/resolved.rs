@@ -45,7 +45,7 @@ pub struct Resolved {
     pub keyspace: KeyspaceId,
     /// The keyspace's shards that this node reads, in order. The other fields cover only these shards.
     pub shards: Vec<ShardId>,
-    /// The resolved timestamp of each region, and the rebalancing stage.
+    /// The resolved timestamp of each region, and the rebalancing stage. Late writers can have timestamps of their own.
     pub times: Context,
     /// `times` covers every write that was acknowledged longer ago than this. `None` if no bound is known.
     pub staleness: Option<Duration>,
@@ -68,10 +68,12 @@ pub struct Resolved {
     pub(crate) log_ends: Arc<[LogEnd]>,
     /// The regions that may write. All writes of the other regions are applied here.
     pub(crate) writers: BTreeSet<RegionId>,
-    /// The time ranges in which regions lost writes with a disk.
-    pub(crate) gaps: Vec<(RegionId, Gap)>,
+    /// Whether the session tokens of readers name the nodes of writes.
+    pub(crate) names_nodes: bool,
+    /// The time ranges in which nodes lost writes with a disk.
+    pub(crate) gaps: Vec<(RegionId, NodeId, Gap)>,
     /// The gaps of nodes that hold none of these shards now, but may have written to them before rebalancing.
-    pub(crate) former_gaps: Vec<(RegionId, Gap)>,
+    pub(crate) former_gaps: Vec<(RegionId, NodeId, Gap)>,
     /// For each region, the last rebalancing stage in which one of its nodes was force-removed.
     pub(crate) given_up: BTreeMap<RegionId, u64>,
     /// The time at which expiry is evaluated.
@@ -117,14 +119,11 @@ impl Resolved {
 
     /// Whether there may be an entry between `since` and the resolved timestamps.
     pub fn has_news(&self, since: &Context) -> bool {
-        let told = |region| {
-            if self.rules.broken(Mutant::NewsByNewestRegion) {
-                return since.newest();
-            }
-            since.get(region)
-        };
-        let mut times = self.times.iter();
-        times.any(|(region, time)| told(region) < time.min(self.applied.get(region)))
+        if self.rules.broken(Mutant::NewsByNewestRegion) {
+            let mut times = self.times.iter();
+            return times.any(|(region, it)| since.newest() < it.min(self.applied.get(region)));
+        }
+        !since.covers(&self.each(|region, time| time.min(self.applied.get(region))))
     }
 
     /// Returns a copy for a continuous backup whose cursor has the timestamps `from`.
@@ -146,14 +145,9 @@ impl Resolved {
         resolved
     }
 
-    /// Returns a copy of `times` with `of` applied to each region's timestamp. The rebalancing stage stays the same.
+    /// Returns a copy of `times` with `of` applied to each timestamp. The rebalancing stage stays the same.
     pub(crate) fn each(&self, of: impl Fn(RegionId, Hlc) -> Hlc) -> Context {
-        let mut times = Context::new();
-        for (region, time) in self.times.iter() {
-            times.raise(region, of(region, time));
-        }
-        times.set_stage(self.times.stage());
-        times
+        self.times.map_times(of)
     }
 }
 
@@ -190,6 +184,10 @@ impl Replica {
             let cut_off = shards.filter(|it| !self.is_strong_available(now.monotonic, *it));
             resolved.without_quorum = cut_off.collect();
         }
+        // A strong stream orders only the versions of each row.
+        if level == unstable::ChangeLevel::EventualByKey || resolved.is_strong {
+            self.pass_late_writers(&mut resolved);
+        }
         Ok(match level.is_stable() {
             true => self.stable(now, resolved, level),
             false => resolved,
@@ -220,7 +218,8 @@ impl Replica {
         }
         let was_here = |node| read.iter().any(|it| self.may_have_written(it.1, node));
         let gaps = self.gaps().filter(|(node, _)| was_here(*node));
-        let gaps = gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, *gap)));
+        let gaps =
+            gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, node, *gap)));
         let mut staleness = read.iter().map(|it| self.staleness(now.monotonic, it.0));
         let retired = read.iter().map(|it| it.1.watermarks.retired).max();
         let mut resolved = Resolved {
@@ -237,6 +236,7 @@ impl Replica {
             applied: Context::new(),
             log_ends: log_ends(&read),
             writers: times.keys().copied().collect(),
+            names_nodes: self.names_nodes(),
             gaps: gaps.collect(),
             former_gaps: self.gaps_of_other_nodes(&read),
             given_up: self.moves().losses.clone(),
@@ -291,7 +291,10 @@ impl Replica {
                 resolved.applied.raise(region, hlc);
             }
         }
-        let gaps = resolved.gaps.iter().map(|(region, gap)| (*region, gap.to));
+        let gaps = resolved
+            .gaps
+            .iter()
+            .map(|(region, _, gap)| (*region, gap.to));
         for (region, hlc) in resolved.applied.iter().chain(gaps) {
             if !resolved.writers.contains(&region) || self.rules.broken(Mutant::ToldBeyondResolved)
             {

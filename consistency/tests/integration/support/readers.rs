@@ -6,6 +6,7 @@
 //! changes .. rows                      a new reader starts with the existing rows
 //! changes .. stable, changes .. strong reads at this consistency level instead of `eventual`
 //! changes .. stable writers_only       waits only for a majority in each region that writes
+//! changes .. by_key                    orders only the changes of each key
 //! changes .. ends                      also reports expirations
 //! changes .. room=BYTES                the size of a page
 //! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
@@ -164,6 +165,7 @@ pub(crate) fn read(
         (true, _) if has("writers_only") => ChangeLevel::StableInWriters,
         (true, _) => ChangeLevel::Stable,
         (_, true) => ChangeLevel::Strong,
+        _ if has("by_key") => ChangeLevel::EventualByKey,
         _ => ChangeLevel::Eventual,
     };
     let resolved = match replica.resolved_times(now, row.shard().keyspace, level) {

@@ -323,6 +323,9 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::StableByOne
         | Mutant::StableWaitsForAll
         | Mutant::WritersOnlyWaitsForReaders
+        | Mutant::TokenOmitsNode
+        | Mutant::LateWriterHoldsRegion
+        | Mutant::LateWriterSkipped
         | Mutant::ClosedTimestampNotRelayed
         | Mutant::ProgressIgnoresWriters
         | Mutant::ForwardedOnlyWithinRegion
@@ -463,6 +466,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::TrustsWhoeverStarts | Mutant::RepetitionTaken | Mutant::DelegatesWithoutVote => {
             Some(Shape::Forgetful)
         }
+        Mutant::RowNamesApplyingNode => Some(Shape::Neighbours),
         Mutant::DepsOmitted | Mutant::PushesHideUncommitted => Some(Shape::Torn),
         Mutant::FenceNotDurable
         | Mutant::EndOfOneself

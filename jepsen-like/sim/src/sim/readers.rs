@@ -11,7 +11,7 @@
 //! - R3: no version is delivered twice, unless `again` is set, a region was evicted, or the change history is too short
 //!   to know.
 //! - R4: the entries of a page are in timestamp order. A page from a feed's cache joins several reads, so at level
-//!   `eventual` it is ordered only within each region.
+//!   `eventual` it is ordered only within each region. With `order_by_key`, it is ordered within each region and shard.
 //! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
 //! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind.
@@ -112,7 +112,7 @@ struct Reader {
     cursor: Option<Cursor>,
     begins_with_rows: bool,
     level: ChangeLevel,
-    /// Whether a reader at level `stable` turns `writers_only` on or off whenever it moves to another node.
+    /// Whether the reader turns `writers_only` or `order_by_key` on or off whenever it moves to another node.
     alternates: bool,
     copy: BTreeMap<Row, RowChange>,
     told: BTreeSet<Version>,
@@ -172,8 +172,7 @@ impl Readers {
     #[must_use]
     pub fn new(seed: u64, keyspaces: u16) -> Readers {
         let mut random = Random::new(!seed);
-        let stable_mode =
-            |number: u16| Random::new(seed.rotate_left(32) ^ u64::from(number)).below(3);
+        let mode = |number: u16| Random::new(seed.rotate_left(32) ^ u64::from(number)).below(3);
         let reader = |number: u16| Reader {
             keyspace: KeyspaceId(number / 3),
             at: NodeId(0),
@@ -185,11 +184,12 @@ impl Readers {
             cursor: None,
             begins_with_rows: number % 3 == 1,
             level: match number % 3 {
-                2 if stable_mode(number) == 0 => ChangeLevel::StableInWriters,
+                2 if mode(number) == 0 => ChangeLevel::StableInWriters,
                 2 => ChangeLevel::Stable,
-                _ => ChangeLevel::Eventual,
+                _ if mode(number) == 0 => ChangeLevel::Eventual,
+                _ => ChangeLevel::EventualByKey,
             },
-            alternates: stable_mode(number) == 1,
+            alternates: mode(number) == 1,
             copy: BTreeMap::new(),
             told: BTreeSet::new(),
             told_lately: BTreeSet::new(),
@@ -333,6 +333,8 @@ impl Readers {
             reader.level = match reader.level {
                 ChangeLevel::Stable if reader.alternates => ChangeLevel::StableInWriters,
                 ChangeLevel::StableInWriters if reader.alternates => ChangeLevel::Stable,
+                ChangeLevel::Eventual if reader.alternates => ChangeLevel::EventualByKey,
+                ChangeLevel::EventualByKey if reader.alternates => ChangeLevel::Eventual,
                 level => level,
             };
         }
@@ -588,7 +590,10 @@ impl Reader {
                 }
                 None if !is_row => {
                     let region = change.region.filter(|_| !self.level.is_stable());
-                    if last.insert(region, change.hlc) > Some(change.hlc) {
+                    let by_key = self.level == ChangeLevel::EventualByKey;
+                    if last.insert((region, by_key.then(|| row.shard())), change.hlc)
+                        > Some(change.hlc)
+                    {
                         wrong.push(format!("R4: {change:?} comes after a later one"));
                     }
                 }

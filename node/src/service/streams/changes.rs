@@ -36,7 +36,7 @@ use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Refusal};
+use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -134,10 +134,7 @@ impl Edge {
         if served.page.again
             && let Start::Cursor(start) = self.parse_changes_request(request, None)?.1.start
         {
-            let mut times = Context::new();
-            for (region, time) in end.times.iter() {
-                times.raise(region, time.min(start.times.get(region)));
-            }
+            let mut times = end.times.combined(&start.times, |_, a, b| a.min(b));
             times.set_stage(end.times.stage().min(start.times.stage()));
             rewound = self.cursor_text(&reply_options, &Cursor { times, ..start });
         }
@@ -232,7 +229,7 @@ impl Edge {
             self.await_deferred_writes(&feed, reply_options.source, wanted.covered_by)
                 .await;
         }
-        if matches!(wanted.start, Start::Rows) && reply_options.source.1 == ChangeLevel::Eventual {
+        if matches!(wanted.start, Start::Rows) && reply_options.source.1.is_eventual() {
             self.await_recent_writes(&feed, reply_options.source, wanted.covered_by)
                 .await;
         }

@@ -68,6 +68,9 @@ pub(crate) struct StreamOptions {
     /// With --level stable, wait only for a majority of the replicas in each region that writes the keyspace
     #[arg(long)]
     pub(crate) writers_only: bool,
+    /// Order only the changes of each key, so that a failed node does not hold back the changes of the other nodes
+    #[arg(long)]
+    pub(crate) order_by_key: bool,
     /// Resume from the cursor in this file if the file exists, and update the file after each batch of changes
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor_file: Option<PathBuf>,
@@ -281,11 +284,12 @@ fn narrowed(args: &StreamOptions, mut stream: Changes) -> Result<Changes, Failur
         stream = stream.slice(slice, of);
     }
     type StreamModifier = fn(Changes) -> Changes;
-    let switches: [(bool, StreamModifier); 5] = [
+    let switches: [(bool, StreamModifier); 6] = [
         (args.without_parts, Changes::without_parts),
         (args.keys_only, Changes::keys_only),
         (args.level == ChangeLevel::Stable, Changes::stable),
         (args.writers_only, Changes::writers_only),
+        (args.order_by_key, Changes::order_by_key),
         (args.level == ChangeLevel::Strong, Changes::strong),
     ];
     stream = switches

@@ -33,10 +33,6 @@ const NOTHING: Expected = Expected {
     cause: "",
 };
 
-/// With one replica, a node is the only replica of some shards in its region.
-const NODE_FAILS: &[(&[usize], &[Condition])] =
-    &[(ONE, &[NodeDown]), (ONE, &[ZoneDown]), (ONE, &[FullDisk])];
-
 /// Some region does not have a majority of some shard, or cannot be reached.
 const REGION_FAILS: &[(&[usize], &[Condition])] = &[
     (ONE, &[NodeDown]),
@@ -49,19 +45,6 @@ const REGION_FAILS: &[(&[usize], &[Condition])] = &[
 ];
 
 pub(super) const EXPECTED: &[Expected] = &[
-    Expected {
-        features: &[Session, StrongInSession],
-        cases: NODE_FAILS,
-        certain_with: &[NodeDown, ZoneDown],
-        cause: "A session token has one timestamp per region. With one replica, even a new session waits for a failed node whose region keeps writing.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[Stream, Consumer, Sink],
-        cases: NODE_FAILS,
-        cause: "A change stream has one position in time per region. With one replica, a failed node holds back the writes of the other nodes in its region.",
-        ..NOTHING
-    },
     Expected {
         features: &[Session, Stream, Regional],
         cases: &[(ANY, &[RestartsInCut])],

@@ -5,11 +5,11 @@ use std::time::Duration;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::Placement;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::availability::Feature;
 use hansa_consistency::unstable::transaction::Call;
-use hansa_consistency::unstable::{Command, Reason, Request};
+use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Request};
 
 use crate::sim::node::Node;
 use crate::sim::world::World;
@@ -161,8 +161,8 @@ impl Attempt {
     ) -> Option<(Cell, Attempt)> {
         let cell = Cell {
             feature: match delivery.level {
-                ChangeLevel::Eventual => Feature::Stream,
-                ChangeLevel::Stable => Feature::StableStream,
+                ChangeLevel::Eventual | ChangeLevel::EventualByKey => Feature::Stream,
+                ChangeLevel::Stable | ChangeLevel::StableInWriters => Feature::StableStream,
                 ChangeLevel::Strong => Feature::Strong,
             },
             region: world.nodes.get(&reader)?.region,
@@ -201,7 +201,7 @@ impl Delivery {
     }
 
     fn is_reached(self, resolved: &Resolved) -> bool {
-        resolved.times.get(self.region) >= self.hlc
+        resolved.times.of_node(self.region, self.writer) >= self.hlc
     }
 
     /// Whether a node that reads no shard, such as a joining node, can get a shard's changes up to the write from a peer. Like a real

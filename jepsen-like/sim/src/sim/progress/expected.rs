@@ -23,7 +23,7 @@ struct ExpectedFailure {
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 4] = [
+static EXPECTED_FAILURES: [ExpectedFailure; 3] = [
     ExpectedFailure {
         cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
         explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
@@ -33,11 +33,6 @@ static EXPECTED_FAILURES: [ExpectedFailure; 4] = [
         cause: "A node that restarts without a quorum of each of its shards does not vote, and holds back sessions and streams.",
         explains: |it| !it.is_local_read() && it.has_unconfirmed_node(),
         example: Case::new(Condition::RestartsDuringCut, 1, Load::Levels),
-    },
-    ExpectedFailure {
-        cause: "A stream has one resolved timestamp per region, so a failed node holds back the writes of the other nodes there.",
-        explains: |it| it.cell.feature == Feature::Stream && it.has_partly_failed_region(),
-        example: Case::new(Condition::NodeDown, 1, Load::Levels),
     },
     ExpectedFailure {
         cause: "A region seals the logs of silent replicas only, so requests wait for a replica that is partly cut off or recovering.",
@@ -96,17 +91,6 @@ impl Situation<'_> {
             matches!(standing, Some(Standing::Asking { .. }))
         };
         self.group.len() < self.world.nodes.len() && self.members().any(is_unconfirmed)
-    }
-
-    /// Whether a region has lost its majority of a shard, but still has a working node.
-    fn has_partly_failed_region(&self) -> bool {
-        self.replica_sets().any(|replicas| {
-            let region = replicas
-                .first()
-                .and_then(|it| self.world.topology().region_of(*it));
-            !self.count(replicas).has_majority()
-                && self.members().any(|it| Some(it.region) == region)
-        })
     }
 
     /// Whether an intact region has a replica that the client cannot use, but whose messages reach some node.

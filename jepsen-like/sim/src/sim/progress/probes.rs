@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
-use hansa_consistency::replica::ChangeLevel;
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::availability::RECOVERY_MAX;
-use hansa_consistency::unstable::{Command, Refusal, Reply, Request};
+use hansa_consistency::unstable::{ChangeLevel, Command, Refusal, Reply, Request};
 
 use super::attempt::{Attempt, Delivery, STALENESS_MIN};
 use crate::sim::clients::REGISTERS;
@@ -214,7 +213,7 @@ fn await_deliveries(world: &mut World, target: Target, reply: &Reply) {
     };
     let keyspace = target.shard.keyspace;
     for replicas in world.topology().replicas(target.shard).into_values() {
-        for level in [ChangeLevel::Eventual, ChangeLevel::Stable] {
+        for level in [ChangeLevel::EventualByKey, ChangeLevel::Stable] {
             let delivery = Delivery {
                 keyspace,
                 level,

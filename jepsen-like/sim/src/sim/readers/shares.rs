@@ -1,4 +1,5 @@
-//! Builds one page of changes, from the called node or from several nodes of its region that each supply some shards.
+//! Builds one page of changes, from the called node or from several nodes of its region that each supply some shards. If the region has
+//! no running replica of a shard, nodes of other regions supply it.
 
 use std::collections::BTreeSet;
 
@@ -33,8 +34,13 @@ impl<'a> Shares<'a> {
             return Some(Shares(vec![(node, resolved, filter)]));
         }
         let region = world.nodes.get(&at)?.region;
-        let near = world.nodes.values().filter(|it| it.region == region);
-        let near = near.filter_map(|it| world.some_shards(it.id, keyspace, level));
+        let all = world
+            .nodes
+            .keys()
+            .filter_map(|it| world.some_shards(*it, keyspace, level));
+        let is_down = |it: &Node| it.region == region && (it.replica.is_none() || it.paused);
+        let is_incomplete = world.nodes.values().any(is_down);
+        let near = all.filter(|it| it.0.region == region || is_incomplete);
         let none = || Filter {
             shards: Vec::new(),
             prefix: Bytes::new(),
@@ -43,7 +49,8 @@ impl<'a> Shares<'a> {
         let shards: BTreeSet<_> = shares.iter().flat_map(|it| it.1.shards.clone()).collect();
         for shard in &shards {
             let holders = shares.iter_mut().filter(|it| it.1.shards.contains(shard));
-            let least = holders.min_by_key(|it| (it.2.shards.len(), it.0.id != at))?;
+            let least = holders
+                .min_by_key(|it| (it.0.region != region, it.2.shards.len(), it.0.id != at))?;
             least.2.shards.push(*shard);
         }
         shares.retain(|it| !it.2.shards.is_empty());

@@ -99,6 +99,7 @@ impl Edge {
             }),
             wait_ms: request.wait_ms,
             current_only: true,
+            order_by_key: true,
             options: Some(v1::RequestOptions {
                 deadline_ms: request.wait_ms.min(crate::limits::CHANGES_WAIT_MAX_MS)
                     + READ_WITHIN.as_millis() as u32,

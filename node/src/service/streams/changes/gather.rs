@@ -122,7 +122,7 @@ impl Edge {
         let mut last = if reply_options.region != self.region() {
             not_here("another region may have the requested changes, but is unreachable")
         } else if local.has_reason(Reason::NotHere) {
-            not_here("some of the requested shards have no reachable replica in this region")
+            not_here("some of the requested shards have no replica that this node can reach")
         } else {
             failed.insert(self.node);
             local
@@ -172,7 +172,8 @@ impl Edge {
         }
     }
 
-    /// Assigns the shards to reachable replicas in a region. Greedily uses few nodes, and prefers this node.
+    /// Assigns the shards to reachable replicas in a region. Greedily uses few nodes, and prefers this node. If this node's region has
+    /// no reachable replica of a shard, the nearest replica in another region serves it.
     fn shares(
         &self,
         region: RegionId,
@@ -181,20 +182,27 @@ impl Edge {
     ) -> Option<BTreeMap<NodeId, Vec<u32>>> {
         let (names, status) = (self.names(), self.driver.status());
         let mut shares: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
-        let answers = |node: &NodeId| {
-            let is_near = status
+        let peer = |node: &NodeId| {
+            status
                 .peers
                 .iter()
-                .any(|it| it.node == *node && it.reachable);
-            (is_near || *node == self.node) && !failed.contains(node)
+                .find(|it| it.node == *node && it.reachable)
         };
+        let is_reachable = |node: &NodeId| *node == self.node || peer(node).is_some();
+        let answers = |node: &NodeId| is_reachable(node) && !failed.contains(node);
+        let round_trip = |node: &NodeId| peer(node).map(|it| it.round_trip);
         // The old replicas serve until the last stage of rebalancing.
         let before_handover = names.under_way().filter(|it| it.stage < Stage::Moved);
         let serving = before_handover.map_or(names.topology(), |it| &it.from);
         for shard in shards {
-            let replicas = serving.replicas(*shard).remove(&region)?;
-            let replicas = replicas.into_iter().filter(answers);
-            let node = replicas.max_by_key(|it| (*it == self.node, shares.contains_key(it)))?;
+            let mut others = serving.replicas(*shard);
+            let replicas = others.remove(&region)?;
+            let is_away = region == self.region() && !replicas.iter().any(is_reachable);
+            let node = match is_away {
+                true => (others.into_values().flatten().filter(answers)).min_by_key(round_trip),
+                false => (replicas.into_iter().filter(answers))
+                    .max_by_key(|it| (*it == self.node, shares.contains_key(it))),
+            }?;
             shares.entry(node).or_default().push(shard.index.into());
         }
         Some(shares)

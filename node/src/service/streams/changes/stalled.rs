@@ -36,7 +36,7 @@ impl Edge {
         }
         let (names, (keyspace, level)) = (self.names(), reply_options.source);
         let level = match level {
-            ChangeLevel::Eventual => "eventual",
+            ChangeLevel::Eventual | ChangeLevel::EventualByKey => "eventual",
             ChangeLevel::Stable | ChangeLevel::StableInWriters => "stable",
             ChangeLevel::Strong => "strong",
         };

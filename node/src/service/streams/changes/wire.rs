@@ -194,7 +194,7 @@ impl Edge {
     ) -> Result<v1::ChangesReply, Failure> {
         let (names, mut page) = (self.names(), served.page);
         let level = match reply_options.source.1 {
-            ChangeLevel::Eventual => v1::Level::Eventual,
+            ChangeLevel::Eventual | ChangeLevel::EventualByKey => v1::Level::Eventual,
             ChangeLevel::Stable | ChangeLevel::StableInWriters => v1::Level::Stable,
             ChangeLevel::Strong => v1::Level::Strong,
         };
@@ -248,6 +248,15 @@ fn level(
     request: &v1::ChangesRequest,
     requested: i32,
 ) -> Result<ChangeLevel, Failure> {
+    if request.order_by_key && requested == i32::from(v1::Level::Stable) {
+        let message = "level stable orders all changes; omit `order_by_key`, or use level eventual";
+        return Err(Failure::invalid("order_by_key", message));
+    }
+    // The option does not change the order of a stream that follows one key.
+    let eventual = match request.order_by_key || !request.key.is_empty() {
+        true => ChangeLevel::EventualByKey,
+        false => ChangeLevel::Eventual,
+    };
     if request.writers_only {
         if requested == i32::from(v1::Level::Stable) {
             return Ok(ChangeLevel::StableInWriters);
@@ -261,7 +270,7 @@ fn level(
         ValueType::Register | ValueType::Bundle
     );
     let refused = match v1::Level::try_from(requested) {
-        Ok(v1::Level::Unspecified | v1::Level::Eventual) => return Ok(ChangeLevel::Eventual),
+        Ok(v1::Level::Unspecified | v1::Level::Eventual) => return Ok(eventual),
         Ok(v1::Level::Stable) => return Ok(ChangeLevel::Stable),
         Ok(v1::Level::Strong) if !has_versions => {
             "only registers and bundles support change streams at level strong; use level \

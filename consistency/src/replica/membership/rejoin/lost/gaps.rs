@@ -119,10 +119,13 @@ impl Replica {
     }
 
     /// The gaps of the nodes that hold none of these shards now, but may have held them before rebalancing.
-    pub(crate) fn gaps_of_other_nodes(&self, read: &[(ShardId, &Shard)]) -> Vec<(RegionId, Gap)> {
+    pub(crate) fn gaps_of_other_nodes(
+        &self,
+        read: &[(ShardId, &Shard)],
+    ) -> Vec<(RegionId, NodeId, Gap)> {
         let is_other = |node| !read.iter().any(|it| self.may_have_written(it.1, node));
         let gaps = self.gaps().filter(|(node, _)| is_other(*node));
-        gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, *gap)))
+        gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, node, *gap)))
             .collect()
     }
 

@@ -89,7 +89,11 @@ impl Readers {
             // A node rejects the token until it has received the access rules.
             let stream = retry(async || {
                 let stream = client.changes(REGISTERS).keys_only();
-                let mut stream = if is_stable { stream.stable() } else { stream };
+                let mut stream = if is_stable {
+                    stream.stable()
+                } else {
+                    stream.order_by_key()
+                };
                 stream.next().await.context("the stream ended")??;
                 Ok(stream)
             });

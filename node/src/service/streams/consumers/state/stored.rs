@@ -110,6 +110,7 @@ impl Spec {
             current_only: self.current_only,
             without_parts: self.without_parts,
             writers_only: self.writers_only,
+            order_by_key: self.level != i32::from(v1::Level::Stable),
             slice,
             slices: self.slices,
             from: place.map(|it| match it {
