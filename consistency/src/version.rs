@@ -132,6 +132,26 @@ impl Stamp {
         Some((strong_version, Hlc(hlc)))
     }
 
+    /// Decodes bytes that start with a stamp's [encoding](Stamp::ordered_bytes). Returns `None` unless a quorum has chosen the write.
+    #[doc(hidden)]
+    pub fn of_chosen(ordered: &[u8]) -> Option<Stamp> {
+        let bytes: &[u8; STAMP_BYTES] = ordered.first_chunk()?;
+        let (strong_version, hlc) = Stamp::version_and_time(bytes)?;
+        let ballot = Ballot {
+            n: u64::from_be_bytes(*bytes[13..].first_chunk()?),
+            origin: Origin {
+                node: NodeId(u16::from_be_bytes(*bytes[21..].first_chunk()?)),
+                incarnation: u32::from_be_bytes(*bytes[23..].first_chunk()?),
+            },
+        };
+        let index = u16::from_be_bytes(*bytes[27..].first_chunk()?);
+        (bytes[12] == 0).then_some(Stamp {
+            strong_version,
+            hlc,
+            tag: Tag::Strong(ballot, index),
+        })
+    }
+
     /// Extracts the timestamp and the writer from bytes that start with a stamp's [encoding](Stamp::ordered_bytes).
     pub(crate) fn written(ordered: &[u8]) -> Option<(Hlc, NodeId)> {
         let node = if *ordered.get(12)? == 0 { 21 } else { 13 };
@@ -189,6 +209,7 @@ mod tests {
             let bytes = stamp.ordered_bytes();
             prop_assert_eq!(Stamp::version_and_time(&bytes), Some((stamp.strong_version, stamp.hlc)));
             prop_assert_eq!(Stamp::written(&bytes), Some((stamp.hlc, stamp.writer())));
+            prop_assert_eq!(Stamp::of_chosen(&bytes), matches!(stamp.tag, Tag::Strong(..)).then_some(stamp));
         }
     }
 

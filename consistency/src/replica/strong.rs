@@ -99,6 +99,7 @@ pub(super) mod reach;
 pub(super) mod read;
 pub(super) mod recovery;
 mod regional;
+mod regional_conflicts;
 mod stored;
 
 use std::collections::BTreeMap;

@@ -42,6 +42,7 @@ impl Replica {
         group: &Group,
         proposal: &GroupProposal,
     ) {
+        self.record_unlogged_losers(turn, row, group, proposal);
         let (hlc, value) = (self.reply_hlc(turn), &*proposal.value);
         let (mut results, mut needs_entry) = (Vec::new(), false);
         for (&id, outcome) in group.jobs.iter().zip(&proposal.outcomes) {
