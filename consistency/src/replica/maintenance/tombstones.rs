@@ -582,14 +582,22 @@ impl Replica {
         };
         if request.step == Step::Agree {
             self.cover_missing_votes(turn, &request);
-            let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
-            if request.rows.last().is_some_and(is_internal) {
-                self.yield_collection(turn.now.monotonic, from, request.shard);
-            }
         }
         let Some(findings) = self.inspect_all(turn, &request) else {
             return;
         };
+        let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
+        // Another region's leader cannot repair this region's votes. It keeps retrying, so a replica that yielded to it would miss the
+        // turns in which it could repair them.
+        let needs_own_turn = is_apart
+            && findings.iter().any(|it| it.0 == Finding::Ahead)
+            && !self.rules.broken(Mutant::YieldsToBlockedLeader);
+        if request.step == Step::Agree
+            && request.rows.last().is_some_and(is_internal)
+            && !needs_own_turn
+        {
+            self.yield_collection(turn.now.monotonic, from, request.shard);
+        }
         let mut found = findings.iter();
         let mut agreed = request.clone();
         agreed
