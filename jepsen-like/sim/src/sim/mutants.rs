@@ -357,6 +357,8 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::RemoteBallotCounts
         | Mutant::RemoteVotesCopied
         | Mutant::RemoteWriteSupersedesIntent
+        | Mutant::UnloggedLoserNotRecorded
+        | Mutant::YieldsToBlockedLeader
         | Mutant::RegionalForwardedElsewhere
         | Mutant::RegionalNotJoint
         | Mutant::RegionalIgnoresAckRegions

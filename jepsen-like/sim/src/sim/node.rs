@@ -102,6 +102,8 @@ pub struct Node {
     pub(super) collected: Vec<(Row, Stamp)>,
     /// The log entries that its last step has written.
     pub logged: Vec<Write>,
+    /// The conflicts that its last step has recorded.
+    pub(super) conflicts: Vec<Write>,
     /// The rows, index entries and records of indexes that its last step has written or deleted.
     pub(super) written: Vec<Write>,
     /// The replies of its last step, and the shards that the step has released.
@@ -190,6 +192,7 @@ impl Node {
             forgotten: Vec::new(),
             collected: Vec::new(),
             logged: Vec::new(),
+            conflicts: Vec::new(),
             written: Vec::new(),
             output: StepOutput::default(),
             renewed: false,

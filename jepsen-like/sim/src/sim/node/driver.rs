@@ -198,6 +198,10 @@ impl Node {
         self.disk.append(writes);
         let entries = writes.iter().filter(|it| it.family == Family::Log);
         self.logged.extend(entries.cloned());
+        let is_conflict =
+            |it: &&Write| it.family == Family::Ledger && layout::conflict_number(&it.key).is_some();
+        self.conflicts
+            .extend(writes.iter().filter(is_conflict).cloned());
         let affects_indexes = |it: &&Write| {
             it.family == Family::Data
                 || (it.family == Family::Meta && it.key.starts_with(INDEX_RECORDS))

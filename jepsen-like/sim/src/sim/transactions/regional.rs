@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::conflict::Conflict;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::port;
@@ -20,7 +21,8 @@ use hansa_consistency::unstable::transaction::{
     Call, Committed, Failed, Observed, Target, Verdict, Write,
 };
 use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
-use hansa_consistency::version::STAMP_BYTES;
+use hansa_consistency::value::State;
+use hansa_consistency::version::{STAMP_BYTES, Stamp};
 use hansa_jepsen_check::random::Random;
 
 use super::{CallId, ClientEvent, HostEvent, Receiver, Transactions};
@@ -69,6 +71,7 @@ pub(super) struct Operation {
     rows: Vec<usize>,
     id: RequestId,
     ack_regions: u8,
+    has_ttl: bool,
     calls: u32,
     may_have_applied: bool,
     pub(super) status: Status,
@@ -86,6 +89,10 @@ pub(super) struct Regional {
     pub(super) operations: Vec<Operation>,
     /// For each row, the value of each version that a node has logged or acknowledged.
     versions: Vec<BTreeMap<Bytes, Option<Bytes>>>,
+    /// The states that a node has logged, by row number and stamp.
+    logged: BTreeMap<(usize, Stamp), State>,
+    /// The losing writes that a node has recorded in its conflict log, with their row numbers.
+    losers: Vec<(usize, Stamp)>,
     /// A region starts a new *period* whenever it may have lost all its copies of a row.
     periods: BTreeMap<RegionId, u32>,
     sessions: BTreeMap<usize, Context>,
@@ -307,6 +314,7 @@ impl Transactions {
             rows,
             id: sdk.current_request_id(near, world.now_us),
             ack_regions: 0,
+            has_ttl: false,
             calls: 0,
             may_have_applied: false,
             status: Status::Open,
@@ -380,6 +388,7 @@ impl Transactions {
                 let sdk = &mut self.clients[operation.client].sdk;
                 let request = decorate(request, CHANCES, sdk, operation.times_us[0]);
                 regional.operations[number].ack_regions = request.ack_regions;
+                regional.operations[number].has_ttl |= request.ttl.is_some();
                 HostEvent::Step(sent, request)
             }
             (None, kind) => {
@@ -512,27 +521,40 @@ impl Transactions {
         );
     }
 
-    /// Records the versions in the log entries that a node has written.
+    /// Records the versions in the log entries and conflicts that a node has written.
     fn note_logged(&mut self, writes: &[port::Write]) {
         let Some(regional) = &mut self.regional else {
             return;
         };
-        let entries = writes
-            .iter()
-            .filter_map(|it| Entry::from_record(it.value.as_ref()?).ok());
+        let records = |family: port::Family| {
+            let own = writes.iter().filter(move |it| it.family == family);
+            own.filter_map(|it| it.value.as_ref())
+        };
+        let conflicts =
+            records(port::Family::Ledger).filter_map(|it| Conflict::from_record(it).ok());
+        for conflict in conflicts {
+            let row = regional.rows.iter().position(|it| *it == conflict.row);
+            regional
+                .losers
+                .extend(row.zip(conflict.loser.stamp().copied()));
+        }
+        let entries = records(port::Family::Log).filter_map(|it| Entry::from_record(it).ok());
         for change in entries.flat_map(|it| it.changes) {
             if let Some(row) = regional.rows.iter().position(|it| *it == change.row) {
                 regional.versions[row].insert(
                     change.state.etag().slice(..STAMP_BYTES),
                     change.state.bytes().cloned(),
                 );
+                if let Some(stamp) = change.state.stamp().copied() {
+                    regional.logged.insert((row, stamp), change.state);
+                }
             }
         }
     }
 }
 
 impl World {
-    /// Passes log entries to the checker. They wait for the next step if a client has borrowed the checker to cause this one.
+    /// Passes log entries or conflicts to the checker. They wait for the next step if a client has borrowed the checker to cause this one.
     pub(in crate::sim) fn note_regional_entries(&mut self, entries: Vec<port::Write>) {
         if self.topology().is_regional(KEYSPACE) {
             self.regional_entries.extend(entries);

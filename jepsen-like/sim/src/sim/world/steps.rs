@@ -67,11 +67,13 @@ impl World {
         self.retired.note(now * 1000, retired_by(&node.written));
         self.invariants.transactions.logged(&node.logged);
         let logged = std::mem::take(&mut node.logged);
+        let conflicts = std::mem::take(&mut node.conflicts);
         self.barriers
             .after_step(node, &logged, &self.invariants, &self.topology, now);
         self.late.logged(now * 1000, &logged);
         self.replies.after_step(&self.nodes, id, &logged, now);
         self.note_regional_entries(logged);
+        self.note_regional_entries(conflicts);
         self.check_time(id, kind);
         if let Some(work) = work {
             self.plan_interruption(id, work);

@@ -6,6 +6,7 @@
 //! - R3: every row ends with its last acknowledged write, or with a write that has a later timestamp.
 //! - R4: after the faults, every region commits a transaction on every row (`end.rs`).
 //! - R5: no other region serves a regional write (`regional.rs`).
+//! - R6: an acknowledged write is logged, is replaced by a write that has seen it, or enters a conflict log.
 //!
 //! Etags give the order of a row's versions, so R1 holds if the dependencies between operations and their real-time order have no cycle.
 
@@ -16,6 +17,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
 use hansa_consistency::unstable::Reason;
+use hansa_consistency::version::Stamp;
 
 use super::{Kind, Operation, Regional, Status, parse_value};
 use crate::sim::world::World;
@@ -155,9 +157,39 @@ impl Regional {
         ))
     }
 
-    /// Checks R3 in a cluster that has converged.
+    /// Describes a violation of R6. The conflict log omits expired values, and keeps only the last of a node's losing writes.
+    fn vanished_write(&self) -> Option<String> {
+        let has_vanished = |(row, etag): &(usize, Bytes)| {
+            Stamp::of_chosen(etag).is_some_and(|stamp| {
+                let mut later = self.logged.range((*row, stamp)..);
+                let is_seen = later.any(|((at, logged), state)| {
+                    at == row && (*logged == stamp || state.follows(&stamp))
+                });
+                let has_lost = self.losers.iter().any(|(at, loser)| {
+                    at == row && loser.writer() == stamp.writer() && loser.hlc >= stamp.hlc
+                });
+                !is_seen && !has_lost
+            })
+        };
+        let vanished = self.operations.iter().find(|it| {
+            matches!(it.kind, Kind::Put | Kind::CompareAndSet(_))
+                && it.status == Status::Done
+                && !it.has_ttl
+                && it.written.iter().any(has_vanished)
+        })?;
+        Some(format!(
+            "R6: neither a log nor a conflict log has the write of {vanished:?}"
+        ))
+    }
+
+    /// Checks R3 and R6 in a cluster that has converged.
     pub(in crate::sim::transactions) fn check_final_rows(&mut self, world: &World) {
         self.add_logged_writes();
+        // A replica that does not serve a moving shard yet acknowledges a write without logging it.
+        if world.profile.move_us == 0 && !world.drawn.lost_data {
+            let vanished = self.vanished_write();
+            self.violations.extend(vanished);
+        }
         for operation in self
             .operations
             .iter()
