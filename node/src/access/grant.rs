@@ -123,7 +123,8 @@ pub enum GrantLevel {
     Eventual,
     /// Requests that see everything that their session has seen.
     Session,
-    /// Requests that involve a majority of regions.
+    /// Requests that involve a quorum. A keyspace offers either `strong` or `regional`, so both names mean this level.
+    #[serde(alias = "regional")]
     Strong,
 }
 

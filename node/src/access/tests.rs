@@ -352,6 +352,16 @@ fn rules_can_reach_each_size_limit_but_not_exceed_it() {
 }
 
 #[test]
+fn a_grant_accepts_the_level_regional_and_stores_it_as_strong() {
+    let rules = |level: &str| {
+        let text = format!(r#"roles.r = [{{ may = ["get"], levels = ["{level}"] }}]"#);
+        read(&text).unwrap().to_json()
+    };
+    assert_eq!(rules("regional"), rules("strong"));
+    assert_eq!("regional".parse::<GrantLevel>(), Ok(GrantLevel::Strong));
+}
+
+#[test]
 fn fields_are_the_union_of_the_grants_for_a_key_permission_and_level() {
     let text = r#"roles.r = [
           { may = ["read"], keyspace = "all", fields = ["town"] },

@@ -103,7 +103,7 @@ pub(crate) struct TestArgs {
     /// Region of the node that receives the request [default: the user's region, or the region of the first endpoint]
     #[arg(long, value_name = "REGION")]
     pub(crate) from: Option<String>,
-    /// Consistency level of the request: eventual, session or strong [default: any level]
+    /// Consistency level of the request: eventual, session, regional or strong [default: any level]
     #[arg(long)]
     pub(crate) level: Option<GrantLevel>,
     /// Check against this rules file instead of the cluster's current rules
