@@ -2,13 +2,15 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::key::NodeId;
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::documents::Document;
 use crate::access::rules::Rules;
@@ -19,6 +21,9 @@ use crate::failure::Failure;
 use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
 use crate::service::Edge;
 use crate::wire;
+
+/// How long the first rules wait for an unreachable node. A node that has just connected counts as unreachable until its first heartbeat.
+const FIRST_RULES_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Document for Rules {
     const KEY: &str = "access";
@@ -127,6 +132,14 @@ impl Edge {
         let mut next = Rules::from_json(request.rules.as_bytes()).map_err(wrong)?;
         let replaced = next.version;
         next.version = replaced.saturating_add(1);
+        if replaced == 0 {
+            let mut driver = self.driver.clone();
+            let all_up = async {
+                while !self.unreachable_peers().is_empty() && driver.next_status().await {}
+            };
+            // `check_all_nodes_secured` reports the nodes that stay unreachable.
+            let _ = timeout(FIRST_RULES_PATIENCE, all_up).await;
+        }
         let change = |newest: Rules| -> Result<Rules, Failure> {
             let now = newest.version;
             if now != replaced {
@@ -188,17 +201,24 @@ impl Edge {
         }
     }
 
+    fn unreachable_peers(&self) -> Vec<NodeId> {
+        let status = self.driver.status();
+        let unreachable = status.peers.iter().filter(|it| !it.reachable);
+        unreachable.map(|it| it.node).collect()
+    }
+
     /// Before the first rules are applied, every node must confirm that it supports rules and has no plaintext connections with
-    /// other machines. Any other node would let callers bypass the rules.
+    /// other machines. Any other node would let callers bypass the rules. The last report of an unreachable node does not count, because
+    /// that node would not receive the rules, and may return with other settings.
     fn check_all_nodes_secured(&self) -> Result<(), Failure> {
-        let names = self.names();
+        let (names, unreachable) = (self.names(), self.unreachable_peers());
         let is_closed = |node| match node == self.node {
             true => self.security.safeguards.is_closed,
             false => self.security.heard.of(node).is_some_and(|it| it.closed),
         };
         let nodes = names.members();
         let open: Vec<&str> = nodes
-            .filter(|(id, _)| !is_closed(*id))
+            .filter(|(id, _)| !is_closed(*id) || unreachable.contains(id))
             .map(|(_, it)| it.name.as_str())
             .collect();
         if open.is_empty() {
@@ -207,9 +227,8 @@ impl Edge {
         Err(Failure::invalid(
             "rules",
             format!(
-                "these nodes have not confirmed that they can enforce access rules: {}; before \
-                 you apply the first rules, every node must run this version with certificates \
-                 and without `plain = \"accept\"`",
+                "these nodes have not confirmed that they can enforce access rules: {}; nothing was changed. Before you apply the first \
+                 rules, every node must be reachable, and must run this version with certificates and without `plain = \"accept\"`",
                 open.join(", ")
             ),
         ))

@@ -323,9 +323,9 @@ fn the_first_access_rules_are_rejected_if_a_node_is_down_or_no_administrator_wou
     let mut bank = Bank::plain("open");
     bank.write("access.toml", RULES);
     bank.ends("access apply access.toml --yes", 3, "there is no root");
+    // `us` has already reported that it can enforce rules, but that report must not count.
     bank.kill(US);
-    bank.stop(DE);
-    bank.start(DE);
+    bank.until("check @de", 1, "de cannot reach us");
     bank.until("kv put profiles a b --level strong @de", 0, "");
     let rules = "roles.admin = [{ may = [\"access\"] }]\nusers.anonymous.roles = [\"admin\"]";
     bank.write("access.toml", rules);
