@@ -269,6 +269,7 @@ pub async fn run(
 ) -> Result<(), ServeError> {
     let settings = &settings;
     settings.check()?;
+    settings.check_format_max()?;
     if let (None, Some(listen)) = (&settings.certs, settings.exposed()) {
         tracing::warn!(%listen, "TLS is off, so anyone who can reach this port can read and write all data; see `hansa \
             certs` to set up certificates");

@@ -27,10 +27,12 @@
 //! 9. `settings/http.rs`: the host names and origins that browsers may use.
 //! 10. `settings/site.rs`: the settings of an edge site, which has no topology file.
 //! 11. `settings/example.rs`: example files.
+//! 12. `settings/format_max.rs`: the stored format that a topology file needs.
 
 mod example;
 mod fields;
 mod filter;
+mod format_max;
 mod history;
 mod http;
 pub(crate) mod lines;
