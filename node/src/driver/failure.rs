@@ -43,7 +43,9 @@ impl Failure {
     /// The error for a request that this failure prevents.
     pub(super) fn refusal(&self, applied: Applied) -> Refusal {
         let what = match self.trouble {
-            DiskTrouble::Full => "is full, so the node rejects writes until space is freed",
+            DiskTrouble::Full => {
+                "is full, so the node serves only eventual reads until space is freed"
+            }
             DiskTrouble::Short => {
                 "is temporarily unreadable because the system is out of file descriptors, memory or disk space"
             }

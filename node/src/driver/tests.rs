@@ -600,6 +600,10 @@ async fn a_full_disk_rejects_writes_until_there_is_space() {
         None,
         "showed a write that was not applied"
     );
+    // A read that needs a quorum may have to store a vote.
+    let refused = get(&handle, "before", Level::Strong).await.unwrap_err();
+    assert_eq!(refused.reason, Reason::StoreFailed);
+    assert!(refused.message.contains("only eventual reads"));
     let start = handle.status().start;
 
     // There is space for a small write but not for a full group, so the node must not resume yet.
