@@ -1091,6 +1091,10 @@ rules! {
     RegionalTombstoneNotKept: Script("an_evicted_region_does_not_revive_a_deleted_row");
     /// A row that is repaired from another region loses its ballot, and nothing settles its accepted value again.
     RepairedRegionalRowNotSettled: Script("a_row_from_another_region_is_settled_again");
+    /// A regional write that loses to another region's write before it is logged does not enter the conflict log.
+    UnloggedLoserNotRecorded: Script("a_write_that_loses_before_it_is_logged_enters_the_conflict_log");
+    /// A replica leaves tombstone collection to another region's leader, although only its own region can repair its votes.
+    YieldsToBlockedLeader: Script("a_region_that_blocks_a_collection_takes_its_turn");
     /// A lost node does not repeat its startup check, so it may never learn that its start number is too low.
     LostNodeAsksOnce: Script("a_lost_node_repeats_its_startup_check");
     /// The digest by which repair compares a register omits the register's expiry time.

@@ -629,3 +629,35 @@ fn a_read_only_region_supports_backup_and_restore() {
     bank.ok("backup restore saved @us");
     bank.ends("kv get stock apples --level strong", 0, "7");
 }
+
+/// Follows "A disk is lost during an eviction" in docs/operate/recovery.md.
+#[test]
+fn recover_saves_a_cluster_that_lost_a_disk_during_an_eviction() {
+    let mut bank = Bank::planned("stuck", "off");
+    let topology = bank.read("topology.toml");
+    // Protected keyspaces have their own recovery steps.
+    let is_plain = |line: &&str| !line.contains("people") && !line.contains("part_of");
+    let topology = Vec::from_iter(topology.lines().filter(is_plain)).join("\n");
+    bank.write("topology.toml", &topology);
+    bank.start_all();
+    bank.until("kv put letters before one --level strong @de", 0, "");
+    bank.kill(US);
+    bank.until("admin evict-region us @de", 0, "");
+    bank.until("kv put letters after two --level strong @de", 0, "");
+    bank.kill(FR);
+    std::fs::remove_dir_all(bank.path("fr")).unwrap();
+    bank.spawn(FR);
+    bank.until("check", 2, "too many nodes lost their data or were evicted");
+
+    bank.until("admin recover --unsafe rescued --confirm stuck @de", 0, "");
+    bank.kill(DE);
+    bank.kill(FR);
+    for name in ["de", "fr", "us"] {
+        std::fs::remove_dir_all(bank.path(name)).unwrap();
+    }
+    bank.write("topology.toml", &topology.replace("stuck", "stuck-2"));
+    bank.start_all();
+    bank.ok("backup restore rescued");
+    bank.until("kv get letters before --level strong", 0, "one");
+    bank.until("kv get letters after --level strong", 0, "two");
+}
