@@ -41,7 +41,7 @@ impl Replica {
         region: RegionId,
     ) -> Option<(Hlc, Vec<(NodeId, Hlc)>)> {
         let (mut floor, mut late) = (resolved.moment, BTreeMap::new());
-        let mut sharing = BTreeSet::new();
+        let mut sharing: BTreeSet<NodeId> = BTreeSet::new();
         for shard in &resolved.shards {
             let held = self.shards.get(shard)?;
             let writers = held.placement.writers().regions().get(&region);
