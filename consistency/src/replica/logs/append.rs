@@ -30,6 +30,7 @@ use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::own_entries::OwnEntry;
+use crate::replica::peer::Peer;
 use crate::replica::pending::Jobs;
 use crate::replica::shard::{PendingReply, PushProgress, Shard};
 use crate::replica::step::{Turn, damaged};
@@ -53,6 +54,7 @@ impl Replica {
         }
         let origin = self.open_origin(turn);
         self.note_assigned(shard);
+        self.membership.note_own_entry(entry.hlc);
         let me = self.me.node;
         let term = self.roster_term(shard);
         let is_enough = self
@@ -400,7 +402,7 @@ impl Replica {
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
-        let trusted = self.peers.get(&from).is_some_and(|peer| peer.votes);
+        let trusted = self.peers.get(&from).is_some_and(Peer::has_confirmed_logs);
         let known = held.knows_roster(from, roster);
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         if (trusted || self.rules.broken(Mutant::TrustsWhoeverStarts)) && (known || blind) {
@@ -511,6 +513,15 @@ impl Replica {
     pub(crate) fn commit_pending_entries(&mut self, turn: &mut Turn<'_>) {
         if !self.rules.broken(Mutant::AloneUncommitted) {
             for (shard, origin) in self.logs.uncommitted.logs() {
+                self.commit_held(turn, shard, origin);
+            }
+        }
+    }
+
+    /// Like [`Replica::commit_pending_entries`], for the shards whose logs are confirmed.
+    pub(crate) fn commit_confirmed_entries(&mut self, turn: &mut Turn<'_>) {
+        for (shard, origin) in self.logs.uncommitted.logs() {
+            if self.has_confirmed_logs(shard) {
                 self.commit_held(turn, shard, origin);
             }
         }

@@ -123,7 +123,7 @@ impl Replica {
     /// Whether the uncommitted entries of a local log may be void. A store that was rolled back does not know of later
     /// terms, in which other replicas may have applied different entries at the same positions.
     pub(crate) fn may_be_void(&self, shard: ShardId, origin: Origin) -> bool {
-        let is_sure = self.votes() || self.logs.fresh_origin() == Some(&origin);
+        let is_sure = self.has_confirmed_logs(shard) || self.logs.fresh_origin() == Some(&origin);
         !is_sure && self.committers(shard).is_some() && !self.rules.broken(Mutant::OwnVoidCommitted)
     }
 

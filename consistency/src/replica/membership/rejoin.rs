@@ -53,11 +53,14 @@
 //! # Reading order
 //!
 //! 1. `rejoin/start.rs`: the check at startup.
-//! 2. `rejoin/lost.rs`: the phases of recovery.
-//! 3. `rejoin/stores.rs`: replacing the stores of an evicted region, which then recover in the same way.
+//! 2. `rejoin/partial.rs`, `rejoin/own_writes.rs`: serving shards while that check waits for unreachable peers.
+//! 3. `rejoin/lost.rs`: the phases of recovery.
+//! 4. `rejoin/stores.rs`: replacing the stores of an evicted region, which then recover in the same way.
 //!
 //! `docs/internals/decisions/0018-how-a-node-votes-again.md` gives the reasons.
 
 pub(crate) mod lost;
+mod own_writes;
+pub(crate) mod partial;
 pub(crate) mod start;
 pub(crate) mod stores;

@@ -160,7 +160,7 @@ impl Replica {
         let heartbeat = Heartbeat {
             evicted,
             renewed,
-            remembers: self.membership.evicted().remembers,
+            remembers: self.remembers_logs_shared_with(to),
             ping: self.sessions.next_ping,
             echo,
             since,
@@ -248,9 +248,10 @@ impl Replica {
             return;
         };
         peer.record_heartbeat(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
+        let is_confirmed = peer.has_confirmed_logs();
         // After a reconnect, an old heartbeat may arrive after newer ones. Its log positions are valid only up to its own timestamp,
         // so lower the peer's closed timestamp to that time.
-        if heartbeat.votes && !self.rules.broken(Mutant::OvertakenBelieved) {
+        if is_confirmed && !self.rules.broken(Mutant::OvertakenBelieved) {
             peer.cap_closed_timestamp(hlc);
         }
         let before = peer.known;
@@ -264,8 +265,8 @@ impl Replica {
                 continue;
             };
             // A log becomes shorter when its uncommitted entries are removed, so a heartbeat may lower a position that was reported
-            // earlier. Accept a lower position only from a voting node, because a node that is not voting may have lost entries.
-            let may_end = heartbeat.votes && held.may_shorten(from);
+            // earlier. Accept a lower position only from a node whose logs are confirmed, because any other node may have lost entries.
+            let may_end = is_confirmed && held.may_shorten(from);
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {
                 ended |= *stated > *seq;
@@ -281,8 +282,8 @@ impl Replica {
             let behind = peer.behind_in(shard, before);
             behind.roster = behind.roster.max(version);
         }
-        // A node that is not voting may have lost its own entries, so its list may be incomplete.
-        let trusted = heartbeat.votes || self.rules.broken(Mutant::TrustsWhoeverStarts);
+        // A node whose logs are not confirmed may have lost its own entries, so its list may be incomplete.
+        let trusted = is_confirmed || self.rules.broken(Mutant::TrustsWhoeverStarts);
         if trusted && (!heartbeat.more || self.rules.broken(Mutant::PartBelieved)) {
             peer.known = PeerClosedTimestamp {
                 hlc: before.hlc.max(hlc),
@@ -291,12 +292,12 @@ impl Replica {
         }
         debug_assert!(
             peer.known.hlc <= before.hlc
-                || (heartbeat.votes && !heartbeat.more)
+                || (is_confirmed && !heartbeat.more)
                 || self.rules.has_mutant(),
-            "only a complete heartbeat from a voting node advances its closed timestamp"
+            "only a complete heartbeat from a node with confirmed logs advances its closed timestamp"
         );
         debug_assert!(
-            !heartbeat.votes || peer.known.hlc <= hlc || self.rules.has_mutant(),
+            !is_confirmed || peer.known.hlc <= hlc || self.rules.has_mutant(),
             "the log positions in a heartbeat hold only up to that heartbeat's clock"
         );
         if ended {

@@ -53,13 +53,14 @@ impl Replica {
                     self.on_accept(turn, from, vote, ballot, next, &value);
                 }
             }
+            // Only a fully confirmed node takes part in delegation and combining, whose votes reach further nodes.
             Message::Delegate(group) => {
-                if self.may_vote(turn, group.ballot.origin.node, &group.vote) {
+                if self.votes() && self.may_vote(turn, group.ballot.origin.node, &group.vote) {
                     self.on_delegate(turn, from, group);
                 }
             }
             Message::Delegated(group) if !group.back.is_empty() => {
-                if self.may_vote(turn, group.ballot.origin.node, &group.vote) {
+                if self.votes() && self.may_vote(turn, group.ballot.origin.node, &group.vote) {
                     self.on_delegated_back(turn, from, group);
                 }
             }
@@ -67,7 +68,7 @@ impl Replica {
                 vote,
                 errand: batch,
             } => {
-                if self.may_vote(turn, from, &vote) {
+                if self.votes() && self.may_vote(turn, from, &vote) {
                     self.on_combine(turn, from, vote, batch);
                 }
             }
@@ -158,7 +159,7 @@ impl Replica {
             .filter(|it| it.voters().contains(self.me.node));
         let Some(epoch) = held
             .map(|it| it.epoch)
-            .filter(|_| self.votes_in(turn.now.monotonic, shard))
+            .filter(|_| self.votes_for(turn.now.monotonic, shard, from))
         else {
             return false;
         };

@@ -353,9 +353,7 @@ impl Replica {
 
     /// The number of reachable voters with lower IDs, which start a recovery before this node.
     fn voters_ahead(&self, now: Duration, shard: ShardId) -> u32 {
-        let is_ahead = |node: &NodeId| {
-            *node < self.me.node && self.peers.get(node).is_some_and(|it| it.is_voting(now))
-        };
+        let is_ahead = |node: &NodeId| *node < self.me.node && self.is_voter_up(now, shard, *node);
         let held = self.shards.get(&shard);
         held.map_or(0, |it| it.voters().nodes().filter(is_ahead).count() as u32)
     }
@@ -393,8 +391,9 @@ impl Replica {
         ballot: Ballot,
         value: &Arc<StrongValue>,
     ) {
+        let now = turn.now.monotonic;
         let is_voter = || {
-            self.votes()
+            self.votes_in(now, row.shard())
                 && self
                     .shards
                     .get(&row.shard())

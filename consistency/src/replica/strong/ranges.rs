@@ -203,13 +203,10 @@ impl Replica {
         {
             return self.compare_reports(turn, id);
         }
-        let is_up = |node| {
-            self.peers
-                .get(&node)
-                .map_or(self.votes(), |it| it.is_voting(turn.now.monotonic))
-        };
         let may_vote = |node, shard| {
-            round.has_vote(node, shard) || (!round.reports.contains_key(&node) && is_up(node))
+            round.has_vote(node, shard)
+                || (!round.reports.contains_key(&node)
+                    && self.is_voter_up(turn.now.monotonic, shard, node))
         };
         if let Some(obstacle) = round
             .reports

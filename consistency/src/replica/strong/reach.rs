@@ -110,16 +110,20 @@ impl Replica {
 
     /// Whether a quorum of a shard's voters is reachable and voting. That is enough to read a value that is already logged here.
     pub(crate) fn voters_reachable(&self, now: Duration, shard: ShardId) -> bool {
-        let votes = |node: NodeId| match node == self.me.node {
-            true => self.votes_in(now, shard),
-            false => {
-                let peer = self.peers.get(&node);
-                peer.is_some_and(|peer| peer.is_voting(now))
-            }
-        };
+        let votes = |node| self.is_voter_up(now, shard, node);
         self.shards
             .get(&shard)
             .is_some_and(|held| held.voters().reached(votes))
+    }
+
+    /// Whether a voter of a shard can be expected to vote. A partly confirmed peer does not report its shards, so it counts for all.
+    pub(super) fn is_voter_up(&self, now: Duration, shard: ShardId, node: NodeId) -> bool {
+        match node == self.me.node {
+            true => self.votes_in(now, shard),
+            false => self.peers.get(&node).is_some_and(|it| {
+                it.reachable(now) && it.has_confirmed_logs() && !it.clock_disputed(now)
+            }),
+        }
     }
 
     /// The round-trip time to a shard's nearest quorum. If no quorum is reachable, returns the time to the farthest reachable region.
@@ -147,7 +151,7 @@ impl Replica {
     ) -> Vec<Duration> {
         let nearest = |nodes: &Vec<NodeId>| {
             let peers = nodes.iter().filter_map(|node| self.peers.get(node));
-            let voting = peers.filter(|p| p.reachable(now) && p.votes);
+            let voting = peers.filter(|p| p.reachable(now) && p.has_confirmed_logs());
             voting.map(|p| p.round_trip()).min()
         };
         let trip = |(region, nodes): (&RegionId, &Vec<NodeId>)| match *region == self.me.region {

@@ -224,7 +224,7 @@ impl Replica {
 
     /// Starts the recovery of rows that have been unsettled for long enough.
     pub(crate) fn recover_due_rows(&mut self, turn: &mut Turn<'_>) {
-        if !self.votes() {
+        if !self.votes() && !self.uses_unconfirmed_store(turn.now.monotonic) {
             return;
         }
         // Stop tracking the rows of shards in which this replica has become read-only. The voters recover the values that it accepted
@@ -247,7 +247,9 @@ impl Replica {
         // Skip rows without a reachable quorum, so that they do not count against this step's limit on rows.
         let mut reachable: BTreeMap<ShardId, bool> = BTreeMap::new();
         let mut may_recover = |shard: ShardId| {
-            let reached = || self.serves(shard) && self.quorum_reachable(now, shard);
+            let reached = || {
+                self.votes_in(now, shard) && self.serves(shard) && self.quorum_reachable(now, shard)
+            };
             *reachable.entry(shard).or_insert_with(reached)
         };
         let due: Vec<(Row, Ballot)> = self

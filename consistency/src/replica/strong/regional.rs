@@ -84,20 +84,6 @@ impl Replica {
         self.clock.tick(turn.now)
     }
 
-    /// Whether this node may vote in a shard.
-    ///
-    /// No peer depends on the votes of a region's only replica. After a restart in an isolated region, that replica therefore stops
-    /// waiting for the startup check at the same time as eventual writes do.
-    pub(crate) fn votes_in(&self, now: Duration, shard: ShardId) -> bool {
-        let is_alone = || {
-            let held = self.shards.get(&shard);
-            held.is_some_and(|it| {
-                it.placement.stage().is_none() && it.voters().nodes().eq([self.me.node])
-            })
-        };
-        self.votes() || (self.is_regional(shard) && self.uses_unconfirmed_store(now) && is_alone())
-    }
-
     /// Whether the voters of each regional shard of this node have confirmed its store. No other region has seen its votes there.
     pub(crate) fn region_confirms_store(&self, have_confirmed: impl Fn(&Voters) -> bool) -> bool {
         let regional = self.tally.examples().filter(|it| self.is_regional(*it));

@@ -8,6 +8,7 @@
 //! - If a quorum responds and no peer has seen more than the store contains, the store is *confirmed* and the node votes.
 //! - If a peer has seen more, the node has lost data. It must recover (`lost.rs`) before it is *readmitted* to voting.
 //! - A peer that was unreachable is queried when it returns, and can still reveal a loss.
+//! - If only some shards have a quorum of responses, the node serves those shards (`partial.rs`).
 //!
 //! A peer that has lost its own data cannot confirm a store. Some shards have no quorum without that peer, for example
 //! in a keyspace with two regions, so the two nodes would wait for each other. In that case, the quorum of a shard with
@@ -20,8 +21,8 @@
 //! every replica keeps the end of every log that it has ever seen.
 //!
 //! If the process stops before the store is confirmed, the next start checks the state that the store had at the first
-//! unconfirmed start ([`VerifiedPrefix`]), and ignores later writes. Peers never learn the store sequences of those
-//! writes, so no vote depends on them.
+//! unconfirmed start ([`VerifiedPrefix`]), and ignores later writes. Only the peers that have confirmed the store learn the
+//! store sequences of those writes.
 //!
 //! # Start numbers
 //!
@@ -298,6 +299,7 @@ impl Replica {
                 newest: self.membership.opened_newest,
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
+            self.membership.partial.store(turn);
         }
         self.emit_all_dispensable(turn);
         self.vote_if_vouched_for(turn);
@@ -318,9 +320,14 @@ impl Replica {
         self.membership.opened_sequence.max(1)
     }
 
-    /// The store sequence to put in a message. It excludes writes made while peers have not confirmed the store.
+    /// The store sequence, including the writes of this step.
+    pub(crate) fn current_sequence(&self, turn: &Turn<'_>) -> u64 {
+        self.store_sequence + u64::from(turn.has_written())
+    }
+
+    /// The store sequence to put in a message for any peer. It excludes writes made while peers have not confirmed the store.
     pub(crate) fn reported_sequence(&self, turn: &Turn<'_>) -> u64 {
-        let now = self.store_sequence + u64::from(turn.has_written());
+        let now = self.current_sequence(turn);
         match self.membership.standing {
             Standing::Asking { .. } => now.min(self.sequence_to_remember()),
             Standing::Voting | Standing::Lost => now,
@@ -435,7 +442,7 @@ impl Replica {
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(seen);
         self.check_last_writes(turn, seen);
-        if seen > self.membership.opened_sequence || seen_start > self.me.start {
+        if seen > self.verified_sequence(from) || seen_start > self.me.start {
             self.lose_data(turn);
             if seen_start > self.me.start {
                 self.raise_start(turn, seen_start);
@@ -452,11 +459,13 @@ impl Replica {
         {
             if !lost || self.rules.broken(Mutant::LostPeerVouches) {
                 answered.insert(from);
+                self.note_confirmation(from, seen);
                 self.acknowledge_region(turn);
             } else if let Some(peer) = self.peers.get_mut(&from) {
                 peer.answered_lost = true;
             }
             self.vote_if_vouched_for(turn);
+            self.confirm_partly(turn);
         }
     }
 
@@ -561,6 +570,7 @@ impl Replica {
             layout::SURE.to_vec().into(),
             &VerifiedPrefix::ALL,
         );
+        self.membership.partial.end(turn);
         turn.note(Note::VotesAgain);
         self.commit_pending_entries(turn);
         self.send_heartbeats_now(turn);

@@ -51,7 +51,7 @@ impl Replica {
             .query
             .shards()
             .iter()
-            .all(|it| self.votes_in(turn.now.monotonic, *it))
+            .all(|it| self.votes_for(turn.now.monotonic, *it, from))
         {
             return;
         }

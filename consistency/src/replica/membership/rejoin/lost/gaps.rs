@@ -45,6 +45,7 @@ impl Replica {
         if self.rules.broken(Mutant::GapFromNewestShard) {
             from = closed.max()?;
         }
+        from = self.assumed_after().map_or(from, |it| it.min(from));
         let to = self.clock.tick(turn.now);
         if self.rules.broken(Mutant::LossUntold) {
             from = to;

@@ -1,0 +1,121 @@
+//! Serves sessions and change streams at a region's only replica while no peer can confirm its store.
+//!
+//! Only other regions can know whether that replica has lost its latest writes, and an intact store looks like an old disk image. Once
+//! the startup check has had no result in time, the replica *assumes* that it has all its writes. It uses the assumption only for its own
+//! sessions and streams, and never states it to a peer.
+//!
+//! - A lost write is later than the store's newest entry, and earlier than the restart. A session that may have seen a write from that
+//!   interval is *in doubt*, and keeps waiting.
+//! - An eventual write of such a session moves its token past the interval. The new timestamp is therefore in doubt too.
+//! - If a peer reveals a loss, the gap (`lost/gaps.rs`) starts at the store's newest entry. It thus also covers the writes that other
+//!   regions have kept, but that a stream has skipped.
+
+use std::collections::BTreeSet;
+
+use crate::clock::Hlc;
+use crate::gap::Gap;
+use crate::key::ShardId;
+use crate::mutants::Mutant;
+use crate::replica::Replica;
+use crate::replica::membership::Membership;
+use crate::replica::shard::Shard;
+use crate::replica::step::Turn;
+use crate::unstable::{Refusal, Reply, Request};
+
+/// The most timestamps of later writes that are in doubt. The session of an older one is served, and learns of a loss from the gap.
+const LATER_DOUBTS_MAX: usize = 4096;
+
+/// The state of the assumption that the store has all of this node's writes.
+#[derive(Debug)]
+pub(crate) struct AssumedWrites {
+    /// The time range of the writes that the store may have lost. It has no end until the assumption is made.
+    doubt: Gap,
+    /// The timestamps of the writes that sessions in doubt have made since.
+    later_doubts: BTreeSet<Hlc>,
+    /// Whether the assumption was made since the store was last confirmed before this start, or recovered.
+    pub(super) was_made: bool,
+}
+
+impl AssumedWrites {
+    pub(super) fn new(newest: Hlc, was_made: bool) -> AssumedWrites {
+        AssumedWrites {
+            doubt: Gap {
+                from: newest,
+                to: Hlc(u64::MAX),
+            },
+            later_doubts: BTreeSet::new(),
+            was_made,
+        }
+    }
+
+    fn is_in_doubt(&self, hlc: Hlc) -> bool {
+        self.doubt.holds(hlc) || self.later_doubts.contains(&hlc)
+    }
+}
+
+impl Membership {
+    /// Ends the doubtful interval before an entry of this start. The entry can be earlier than expected if the wall clock was corrected.
+    pub(crate) fn note_own_entry(&mut self, hlc: Hlc) {
+        let doubt = &mut self.partial.writes.doubt;
+        doubt.to = doubt.to.min(hlc);
+    }
+}
+
+impl Replica {
+    /// Makes the assumption, if this node is its region's only writer of a shard. The caller must store the record.
+    pub(super) fn assume_own_writes(&mut self, turn: &Turn<'_>) {
+        if self.tally.examples().any(|it| self.is_only_writer(it)) {
+            let now = self.clock.moment(turn.now);
+            self.membership.note_own_entry(now);
+            let partial = &mut self.membership.partial;
+            partial.writes.was_made = true;
+            partial.record.has_assumed_writes = true;
+        }
+    }
+
+    fn is_only_writer(&self, shard: ShardId) -> bool {
+        let is_writer = |it: &Shard| it.placement.writers().contains(self.me.node);
+        self.shards.get(&shard).is_some_and(is_writer) && self.committers(shard).is_none()
+    }
+
+    /// Whether change streams may proceed as if the store had all of this node's writes to a shard.
+    pub(crate) fn assumes_own_writes(&self, shard: ShardId) -> bool {
+        let is_committed = |it: &Shard| it.uncommitted.iter().next().is_none();
+        self.is_partly_confirmed()
+            && self.membership.partial.writes.was_made
+            && self.is_only_writer(shard)
+            && self.shards.get(&shard).is_some_and(is_committed)
+    }
+
+    /// Whether a session may proceed as if the store had all of this node's writes to a shard up to `seen`.
+    pub(crate) fn assumes_own_writes_until(&self, shard: ShardId, seen: Hlc) -> bool {
+        self.assumes_own_writes(shard)
+            && (!self.membership.partial.writes.is_in_doubt(seen)
+                || self.rules.broken(Mutant::DoubtfulTokenServed))
+    }
+
+    /// Keeps a session in doubt after its write has advanced its token.
+    pub(crate) fn keep_doubt(&mut self, request: &Request, result: &Result<Reply, Refusal>) {
+        let (region, is_active) = (self.me.region, self.is_partly_confirmed());
+        let writes = &mut self.membership.partial.writes;
+        if let Ok(reply) = result
+            && is_active
+            && writes.was_made
+            && !request.command.is_read()
+            && writes.is_in_doubt(request.context.get(region))
+            && !self.rules.broken(Mutant::WriteHidesDoubt)
+        {
+            writes.later_doubts.insert(reply.context.get(region));
+            if writes.later_doubts.len() > LATER_DOUBTS_MAX {
+                writes.later_doubts.pop_first();
+            }
+        }
+    }
+
+    /// The time after which sessions and streams may have missed writes that the store had lost, if the assumption was made.
+    pub(super) fn assumed_after(&self) -> Option<Hlc> {
+        let was_made = self.membership.partial.writes.was_made
+            && !self.rules.broken(Mutant::AssumedWritesNotInGap);
+        was_made.then_some(self.membership.opened_newest)
+    }
+}
