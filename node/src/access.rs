@@ -39,6 +39,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use std::{fs, io};
 
+use bytes::Bytes;
 use hansa_consistency::key::NodeId;
 use tokio::sync::watch;
 
@@ -53,6 +54,7 @@ pub use crate::legacy::access::{Grant, Need, Rules, User, Verb};
 use crate::limits::CONFIRM_EVERY;
 use crate::settings::LiveNames;
 use crate::store::directory::replace_file;
+use crate::store::secret_file::SecretFile;
 
 /// The access rules of one node.
 pub(crate) struct Access {
@@ -64,6 +66,8 @@ pub(crate) struct Access {
     confirmed: RwLock<Option<Duration>>,
     /// The version of the rules that is saved on disk. The lock is held while new rules are applied.
     on_disk: Mutex<Option<u64>>,
+    /// The file with the secrets of the access keys.
+    secrets: Option<SecretFile>,
 }
 
 /// A node's knowledge of the access rules.
@@ -106,6 +110,7 @@ impl Access {
             known: watch::Sender::new(known),
             confirmed: RwLock::default(),
             on_disk: Mutex::new(on_disk),
+            secrets: None,
         }
     }
 
@@ -200,11 +205,53 @@ impl Access {
             let users = Users::of(rules.clone());
             self.known.send_replace(KnownRules::Rules(Arc::new(users)));
         }
+        // Save the rules even if the secrets cannot be saved, because the rules may revoke access.
+        let secrets = self.write_secrets();
         if let Some(users) = self.users().filter(|it| Some(it.rules.version) > *on_disk) {
             let saved = users.rules.clone().without_secrets();
             replace_file(&self.path, saved.to_json().as_bytes())?;
             *on_disk = Some(users.rules.version);
         }
-        Ok(())
+        secrets
+    }
+
+    /// Keeps the secrets of the access keys in `file`, and adds the saved ones to the loaded rules.
+    pub(crate) fn with_secrets(mut self, file: SecretFile) -> Access {
+        let restore = |saved: Option<Bytes>| match self.rules().zip(saved) {
+            Some((rules, saved)) => rules.with_saved_secrets(&saved).map(Some),
+            None => Ok(None),
+        };
+        match file.read().and_then(restore) {
+            Ok(Some(rules)) => {
+                let users = Users::of(rules);
+                self.known.send_replace(KnownRules::Rules(Arc::new(users)));
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot load the saved secrets of the access keys; signed \
+                 requests are rejected until this node has read the access rules from a replica")
+            }
+        }
+        self.secrets = Some(file);
+        self
+    }
+
+    /// Whether the rules have an access key with a secret.
+    pub(crate) fn has_secrets(&self) -> bool {
+        self.users().is_some_and(|it| it.rules.count_secrets() > 0)
+    }
+
+    /// Saves the secrets again if the data key has changed, or if the last attempt has failed.
+    pub(crate) fn save_secrets(&self) -> io::Result<()> {
+        let _applying = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write_secrets()
+    }
+
+    /// The caller must hold the lock of `on_disk`, so that older secrets cannot replace newer ones.
+    fn write_secrets(&self) -> io::Result<()> {
+        match self.secrets.as_ref().zip(self.users()) {
+            Some((file, users)) => file.save(&users.rules.secrets_to_save()?),
+            None => Ok(()),
+        }
     }
 }

@@ -51,6 +51,7 @@ pub mod overlay;
 mod raw;
 mod record;
 pub(crate) mod salvage;
+pub(crate) mod secret_file;
 pub mod sequence;
 mod sled;
 pub mod verify;

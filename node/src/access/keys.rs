@@ -3,10 +3,11 @@
 //! Verifying a signature takes the secret itself, so the rules cannot hold only its hash, as they do for a token. Nodes instead remove the
 //! secrets from the rules that they return, and put them back into the rules that a client submits.
 //!
-//! Encryption at rest does not cover the file with a node's copy of the rules, so that file has no secrets either. After a restart, the node
-//! gets them with its first read of the rules from the store.
+//! Encryption at rest does not cover the file with a node's copy of the rules, so that file has no secrets either. The node saves them
+//! in a separate file (`store/secret_file.rs`), because it may not reach a replica of the rules after a restart.
 
-use std::fmt;
+use std::collections::BTreeMap;
+use std::{fmt, io};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -69,6 +70,26 @@ impl Rules {
         self
     }
 
+    /// Encodes the known secrets by key ID. The result is empty if there are none.
+    pub(super) fn secrets_to_save(&self) -> io::Result<Vec<u8>> {
+        let keys = self.users.values().flat_map(|it| &it.keys);
+        let known = keys.filter(|it| !it.secret.is_empty());
+        let secrets: BTreeMap<&String, &String> = known.map(|it| (&it.id, &it.secret)).collect();
+        match secrets.is_empty() {
+            true => Ok(Vec::new()),
+            false => Ok(serde_json::to_vec(&secrets)?),
+        }
+    }
+
+    /// Fills in the secrets from the result of `secrets_to_save`. Ignores those of keys that the rules do not have.
+    pub(super) fn with_saved_secrets(mut self, saved: &[u8]) -> io::Result<Rules> {
+        let mut secrets: BTreeMap<String, String> = serde_json::from_slice(saved)?;
+        for key in self.users.values_mut().flat_map(|it| &mut it.keys) {
+            key.secret = secrets.remove(&key.id).unwrap_or_default();
+        }
+        Ok(self)
+    }
+
     /// Fills in the missing secrets from the `current` rules. A key that they lack, such as a key from a backup, gets a random secret
     /// and is thus unusable. Returns `None` if a key is invalid or repeated.
     pub(crate) fn with_secrets_of(mut self, current: &Rules) -> Option<Rules> {
@@ -96,6 +117,7 @@ mod tests {
     use super::*;
     use crate::access::{Access, Credentials, Denial, Who};
     use crate::settings::LiveNames;
+    use crate::store::secret_file::SecretFile;
 
     #[test]
     fn secrets_are_hidden_and_return_only_to_their_own_user() {
@@ -118,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_node_has_no_secret_until_it_reads_the_rules_again() {
+    fn a_restarted_node_gets_the_secrets_from_their_file_or_from_the_rules() {
         let (key, mut rules) = (
             AccessKey::fresh(u64::MAX),
             Rules {
@@ -134,13 +156,30 @@ mod tests {
             .push(key.clone());
         let dir = tempfile::tempdir().unwrap();
         let names = LiveNames::new(crate::residency::tests::names());
-        let open = || Access::open(names.clone(), NodeId(0), dir.path().join("access"));
+        let (rules_file, secrets_file) = (dir.path().join("access"), dir.path().join("secrets"));
+        let open = || {
+            Access::open(names.clone(), NodeId(0), rules_file.clone())
+                .with_secrets(SecretFile::new(secrets_file.clone(), None))
+        };
+        let connection = Credentials::secured(Who::Nobody, None);
+        let secret = |it: &Access| it.secret_of(&key.id, &connection, crate::driver::now());
         open().take(&rules).unwrap();
+        assert_eq!(secret(&open()).as_ref(), Ok(&key.secret));
+        let saved_rules = std::fs::read_to_string(&rules_file).unwrap();
+        assert!(!saved_rules.contains(&key.secret));
 
-        let (access, connection) = (open(), Credentials::secured(Who::Nobody, None));
-        let secret = || access.secret_of(&key.id, &connection, crate::driver::now());
-        assert_eq!(secret(), Err(Denial::Unknown));
+        std::fs::write(&secrets_file, "a damaged file").unwrap();
+        let access = open();
+        assert_eq!(secret(&access), Err(Denial::Unknown));
         access.take(&rules).unwrap();
-        assert_eq!(secret().as_ref(), Ok(&key.secret));
+        assert_eq!(secret(&open()).as_ref(), Ok(&key.secret));
+
+        let revoked = Rules {
+            version: 2,
+            ..Rules::default()
+        };
+        access.take(&revoked).unwrap();
+        assert!(!secrets_file.exists());
+        assert!(matches!(secret(&open()), Err(Denial::Unauthenticated(_))));
     }
 }

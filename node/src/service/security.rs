@@ -46,6 +46,7 @@ use crate::residency::{Border, Statement};
 use crate::settings::{Derived, LiveNames};
 use crate::store::Engine;
 use crate::store::keyring::{KeyInfo, Keyring, Rotation};
+use crate::store::secret_file::SecretFile;
 use crate::subjects::SubjectKeyCache;
 
 /// The security features of a node. All are off by default.
@@ -84,9 +85,10 @@ impl SecurityState {
         safeguards: Safeguards,
     ) -> SecurityState {
         let audit = |_| Audit::new(dir, names.clone(), node, Arc::clone(metrics));
+        let secrets = SecretFile::new(dir.join("access-keys"), safeguards.keys.clone());
         SecurityState {
             audit: safeguards.certs.as_ref().map(audit),
-            access: Access::open(names.clone(), node, dir.join("access")),
+            access: Access::open(names.clone(), node, dir.join("access")).with_secrets(secrets),
             border: Border::live(names, node, Arc::clone(metrics)),
             safeguards,
             heard: PeerReports::default(),

@@ -77,6 +77,7 @@ impl Edge {
     /// Reads the rules from a majority whenever they are missing or need confirmation, until the future is dropped.
     pub(in crate::service) async fn confirm_rules_periodically(self: Arc<Edge>) {
         loop {
+            self.save_secrets().await;
             let is_wanted = self.lacks_rules()
                 || self
                     .security
@@ -89,6 +90,16 @@ impl Edge {
                 DEFAULT_LEVELS_INTERVAL
             })
             .await;
+        }
+    }
+
+    /// Keeps the saved secrets under the current data key, also while no replica of the rules is reachable.
+    async fn save_secrets(self: &Arc<Edge>) {
+        if self.security.access.has_secrets()
+            && let Ok(Err(error)) = self.blocking(|it| it.security.access.save_secrets()).await
+        {
+            tracing::warn!(%error, "cannot save the secrets of the access keys; after a restart, this \
+                 node must read them from a replica of the access rules");
         }
     }
 
