@@ -61,6 +61,8 @@ pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The key of the store sequence (see `SEQUENCE`) up to which peers have confirmed that the store has lost nothing.
 pub const SURE: &[u8] = b"sure";
+/// The key of the record of the starts in which only some peers have confirmed the store. Requires stored format 5.
+pub(crate) const UNCONFIRMED: &[u8] = b"unconfirmed";
 /// The key that exists from the detection of a data loss until readmission.
 pub const LOST: &[u8] = b"lost";
 /// The key that exists alongside [`LOST`] if the node lost only shards that have other voters. Requires stored format 4.

@@ -1081,6 +1081,18 @@ rules! {
     RegionDoesNotConfirmStore: Script("a_region_confirms_the_stores_of_its_voters");
     /// A region's only replica serves regional requests from an empty store before any peer has answered its startup check.
     EmptyStoreVotesAlone: Script("the_only_replica_of_an_isolated_region_serves_after_a_restart");
+    /// A restarted node serves a shard whose replicas have not confirmed its store.
+    UnconfirmedShardVotes: Script("a_region_confirms_the_stores_of_its_voters");
+    /// A node forgets which peers have learned its store sequence in an unconfirmed start, so its next start looks like a data loss.
+    ReportedSequenceForgotten: Script("an_isolated_region_serves_while_its_nodes_restart");
+    /// A peer that knows no earlier start of a node confirms that node's store for their shards.
+    EmptyPeerWitnesses: Script("an_empty_store_is_not_a_witness");
+    /// An unconfirmed only replica serves a session that has seen a write between the store's newest entry and the restart.
+    DoubtfulTokenServed: Script("a_rolled_back_node_serves_no_stale_session_read");
+    /// An unconfirmed only replica serves a session whose eventual write has moved its token past a write that may be lost.
+    WriteHidesDoubt: Script("a_new_write_does_not_hide_a_rollback_from_a_session");
+    /// A gap omits the writes that other regions have kept, although an unconfirmed only replica has served without them.
+    AssumedWritesNotInGap: Script("a_wrong_assumption_of_an_only_replica_is_reported");
     /// A region drops the slots of a deleted row although its voters have accepted different ballots.
     RegionalBallotsNotCompared: Script("a_region_drops_its_slots_only_if_they_are_equal");
     /// An evicted region serves regional requests before it has merged its late writes.

@@ -382,7 +382,10 @@ impl Replica {
 
     /// Sends a message to a peer or to this node itself, after the writes of this step.
     fn send(&mut self, turn: &mut Turn<'_>, to: NodeId, message: Message) {
-        let envelope = self.envelope(turn, message);
+        let mut envelope = self.envelope(turn, message);
+        if self.is_witness(to) {
+            envelope.store_sequence = self.current_sequence(turn);
+        }
         turn.push_effect(Effect::Send { to, envelope });
     }
 

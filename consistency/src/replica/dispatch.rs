@@ -310,6 +310,7 @@ impl Replica {
             Timer::Heartbeat => self.on_heartbeat_timer(turn),
             Timer::Answered => {
                 self.vote_if_vouched_for(turn);
+                self.confirm_partly(turn);
                 self.serve_held_back(turn);
             }
             Timer::Maintenance => self.on_maintenance_timer(turn),

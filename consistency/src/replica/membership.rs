@@ -18,8 +18,8 @@
 //!
 //! # Invariants
 //!
-//! - A node votes on rows only in the `Voting` state. It reaches that state only after its peers have confirmed its
-//!   store, or after it has recovered the votes that it may have lost.
+//! - A node votes on a shard's rows only after a quorum of the shard's voters has confirmed its store, or after it has recovered the votes
+//!   that it may have lost.
 //! - A seal includes every committed entry of the writer.
 //! - A store's configuration version only increases, and a node does not act on messages from a version that it does
 //!   not know.
@@ -48,12 +48,13 @@ use std::sync::Arc;
 use crate::clock::Hlc;
 use crate::configuration::Configuration;
 use crate::key::NodeId;
+use crate::limits::CLOCK_RESERVE_MS;
 use crate::mutants::Rules;
 use crate::port::{Damaged, Reader};
 use crate::unstable::Envelope;
 
 use self::reconfigure::{absence, chain, moving};
-use self::rejoin::{lost, start, stores};
+use self::rejoin::{lost, partial, start, stores};
 use super::pending::JobId;
 use super::{Opened, Replica, Standing};
 
@@ -84,6 +85,7 @@ pub(super) struct Membership {
     opened_newest: Hlc,
     /// Requests that wait until peers have confirmed the store, because only then does the node know where its own logs end.
     held_back: start::DeferredRequests,
+    partial: partial::PartialConfirmation,
     /// The progress of recovery, if this node has lost data.
     loss: Option<lost::LossRecovery>,
     unrecoverable: lost::unrecoverable::UnrecoverableShards,
@@ -101,6 +103,9 @@ impl Membership {
         rules: Rules,
         reader: &dyn Reader,
     ) -> Result<Membership, Damaged> {
+        // The clock's bound is stored after all entries that are earlier by more than its reserve.
+        let complete =
+            Hlc::from_ms(stored.clock.ms().saturating_sub(CLOCK_RESERVE_MS + 1)).max(stored.newest);
         Ok(Membership {
             configuration,
             format: 0,
@@ -117,6 +122,7 @@ impl Membership {
             previous_start_confirmed: stored.sure == start::VerifiedPrefix::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::DeferredRequests::default(),
+            partial: partial::PartialConfirmation::load(reader, stored.sequence, complete)?,
             loss: None,
             unrecoverable: lost::unrecoverable::UnrecoverableShards::load(reader)?,
             evicted: stores::EvictionState::default(),
@@ -152,10 +158,6 @@ impl Membership {
         self.deciding.forget_acceptance(of);
     }
 
-    pub(super) fn evicted(&self) -> &stores::EvictionState {
-        &self.evicted
-    }
-
     /// Takes the messages that were deferred until a later configuration version.
     pub(super) fn take_early(&mut self) -> Vec<Envelope> {
         std::mem::take(&mut self.early)
@@ -178,7 +180,7 @@ impl Membership {
 }
 
 impl Replica {
-    /// Whether this node may vote, which requires that it remembers all its earlier votes.
+    /// Whether this node may vote in all shards, which requires that it remembers all its earlier votes.
     pub(crate) fn votes(&self) -> bool {
         self.membership.standing == Standing::Voting
     }

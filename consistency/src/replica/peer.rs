@@ -155,7 +155,11 @@ pub(crate) struct Peer {
     /// Whether the peer has reported its store sequence in its current run.
     pub(crate) told: bool,
     pub(crate) votes: bool,
+    /// Whether the peer does not vote in all shards yet, but its logs are confirmed in the shared ones (`membership/rejoin/partial.rs`).
+    pub(crate) is_partly_confirmed: bool,
     pub(crate) lost: bool,
+    /// The configuration version in the peer's newest message.
+    pub(crate) version: u64,
     /// Whether the peer has answered this node's startup check.
     pub(crate) has_answered: bool,
     /// Whether the peer has reported the highest start number that it knows for this node.
@@ -249,7 +253,9 @@ impl Peer {
             seen_stored: true,
             told: false,
             votes: false,
+            is_partly_confirmed: false,
             lost: false,
+            version: 0,
             has_answered: false,
             has_reported_start: false,
             start_check_sent_at: Duration::ZERO,
@@ -337,6 +343,7 @@ impl Peer {
         self.start = start;
         self.told = false;
         self.votes = false;
+        self.is_partly_confirmed = false;
         self.served.clear();
         self.is_stopping = false;
         self.reset_connection_state();
@@ -377,6 +384,11 @@ impl Peer {
     /// Whether the peer can contribute to a quorum: it is reachable, it votes, and the clocks agree.
     pub(crate) fn is_voting(&self, now: Duration) -> bool {
         self.reachable(now) && self.votes && !self.clock_disputed(now)
+    }
+
+    /// Whether the peer knows where its logs end, so that its heartbeats and pushes advance its closed timestamp.
+    pub(crate) fn has_confirmed_logs(&self) -> bool {
+        self.votes || (self.is_partly_confirmed && !self.lost)
     }
 
     /// Whether the peer has been silent or disconnected for so long that it is presumed dead.
@@ -518,7 +530,7 @@ impl Peer {
     /// timestamp in all shards. Returns whether it advanced.
     pub(crate) fn follow(&mut self, place: Place, over_gaps: bool, early_max: usize) -> bool {
         let heard = self.whole && self.last_ping.map(|(ping, _)| ping) == Some(place.after);
-        if !self.votes || !(heard || over_gaps) || place.number <= self.followed {
+        if !self.has_confirmed_logs() || !(heard || over_gaps) || place.number <= self.followed {
             return false;
         }
         if place.number > self.followed + 1 && !over_gaps {

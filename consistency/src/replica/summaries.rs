@@ -11,6 +11,7 @@
 //! | `uncommitted entries` | The entries of each shard, and their stored records | This file |
 //! | `open requests` | The requests in progress | This file |
 //! | `uncommitted totals` | The uncommitted changes of counters and quotas | `own_entries.rs` |
+//! | `partial confirmation` | The answers to the startup check, and the stored witnesses | `membership/rejoin/partial.rs` |
 //! | `shard lists` | The shards' placements and logs | `tally.rs` |
 //! | `index progress`, `index markers` | The stored records, and the markers | `indexes.rs` |
 //! | `history` | The stored marks of each log | `logs/history.rs` |
@@ -163,6 +164,7 @@ impl Replica {
         self.audit_log_times(reader, audit)?;
         self.audit_uncommitted(reader, audit)?;
         self.audit_open_requests(audit);
+        self.audit_confirmation(now.monotonic, reader, audit)?;
         self.audit_shard_lists(audit);
         self.indexes.audit(reader, audit)?;
         self.audit_history(reader, audit)?;

@@ -43,6 +43,7 @@ impl Replica {
             }
         }
         peer.last_message_at = Some(turn.now.monotonic);
+        peer.version = envelope.configuration;
         let other = std::mem::replace(&mut peer.incarnation, envelope.incarnation);
         let new_store = other != 0 && other != envelope.incarnation;
         let tells = envelope.message.tells_of_the_store();
@@ -159,6 +160,8 @@ impl Replica {
         for roster in &heartbeat.rosters {
             self.learn_roster(turn, roster);
         }
+        let is_partly_confirmed =
+            heartbeat.remembers && !heartbeat.votes && !heartbeat.lost && self.writes_format_5();
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -170,12 +173,13 @@ impl Replica {
                 None
             }
         };
-        let newly_votes = heartbeat.votes && !peer.votes;
-        peer.votes = heartbeat.votes;
+        let newly_votes =
+            (heartbeat.votes && !peer.votes) || (is_partly_confirmed && !peer.is_partly_confirmed);
+        (peer.votes, peer.is_partly_confirmed) = (heartbeat.votes, is_partly_confirmed);
         peer.quorum = heartbeat.quorum_us.map(Duration::from_micros);
         let newly_lost = heartbeat.lost && !peer.lost;
         peer.lost = heartbeat.lost;
-        peer.remembers = heartbeat.remembers;
+        peer.remembers = heartbeat.remembers && !is_partly_confirmed;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
         peer.takes_more = heartbeat.takes_more;
         peer.applied.record_heartbeat(heartbeat.applied);

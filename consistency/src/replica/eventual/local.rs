@@ -533,7 +533,10 @@ impl Replica {
     /// had all of that writer's entries, and returns the maximum. It does not depend on wall clocks. Returns `None` if
     /// no bound is known, for example because this node may lack its own writes.
     pub(crate) fn staleness(&self, now: Duration, shard: ShardId) -> Option<Duration> {
-        if !self.votes() || self.lacks_missed(shard) || self.is_unrecoverable(shard) {
+        if !self.has_confirmed_logs(shard)
+            || self.lacks_missed(shard)
+            || self.is_unrecoverable(shard)
+        {
             return None;
         }
         let held = self.shards.get(&shard)?;

@@ -420,7 +420,7 @@ impl Replica {
     fn is_blank(&self, shard: ShardId, writer: NodeId) -> bool {
         match self.membership.blank_below() {
             Some(ballot) => self.seal_of(shard, writer).accepted < ballot,
-            None => !self.votes(),
+            None => !self.has_confirmed_logs(shard),
         }
     }
 

@@ -272,7 +272,10 @@ impl Replica {
 
     /// The time up to which all writes of one region's writers to a shard are applied.
     pub(crate) fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
-        let open = writers.iter().filter(|it| !held.is_closed(**it));
+        let is_assumed = |node| node == self.me.node && self.assumes_own_writes(shard);
+        let open = writers
+            .iter()
+            .filter(|it| !held.is_closed(**it) && !is_assumed(**it));
         let closed = open.map(|it| self.closed_timestamp(shard, *it));
         let applied = |origin| held.logs.get(&origin).map_or(Hlc::ZERO, |it| it.hlc);
         let unfinished = held.unreached_ends(writers).map(applied);

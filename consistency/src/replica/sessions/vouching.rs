@@ -20,15 +20,15 @@ use crate::message::Heartbeat;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
-use crate::replica::peer::PeerClosedTimestamp;
+use crate::replica::peer::{Peer, PeerClosedTimestamp};
 use crate::replica::seals::sealer;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 
 impl Replica {
     /// Records the writers for which a heartbeat's sender vouches. This replaces the sender's earlier vouching in each
-    /// listed shard, or in all shards if the heartbeat starts a full list. A sender that is not voting cannot vouch,
-    /// because it may have forgotten a promise. It sends its full list when it votes again.
+    /// listed shard, or in all shards if the heartbeat starts a full list. A sender with unconfirmed logs cannot vouch,
+    /// because it may have forgotten a promise. It sends its full list once they are confirmed.
     pub(super) fn record_vouching(&mut self, from: NodeId, heartbeat: &Heartbeat) {
         let shared = self.peers.get(&from).filter(|_| heartbeat.since == 0);
         let all = shared.into_iter().flat_map(|it| &it.shared);
@@ -37,10 +37,11 @@ impl Replica {
                 held.vouched.retain(|(_, by)| *by != from);
             }
         }
+        let is_confirmed = self.peers.get(&from).is_some_and(Peer::has_confirmed_logs);
         for (shard, origin, _) in &heartbeat.assigned {
             if *origin == sealer(origin.node)
                 && origin.node != from
-                && heartbeat.votes
+                && is_confirmed
                 && let Some(held) = self.shards.get_mut(shard)
             {
                 held.vouched.insert((origin.node, from));
@@ -77,7 +78,7 @@ impl Replica {
                     .seals
                     .of(writer)
                     .chosen_in
-                    .filter(|_| self.votes())
+                    .filter(|_| self.has_confirmed_logs(shard))
                     .map(|_| own);
             }
             let peer = self

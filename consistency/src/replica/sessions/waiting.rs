@@ -73,8 +73,10 @@ impl Replica {
                 // After a data loss, this node does not know which of its own writes it lacks.
                 Standing::Lost => Hlc::ZERO,
                 // The store may have lost later entries, and the peers have not yet confirmed that it is complete.
-                Standing::Asking { .. } => before.min(self.membership.opened_newest()),
-                Standing::Voting => before,
+                Standing::Asking { .. } if !self.has_confirmed_logs(shard) => {
+                    before.min(self.membership.opened_newest())
+                }
+                Standing::Asking { .. } | Standing::Voting => before,
             };
         }
         if held.placement.is_learner(self.me.node) {
@@ -123,6 +125,11 @@ impl Replica {
                 context.of_node(region, node),
                 self.closed_timestamp(shard, node),
             );
+            if closed < seen && node == self.me.node && self.assumes_own_writes(shard) {
+                // A session in doubt waits longer than any other, whatever its timestamp.
+                let last = (Writer { region, node: None }, Hlc(u64::MAX));
+                return self.is_in_doubt(seen).then_some(last);
+            }
             let needed = (closed < seen).then(|| seen.min(needed_until(node)))?;
             let node = Some(node);
             (closed < needed).then_some((Writer { region, node }, needed))
@@ -176,7 +183,7 @@ impl Replica {
     /// The error for a job whose staleness bound cannot be met here by waiting, or `None` if waiting may help.
     fn stays_stale(&self, now: Duration, id: JobId, shard: ShardId) -> Option<Refusal> {
         let wanted = self.jobs.get(&id)?.request.max_staleness?;
-        if !self.votes() {
+        if !self.has_confirmed_logs(shard) {
             let why = "this node has not yet confirmed with its peers that its data is complete; try another node";
             return Some(Refusal::not_applied(Reason::AwaitingReadmission, why));
         }

@@ -4,8 +4,8 @@
 //! the startup check has had no result in time, the replica *assumes* that it has all its writes. It uses the assumption only for its own
 //! sessions and streams, and never states it to a peer.
 //!
-//! - A lost write is later than the store's newest entry, and earlier than the restart. A session that may have seen a write from that
-//!   interval is *in doubt*, and keeps waiting.
+//! - A lost write is later than the store's newest entry and stored clock, and earlier than the restart. A session that may have seen a
+//!   write from that interval is *in doubt*, and keeps waiting.
 //! - An eventual write of such a session moves its token past the interval. The new timestamp is therefore in doubt too.
 //! - If a peer reveals a loss, the gap (`lost/gaps.rs`) starts at the store's newest entry. It thus also covers the writes that other
 //!   regions have kept, but that a stream has skipped.
@@ -87,25 +87,26 @@ impl Replica {
             && self.shards.get(&shard).is_some_and(is_committed)
     }
 
-    /// Whether a session may proceed as if the store had all of this node's writes to a shard up to `seen`.
-    pub(crate) fn assumes_own_writes_until(&self, shard: ShardId, seen: Hlc) -> bool {
-        self.assumes_own_writes(shard)
-            && (!self.membership.partial.writes.is_in_doubt(seen)
-                || self.rules.broken(Mutant::DoubtfulTokenServed))
+    /// Whether a session that has seen this node's writes up to `seen` may have seen one that the store has lost.
+    pub(crate) fn is_in_doubt(&self, seen: Hlc) -> bool {
+        self.membership.partial.writes.is_in_doubt(seen)
+            && !self.rules.broken(Mutant::DoubtfulTokenServed)
     }
 
     /// Keeps a session in doubt after its write has advanced its token.
     pub(crate) fn keep_doubt(&mut self, request: &Request, result: &Result<Reply, Refusal>) {
-        let (region, is_active) = (self.me.region, self.is_partly_confirmed());
+        let (me, is_active) = (self.me, self.is_partly_confirmed());
         let writes = &mut self.membership.partial.writes;
         if let Ok(reply) = result
             && is_active
             && writes.was_made
             && !request.command.is_read()
-            && writes.is_in_doubt(request.context.get(region))
+            && writes.is_in_doubt(request.context.of_node(me.region, me.node))
             && !self.rules.broken(Mutant::WriteHidesDoubt)
         {
-            writes.later_doubts.insert(reply.context.get(region));
+            writes
+                .later_doubts
+                .insert(reply.context.of_node(me.region, me.node));
             if writes.later_doubts.len() > LATER_DOUBTS_MAX {
                 writes.later_doubts.pop_first();
             }

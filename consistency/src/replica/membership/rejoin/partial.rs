@@ -80,11 +80,11 @@ pub(crate) struct PartialConfirmation {
 }
 
 impl PartialConfirmation {
-    /// Loads the record of a store with this store sequence. `newest` is the timestamp of this node's newest entry in that store.
+    /// Loads the record of a store with this store sequence. That store has all of this node's entries up to `complete`.
     pub(crate) fn load(
         reader: &dyn Reader,
         sequence: u64,
-        newest: Hlc,
+        complete: Hlc,
     ) -> Result<PartialConfirmation, Damaged> {
         let mut record: UnconfirmedStarts =
             read_meta(reader, layout::UNCONFIRMED)?.unwrap_or_default();
@@ -93,7 +93,7 @@ impl PartialConfirmation {
         }
         Ok(PartialConfirmation {
             earlier: record.clone(),
-            writes: AssumedWrites::new(newest, record.has_assumed_writes),
+            writes: AssumedWrites::new(complete, record.has_assumed_writes),
             record,
             has_begun: false,
             candidates: BTreeSet::new(),
@@ -164,6 +164,7 @@ impl Replica {
         partial.witnesses.extend(&added);
         if is_first {
             self.assume_own_writes(turn);
+            self.wake_all_sessions(turn);
         }
         self.membership.partial.store(turn);
         if !added.is_empty() {

@@ -44,21 +44,13 @@ const REGION_FAILS: &[(&[usize], &[Condition])] = &[
     (ANY, &[Eviction]),
 ];
 
-pub(super) const EXPECTED: &[Expected] = &[
-    Expected {
-        features: &[Session, Stream, Regional],
-        cases: &[(ANY, &[RestartsInCut])],
-        cause: "A node that restarts in an isolated region waits for other regions to confirm its store. Sessions and streams wait for that node, and so does `regional` with several replicas.",
-        ..NOTHING
-    },
-    Expected {
-        features: &[TableStream],
-        cases: REGION_FAILS,
-        certain_with: &[RegionDown, RegionCut],
-        cause: "The stream of a DynamoDB table reads at `stable`, so it stops everywhere while any region lacks a majority of a shard.",
-        ..NOTHING
-    },
-];
+pub(super) const EXPECTED: &[Expected] = &[Expected {
+    features: &[TableStream],
+    cases: REGION_FAILS,
+    certain_with: &[RegionDown, RegionCut],
+    cause: "The stream of a DynamoDB table reads at `stable`, so it stops everywhere while any region lacks a majority of a shard.",
+    ..NOTHING
+}];
 
 impl Expected {
     pub(super) fn occurs_in(&self, case: &Case) -> bool {

@@ -5,7 +5,6 @@
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::Standing;
 use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::random::Random;
 
@@ -23,23 +22,11 @@ struct ExpectedFailure {
 }
 
 /// A stall counts for the first entry that explains it.
-static EXPECTED_FAILURES: [ExpectedFailure; 3] = [
-    ExpectedFailure {
-        cause: "Replicas that restart in an isolated region cast no regional votes until other regions confirm their stores.",
-        explains: |it| it.cell.feature == Feature::Regional && it.has_unconfirmed_node(),
-        example: Case::new(Condition::RestartsDuringCut, 3, Load::Regional),
-    },
-    ExpectedFailure {
-        cause: "A node that restarts without a quorum of each of its shards does not vote, and holds back sessions and streams.",
-        explains: |it| !it.is_local_read() && it.has_unconfirmed_node(),
-        example: Case::new(Condition::RestartsDuringCut, 1, Load::Levels),
-    },
-    ExpectedFailure {
-        cause: "A region seals the logs of silent replicas only, so requests wait for a replica that is partly cut off or recovering.",
-        explains: |it| it.waits_for_writers() && it.has_unsealed_replica(),
-        example: Case::new(Condition::NodeCutFromRegions, 3, Load::Levels),
-    },
-];
+static EXPECTED_FAILURES: [ExpectedFailure; 1] = [ExpectedFailure {
+    cause: "A region seals the logs of silent replicas only, so requests wait for a replica that is partly cut off or recovering.",
+    explains: |it| it.waits_for_writers() && it.has_unsealed_replica(),
+    example: Case::new(Condition::NodeCutFromRegions, 3, Load::Levels),
+}];
 
 /// The cause of a stall, if the stall is expected.
 pub(super) fn cause_of(stall: &Situation<'_>) -> Option<&'static str> {
@@ -81,16 +68,6 @@ impl Situation<'_> {
     /// The replicas of each needed shard in each region.
     fn replica_sets(&self) -> impl Iterator<Item = &Vec<NodeId>> {
         self.shards.iter().flat_map(|it| it.regions().values())
-    }
-
-    /// Whether a node still waits for the confirmation of its store, while some other node is unavailable.
-    fn has_unconfirmed_node(&self) -> bool {
-        let is_unconfirmed = |node: &Node| {
-            let now = node.now(self.world.now_us);
-            let standing = node.replica.as_ref().map(|it| it.status(now).standing);
-            matches!(standing, Some(Standing::Asking { .. }))
-        };
-        self.group.len() < self.world.nodes.len() && self.members().any(is_unconfirmed)
     }
 
     /// Whether an intact region has a replica that the client cannot use, but whose messages reach some node.
