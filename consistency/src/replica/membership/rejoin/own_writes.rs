@@ -95,18 +95,19 @@ impl Replica {
 
     /// Keeps a session in doubt after its write has advanced its token.
     pub(crate) fn keep_doubt(&mut self, request: &Request, result: &Result<Reply, Refusal>) {
-        let (me, is_active) = (self.me, self.is_partly_confirmed());
+        let (region, node) = (self.me.region, self.me.node);
+        let is_active = self.is_partly_confirmed();
         let writes = &mut self.membership.partial.writes;
         if let Ok(reply) = result
             && is_active
             && writes.was_made
             && !request.command.is_read()
-            && writes.is_in_doubt(request.context.of_node(me.region, me.node))
+            && writes.is_in_doubt(request.context.of_node(region, node))
             && !self.rules.broken(Mutant::WriteHidesDoubt)
         {
             writes
                 .later_doubts
-                .insert(reply.context.of_node(me.region, me.node));
+                .insert(reply.context.of_node(region, node));
             if writes.later_doubts.len() > LATER_DOUBTS_MAX {
                 writes.later_doubts.pop_first();
             }

@@ -9,7 +9,6 @@ use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::random::Random;
 
 use super::situation::Situation;
-use crate::sim::node::Node;
 use crate::sim::outages::conditions::{Case, Condition, Load};
 use crate::sim::profile::{Profile, Shape};
 use crate::sim::simulate_with_report;
@@ -48,21 +47,10 @@ pub fn fixed_failures() -> Vec<&'static str> {
 }
 
 impl Situation<'_> {
-    fn is_local_read(&self) -> bool {
-        matches!(
-            self.cell.feature,
-            Feature::EventualRead | Feature::IndexQuery
-        )
-    }
-
     /// Whether the cell needs the closed timestamp of every writer in some region.
     fn waits_for_writers(&self) -> bool {
         let features = [Feature::BoundedRead, Feature::Stream, Feature::StableStream];
         self.cell.has_token || features.contains(&self.cell.feature)
-    }
-
-    fn members(&self) -> impl Iterator<Item = &Node> {
-        self.group.iter().filter_map(|it| self.world.nodes.get(it))
     }
 
     /// The replicas of each needed shard in each region.

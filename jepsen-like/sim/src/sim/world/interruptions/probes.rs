@@ -155,6 +155,7 @@ mod tests {
             configuration,
             hlc: Hlc(9),
             clocks: None,
+            marks_weak_writes: false,
             also: Vec::new(),
             message: Message::StartAsk,
         }
