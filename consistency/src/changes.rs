@@ -79,6 +79,8 @@ use crate::version::{Ballot, Stamp};
 
 pub use cursor::{Cursor, CursorError};
 pub use ends::Ends;
+#[doc(hidden)]
+pub use gather::next_end;
 pub use gather::{join, meet};
 #[doc(hidden)]
 pub use replay::transactions::{TransactionCount, TransactionCounter};

@@ -216,6 +216,9 @@ pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
 /// The most late writers that a change stream continues without. Its cursor lists them, and must fit into a session token.
 pub(crate) const CURSOR_NODES_MAX: usize = 8;
 
+/// The most nodes that the dependencies of a row name. Beyond that, the oldest are replaced by a time for their whole region.
+pub(crate) const CAUSE_NODES_MAX: usize = 32;
+
 /// For how long a session token names the node of a write, in milliseconds. Within this time, all peers receive a later heartbeat of that
 /// node, or the node notices that it is cut off from them.
 pub(crate) const TOKEN_NODE_KEPT_MS: u64 = PEER_SILENT_MS + 2 * HEARTBEAT_IDLE_MS;

@@ -977,6 +977,8 @@ rules! {
     LateWriterSkipped: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
     /// A stream passes a late writer that shares a shard with another node of its region, so a key's changes arrive out of order.
     SharedShardPassesWriter: Script("a_stream_by_key_keeps_the_order_of_a_shared_shard");
+    /// A stream that has passed a failed node moves back to the time of that failure when the node's whole region is late.
+    WaitingStreamRewinds: Script("a_stream_by_key_does_not_move_back_when_a_region_is_cut_off");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.

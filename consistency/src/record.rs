@@ -141,7 +141,7 @@ impl Record {
             // writes.
             match self.state {
                 State::Register(_) => self.deps = other.deps,
-                _ => self.deps.join(&other.deps),
+                _ => self.deps.join_causes(&other.deps),
             }
         } else if mine == other.state {
             self.touched.join(&other.touched);
@@ -203,7 +203,7 @@ impl Record {
             if matches!(record.state, State::Register(_)) {
                 record.deps = entry.deps.clone();
             } else {
-                record.deps.join(&entry.deps);
+                record.deps.join_causes(&entry.deps);
             }
         }
         record.chosen = record.chosen.max(change.chosen);

@@ -83,7 +83,7 @@ impl Cursor {
     /// Whether the replica has every entry that the reader has received. If not, the caller should give the replica
     /// time to catch up.
     pub fn is_covered(&self, resolved: &Resolved) -> bool {
-        let has = |it: &RegionId| resolved.times.covers_in(*it, &self.times);
+        let has = |it: &RegionId| resolved.held().covers_in(*it, &self.times);
         let has_all =
             self.times.stage() <= resolved.times.stage() && resolved.writers.iter().all(has);
         has_all || resolved.rules.broken(Mutant::ResumesUncovered)
@@ -105,7 +105,7 @@ impl Cursor {
     pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
         if !resolved.rules.broken(Mutant::ResumesUncovered) {
-            cursor.times = resolved.times.combined(&self.times, |_, a, b| a.min(b));
+            cursor.times = resolved.held().combined(&self.times, |_, a, b| a.min(b));
             cursor.times.set_stage(resolved.times.stage());
         }
         cursor
@@ -123,6 +123,9 @@ impl Cursor {
     /// be [no entry](Resolved::has_news) in between.
     pub fn without_news(&self, resolved: &Resolved) -> Page {
         let mut page = Page::empty(Cursor::now(resolved));
+        if resolved.held.is_some() {
+            page.cursor.times.join(&self.within(resolved).times);
+        }
         page.lost = self.losses_until(&page.cursor, resolved);
         page
     }

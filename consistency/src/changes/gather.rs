@@ -19,12 +19,12 @@ impl Resolved {
         let mut resolved = self.clone();
         // If a region does not write these shards, this node has all of that region's entries up to the present time, `self.moment`. A
         // node that starts to write the shards later first advances its clock past that time.
-        resolved.times = until.combined(&self.times, |region, until, own| {
-            match self.writers.contains(&region) {
-                true => until.min(own),
-                false => until.min(self.moment),
-            }
-        });
+        let capped = |region, until: Hlc, own| match self.writers.contains(&region) {
+            true => until.min(own),
+            false => until.min(self.moment),
+        };
+        resolved.times = until.combined(&self.times, capped);
+        resolved.held = self.held.as_ref().map(|it| until.combined(it, capped));
         let stage = until.stage().min(self.times.stage());
         resolved.times.set_stage(stage);
         // A stream at level `stable` must not repeat changes, so its timestamps never fall below the cursor `from`.
@@ -43,6 +43,24 @@ pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
     let mut met = all.iter().fold(first, |met, it| met.combined(it, both));
     met.set_stage(all.iter().map(|it| it.stage()).min().unwrap_or(0));
     met
+}
+
+/// The timestamps up to which all nodes read next: the latest that any of them has reached. A writer that one of them has left behind keeps
+/// that node's timestamp, so that the others do not read beyond it in vain.
+#[doc(hidden)]
+pub fn next_end(from: &Context, reached: &[&Context]) -> Context {
+    let mut until = from.clone();
+    reached.iter().for_each(|it| until.join(it));
+    for times in reached.iter().filter(|it| it.lists_nodes()) {
+        let stage = until.stage();
+        until = until.combined(times, |region, until, own| match own < times.get(region) {
+            true => until.min(own),
+            false => until,
+        });
+        until.set_stage(stage);
+    }
+    until.join(from);
+    until
 }
 
 /// Combines pages that each cover some shards into one page for all shards.

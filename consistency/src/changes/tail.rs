@@ -179,7 +179,8 @@ impl CachedPages {
     pub fn page(self, filter: &Filter) -> Page {
         let mut page = Page::empty(self.from);
         self.pages.iter().for_each(|it| page.append(it, filter));
-        page.more = page.cursor.times != self.tip;
+        let reached = &page.cursor.times;
+        page.more = !reached.covers(&self.tip) || reached.stage() < self.tip.stage();
         page
     }
 }

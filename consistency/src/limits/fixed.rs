@@ -6,7 +6,7 @@
 //!
 //! | Constants | Reason |
 //! | --- | --- |
-//! | `GAPS_MAX`, `PROPOSERS_MAX`, `GROUPS_KEPT_MAX`, `COLLECTED_VERSION_MAX`, `INTENTS_MAX`, `INTENT_BYTES_MAX`, `CLAIMS_MAX`, `DECIDERS_PER_REGION`, `REPLICAS_MIN` | They shape stored values that all nodes must interpret alike. |
+//! | `GAPS_MAX`, `CAUSE_NODES_MAX`, `PROPOSERS_MAX`, `GROUPS_KEPT_MAX`, `COLLECTED_VERSION_MAX`, `INTENTS_MAX`, `INTENT_BYTES_MAX`, `CLAIMS_MAX`, `DECIDERS_PER_REGION`, `REPLICAS_MIN` | They shape stored values that all nodes must interpret alike. |
 //! | `PAGES_MAX`, `SKETCH_SYMBOLS_MAX`, `SKETCH_MESSAGE_SYMBOLS_MAX`, `REPAIR_SYMBOLS_MAX`, `EXCHANGE_GROUPS`, `NUMBER_DIGITS_MAX`, `JSON_DEPTH_MAX`, `REGIONS_MAX`, `TOKEN_BYTES_MAX`, `CURSOR_NODES_MAX` | They are part of the stored or wire format. |
 //! | `KEY_BYTES_MAX`, `VALUE_BYTES_MAX`, `ELEMENT_BYTES_MAX`, `ATOMIC_CHANGES_MAX`, `ATOMIC_BYTES_MAX`, `BUNDLE_BYTES_MAX`, `SIBLINGS_MAX`, `SIBLINGS_BYTES_MAX`, `SCAN_ROWS_MAX` | They limit requests, and clients depend on them. |
 //! | `INDEX_FIELDS_MAX`, `MATCH_BYTES_MAX`, `ORDER_BYTES_MAX`, `POINTER_BYTES_MAX`, `OWNER_CHANGES_MAX`, `TRANSACTION_TARGETS_MAX`, `TRANSACTION_BYTES_MAX` | They limit indexes and transactions, and clients depend on them. |

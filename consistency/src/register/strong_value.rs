@@ -171,7 +171,7 @@ impl StrongValue {
         }
         self.locks.note_published(state, rules);
         if !rules.broken(Mutant::StrongValueWithoutDeps) {
-            self.deps.join(context);
+            self.deps.join_causes(context);
         }
     }
 

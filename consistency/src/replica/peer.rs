@@ -158,8 +158,6 @@ pub(crate) struct Peer {
     /// Whether the peer does not vote in all shards yet, but its logs are confirmed in the shared ones (`membership/rejoin/partial.rs`).
     pub(crate) is_partly_confirmed: bool,
     pub(crate) lost: bool,
-    /// The configuration version in the peer's newest message.
-    pub(crate) version: u64,
     /// Whether the peer has answered this node's startup check.
     pub(crate) has_answered: bool,
     /// Whether the peer has reported the highest start number that it knows for this node.
@@ -255,7 +253,6 @@ impl Peer {
             votes: false,
             is_partly_confirmed: false,
             lost: false,
-            version: 0,
             has_answered: false,
             has_reported_start: false,
             start_check_sent_at: Duration::ZERO,

@@ -13,6 +13,7 @@ use super::Context;
 use crate::clock::Hlc;
 use crate::codec::{Decoder, Encoder};
 use crate::key::{NodeId, RegionId};
+use crate::limits::CAUSE_NODES_MAX;
 use crate::topology::Topology;
 
 /// The node that has logged a write. Without `node`, any node of the region may have logged it.
@@ -224,6 +225,12 @@ impl Context {
         true
     }
 
+    /// Joins the dependencies of a write into those of a row, and keeps their list short.
+    pub(crate) fn join_causes(&mut self, other: &Context) {
+        self.join(other);
+        while self.listed_count() > CAUSE_NODES_MAX && self.shorten_list() {}
+    }
+
     /// Adopts decoded times, and returns whether they are the canonical list for the regions' values.
     pub(super) fn adopt_list(&mut self, items: Vec<(Writer, Hlc)>) -> bool {
         self.nodes = NodeTimes((!items.is_empty()).then(|| Arc::new(items)));
@@ -349,6 +356,19 @@ mod tests {
             let decoded = SessionToken::decode(CLUSTER, LATE, &token).unwrap();
             prop_assert!(decoded.covers(&context) && decoded.iter().eq(context.iter()));
         }
+    }
+
+    #[test]
+    fn the_dependencies_of_a_row_stay_short_and_cover_all_writes() {
+        let (region, mut all, mut causes) = (RegionId(0), Context::new(), Context::new());
+        for node in 0..200 {
+            let (hlc, node) = (Hlc(1 + u64::from(node) * 7 % 200), Some(NodeId(node)));
+            let mut write = Context::new();
+            write.add_write(Writer { region, node }, hlc);
+            all.join(&write);
+            causes.join_causes(&write);
+        }
+        assert!(causes.listed_count() <= CAUSE_NODES_MAX && causes.covers(&all));
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl StrongValue {
         };
         self.strong_version = self.next_version(index, place);
         if !place.rules.broken(Mutant::StrongValueWithoutDeps) {
-            self.deps.join(&operation.deps);
+            self.deps.join_causes(&operation.deps);
         }
         self.merge(change);
         let total = self.state.as_ref().map_or(Ok(0), State::total);

@@ -255,13 +255,13 @@ impl StrongValue {
                 commit,
                 published,
             } => {
-                self.deps.join(published);
+                self.deps.join_causes(published);
                 self.decide(*id, *commit, place.rules);
             }
             IntentStep::Finish { id, commit, claim } => self.finish(*id, *commit, *claim, place),
             IntentStep::Settle { id, published } => {
                 if !place.rules.broken(Mutant::MemberRecordLacksWrites) {
-                    self.deps.join(published);
+                    self.deps.join_causes(published);
                 }
                 self.finish(*id, true, None, place);
             }
@@ -301,7 +301,7 @@ impl StrongValue {
             return Outcome::ConditionFailed { etag: found };
         }
         if prepare.write.is_some() {
-            self.deps.join(&operation.deps);
+            self.deps.join_causes(&operation.deps);
         }
         let versions = self.successive_states(prepare, operation, index, place);
         let write = match versions.last() {

@@ -43,7 +43,6 @@ impl Replica {
             }
         }
         peer.last_message_at = Some(turn.now.monotonic);
-        peer.version = envelope.configuration;
         let other = std::mem::replace(&mut peer.incarnation, envelope.incarnation);
         let new_store = other != 0 && other != envelope.incarnation;
         let tells = envelope.message.tells_of_the_store();

@@ -4,6 +4,9 @@
 //! writer is the region's only replica of its shards, no other node can vouch for it, but no other node of the region writes its keys
 //! either. A stream that needs only the order of each key therefore gives the writer a resolved timestamp of its own, and its cursor lists
 //! the writer (`session/nodes.rs`). The writer's remaining entries are delivered when they arrive.
+//!
+//! If the stream has to wait again later, its cursor is ahead of the resolved timestamps. The cursor is therefore compared with each
+//! writer's own timestamp. Otherwise it would move back to the time of the failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,35 +18,49 @@ use crate::replica::Replica;
 
 use super::resolved::Resolved;
 
+/// The resolved timestamps of one region's nodes.
+struct RegionWriters {
+    /// The timestamp of the nodes that are not late.
+    floor: Hlc,
+    late: BTreeMap<NodeId, Hlc>,
+    /// Whether a late writer shares a shard with another node of the region.
+    share_shards: bool,
+}
+
 impl Replica {
     /// Raises the resolved timestamps of the nodes that a late writer of their region holds back.
     pub(super) fn pass_late_writers(&self, resolved: &mut Resolved) {
         if !self.writes_format_5() || self.rules.broken(Mutant::LateWriterHoldsRegion) {
             return;
         }
-        let mut room = CURSOR_NODES_MAX;
+        let (mut room, mut held) = (CURSOR_NODES_MAX, resolved.times.clone());
         for region in resolved.writers.clone() {
-            if self.is_report_late(resolved.times.get(region))
-                && let Some((floor, late)) = self.late_writers(resolved, region)
-                && late.len() <= room
-            {
-                room -= late.len();
-                resolved.times.set_region(region, floor, late);
+            if !self.is_report_late(resolved.times.get(region)) {
+                continue;
             }
+            let writers = self.late_writers(resolved, region);
+            let late: Vec<_> = writers.late.into_iter().collect();
+            held.set_region(region, writers.floor, late.clone());
+            let mut nodes = self.topology.regions.get(&region).into_iter().flatten();
+            let has_others = nodes.any(|node| late.iter().all(|it| it.0 != *node));
+            if has_others && !writers.share_shards && late.len() <= room {
+                room -= late.len();
+                let is_skipped = self.rules.broken(Mutant::LateWriterSkipped);
+                let late = if is_skipped { Vec::new() } else { late };
+                resolved.times.set_region(region, writers.floor, late);
+            }
+        }
+        if !self.rules.broken(Mutant::WaitingStreamRewinds) {
+            held.join(&resolved.times);
+            resolved.held = Some(held);
         }
     }
 
-    /// Returns the resolved timestamp of a region's other nodes, and its late writers with their own timestamps. Returns `None` if the region
-    /// has no other nodes, or if a late writer shares a shard with one of them.
-    fn late_writers(
-        &self,
-        resolved: &Resolved,
-        region: RegionId,
-    ) -> Option<(Hlc, Vec<(NodeId, Hlc)>)> {
+    fn late_writers(&self, resolved: &Resolved, region: RegionId) -> RegionWriters {
         let (mut floor, mut late) = (resolved.moment, BTreeMap::new());
         let mut sharing: BTreeSet<NodeId> = BTreeSet::new();
-        for shard in &resolved.shards {
-            let held = self.shards.get(shard)?;
+        let read = resolved.shards.iter();
+        for (shard, held) in read.filter_map(|it| self.shards.get_key_value(it)) {
             let writers = held.placement.writers().regions().get(&region);
             let writers = writers.map_or(&[][..], Vec::as_slice);
             // A force-removed node writes nothing more, so its successor need not wait for it.
@@ -52,7 +69,9 @@ impl Replica {
                 sharing.extend(active());
             }
             for writer in writers {
-                let time = self.resolved_in(*shard, held, &[*writer]);
+                let time = self
+                    .resolved_in(*shard, held, &[*writer])
+                    .min(resolved.moment);
                 let earliest = match self.is_report_late(time) {
                     true => late.entry(*writer).or_insert(time),
                     false => &mut floor,
@@ -60,13 +79,10 @@ impl Replica {
                 *earliest = time.min(*earliest);
             }
         }
-        let nodes = self.topology.regions.get(&region)?;
-        let is_useful = nodes.iter().any(|it| !late.contains_key(it))
-            && late.keys().all(|it| !sharing.contains(it))
-            && late.values().all(|it| *it < floor);
-        if self.rules.broken(Mutant::LateWriterSkipped) {
-            late.clear();
+        RegionWriters {
+            floor,
+            share_shards: late.keys().any(|it| sharing.contains(it)),
+            late,
         }
-        is_useful.then(|| (floor, late.into_iter().collect()))
     }
 }

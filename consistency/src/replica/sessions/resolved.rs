@@ -47,6 +47,8 @@ pub struct Resolved {
     pub shards: Vec<ShardId>,
     /// The resolved timestamp of each region, and the rebalancing stage. Late writers can have timestamps of their own.
     pub times: Context,
+    /// The timestamps up to which this node has each writer's entries, if they can be later than `times` (`by_node.rs`).
+    pub(crate) held: Option<Context>,
     /// `times` covers every write that was acknowledged longer ago than this. `None` if no bound is known.
     pub staleness: Option<Duration>,
     /// Whether `times` is limited to the stable timestamp.
@@ -97,6 +99,11 @@ impl Resolved {
     /// Whether a region may write these shards.
     pub fn is_written_by(&self, region: RegionId) -> bool {
         self.writers.contains(&region)
+    }
+
+    /// The latest cursor from which a stream continues without moving back.
+    pub(crate) fn held(&self) -> &Context {
+        self.held.as_ref().unwrap_or(&self.times)
     }
 
     /// Whether the timestamps cover all writes of this node's region up to `time`.
@@ -226,6 +233,7 @@ impl Replica {
             keyspace,
             shards: read.iter().map(|it| it.0).collect(),
             times: Context::new(),
+            held: None,
             staleness: staleness.try_fold(Duration::ZERO, |most, it| Some(most.max(it?))),
             is_stable: false,
             is_strong: false,

@@ -6,14 +6,14 @@
 //!
 //! - A lost write is later than the store's newest entry and stored clock, and earlier than the restart. A session that may have seen a
 //!   write from that interval is *in doubt*, and keeps waiting.
-//! - An eventual write of such a session moves its token past the interval. The new timestamp is therefore in doubt too.
+//! - An eventual write of such a session moves its token past the interval. The new timestamp is therefore in doubt too, until
+//!   the next restart.
 //! - If a peer reveals a loss, the gap (`lost/gaps.rs`) starts at the store's newest entry. It thus also covers the writes that other
 //!   regions have kept, but that a stream has skipped.
 
 use std::collections::BTreeSet;
 
 use crate::clock::Hlc;
-use crate::gap::Gap;
 use crate::key::ShardId;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
@@ -28,8 +28,6 @@ const LATER_DOUBTS_MAX: usize = 4096;
 /// The state of the assumption that the store has all of this node's writes.
 #[derive(Debug)]
 pub(crate) struct AssumedWrites {
-    /// The time range of the writes that the store may have lost. It has no end until the assumption is made.
-    doubt: Gap,
     /// The timestamps of the writes that sessions in doubt have made since.
     later_doubts: BTreeSet<Hlc>,
     /// Whether the assumption was made since the store was last confirmed before this start, or recovered.
@@ -37,27 +35,20 @@ pub(crate) struct AssumedWrites {
 }
 
 impl AssumedWrites {
-    pub(super) fn new(newest: Hlc, was_made: bool) -> AssumedWrites {
+    pub(super) fn new(was_made: bool) -> AssumedWrites {
         AssumedWrites {
-            doubt: Gap {
-                from: newest,
-                to: Hlc(u64::MAX),
-            },
             later_doubts: BTreeSet::new(),
             was_made,
         }
-    }
-
-    fn is_in_doubt(&self, hlc: Hlc) -> bool {
-        self.doubt.holds(hlc) || self.later_doubts.contains(&hlc)
     }
 }
 
 impl Membership {
     /// Ends the doubtful interval before an entry of this start. The entry can be earlier than expected if the wall clock was corrected.
     pub(crate) fn note_own_entry(&mut self, hlc: Hlc) {
-        let doubt = &mut self.partial.writes.doubt;
-        doubt.to = doubt.to.min(hlc);
+        if let Some(doubt) = self.partial.record.doubts.last_mut() {
+            doubt.to = doubt.to.min(hlc);
+        }
     }
 }
 
@@ -89,22 +80,23 @@ impl Replica {
 
     /// Whether a session that has seen this node's writes up to `seen` may have seen one that the store has lost.
     pub(crate) fn is_in_doubt(&self, seen: Hlc) -> bool {
-        self.membership.partial.writes.is_in_doubt(seen)
-            && !self.rules.broken(Mutant::DoubtfulTokenServed)
+        let partial = &self.membership.partial;
+        let is_doubtful = partial.record.doubts.iter().any(|it| it.holds(seen))
+            || partial.writes.later_doubts.contains(&seen);
+        is_doubtful && !self.rules.broken(Mutant::DoubtfulTokenServed)
     }
 
     /// Keeps a session in doubt after its write has advanced its token.
     pub(crate) fn keep_doubt(&mut self, request: &Request, result: &Result<Reply, Refusal>) {
         let (region, node) = (self.me.region, self.me.node);
-        let is_active = self.is_partly_confirmed();
-        let writes = &mut self.membership.partial.writes;
         if let Ok(reply) = result
-            && is_active
-            && writes.was_made
+            && self.is_partly_confirmed()
+            && self.membership.partial.writes.was_made
             && !request.command.is_read()
-            && writes.is_in_doubt(request.context.of_node(region, node))
+            && self.is_in_doubt(request.context.of_node(region, node))
             && !self.rules.broken(Mutant::WriteHidesDoubt)
         {
+            let writes = &mut self.membership.partial.writes;
             writes
                 .later_doubts
                 .insert(reply.context.of_node(region, node));

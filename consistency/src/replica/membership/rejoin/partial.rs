@@ -18,7 +18,8 @@
 //!
 //! A later start must detect the loss of the votes that this start casts, so witnesses learn the current store sequence. Other peers may
 //! still know of an earlier loss, which a higher sequence would hide. They learn nothing new, and get no votes, because votes carry the
-//! sequence. The next start therefore compares each peer's answer with a separate value ([`UnconfirmedStarts`]).
+//! sequence. The next start therefore compares each peer's answer with a separate value ([`UnconfirmedStarts`]). If a rebalancing has
+//! passed the higher sequence on to another peer, that peer reports a loss, and the node recovers needlessly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use super::own_writes::AssumedWrites;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::gap::Gap;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::mutants::Mutant;
@@ -41,8 +43,9 @@ use crate::replica::{Replica, Standing};
 pub(crate) struct UnconfirmedStarts {
     /// For each witness of those starts, the highest store sequence that it may have seen. It is `u64::MAX` for the current witnesses.
     verified: BTreeMap<NodeId, u64>,
-    /// The last configuration version in which no peer can have passed those sequences on. Rebalancing does that for an absent node.
-    private_until: u64,
+    /// For each of those starts, the time range of the writes that its store may have lost (`own_writes.rs`). The last range has no end
+    /// until this node logs an entry or assumes that it has all its writes.
+    pub(super) doubts: Vec<Gap>,
     /// Whether one of those starts has assumed that the store has all of this node's writes (`own_writes.rs`).
     pub(super) has_assumed_writes: bool,
 }
@@ -51,14 +54,14 @@ impl Encode for UnconfirmedStarts {
     fn encode(&self, out: &mut Encoder) {
         let pairs = self.verified.iter();
         out.list(pairs.map(|(node, sequence)| (u64::from(node.0), *sequence)));
-        out.number(self.private_until);
+        out.list(self.doubts.iter().copied());
         out.bool(self.has_assumed_writes);
     }
     fn decode(input: &mut Decoder) -> Decoded<UnconfirmedStarts> {
         let node = |number| u16::try_from(number).ok().map(NodeId);
         Ok(UnconfirmedStarts {
             verified: BTreeMap::from_iter(input.map("verified sequences", node)?),
-            private_until: input.number("private until")?,
+            doubts: input.list("doubts")?,
             has_assumed_writes: input.bool("has assumed writes")?,
         })
     }
@@ -91,9 +94,13 @@ impl PartialConfirmation {
         for verified in record.verified.values_mut() {
             *verified = sequence.min(*verified);
         }
+        let (from, to) = (complete, Hlc(u64::MAX));
+        if record.doubts.last().is_none_or(|it| it.to != to) {
+            Gap { from, to }.add_to(&mut record.doubts);
+        }
         Ok(PartialConfirmation {
             earlier: record.clone(),
-            writes: AssumedWrites::new(complete, record.has_assumed_writes),
+            writes: AssumedWrites::new(record.has_assumed_writes),
             record,
             has_begun: false,
             candidates: BTreeSet::new(),
@@ -101,11 +108,9 @@ impl PartialConfirmation {
         })
     }
 
-    /// Stores the record, unless it is empty.
+    /// Stores the record, which requires stored format 5.
     pub(super) fn store(&self, turn: &mut Turn<'_>) {
-        if self.record != UnconfirmedStarts::default() {
-            turn.store(Family::Meta, layout::UNCONFIRMED.into(), &self.record);
-        }
+        turn.store(Family::Meta, layout::UNCONFIRMED.into(), &self.record);
     }
 
     /// Deletes the record, because the whole store is confirmed or recovered.
@@ -121,11 +126,7 @@ impl Replica {
     /// The highest store sequence that a peer can have seen from earlier starts, unless this store has lost data.
     pub(super) fn verified_sequence(&self, node: NodeId) -> u64 {
         let earlier = &self.membership.partial.earlier;
-        let version = self.peers.get(&node).map_or(0, |it| it.version);
-        let verified = match version > earlier.private_until {
-            true => earlier.verified.values().max(),
-            false => earlier.verified.get(&node),
-        };
+        let verified = earlier.verified.get(&node);
         let verified = verified.filter(|_| !self.rules.broken(Mutant::ReportedSequenceForgotten));
         let opened = self.membership.opened_sequence;
         verified.map_or(opened, |it| opened.max(*it))
@@ -150,15 +151,8 @@ impl Replica {
         if partial.has_begun && added.is_empty() {
             return;
         }
-        let private_until = match self.stage() {
-            Some(_) => 0,
-            None => self.version(),
-        };
         let partial = &mut self.membership.partial;
         let is_first = !std::mem::replace(&mut partial.has_begun, true);
-        if partial.record.verified.is_empty() && !added.is_empty() {
-            partial.record.private_until = private_until;
-        }
         let verified = added.iter().map(|node| (*node, u64::MAX));
         partial.record.verified.extend(verified);
         partial.witnesses.extend(&added);

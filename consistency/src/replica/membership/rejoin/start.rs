@@ -299,7 +299,9 @@ impl Replica {
                 newest: self.membership.opened_newest,
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
-            self.membership.partial.store(turn);
+            if self.writes_format_5() {
+                self.membership.partial.store(turn);
+            }
         }
         self.emit_all_dispensable(turn);
         self.vote_if_vouched_for(turn);

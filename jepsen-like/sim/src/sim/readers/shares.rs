@@ -94,11 +94,11 @@ impl<'a> Shares<'a> {
         if let [(node, resolved, _)] = &self.0[..] {
             return Some(feeds.read(node, resolved, level, cursor, room));
         }
-        let mut until = cursor.times.clone();
-        match self.cover(cursor) {
-            true => self.0.iter().for_each(|it| until.join(&it.1.times)),
-            false => until = self.meet(Some(&cursor.times)),
-        }
+        let reached: Vec<&Context> = self.0.iter().map(|it| &it.1.times).collect();
+        let mut until = match self.cover(cursor) {
+            true => changes::next_end(&cursor.times, &reached),
+            false => self.meet(Some(&cursor.times)),
+        };
         for _ in 0..ROUNDS {
             let read = |(node, resolved, filter): &(&Node, Resolved, Filter)| {
                 let resolved = resolved.between(&cursor.times, &until);

@@ -373,11 +373,8 @@ impl Gathering<'_> {
             }
             looks.extend(waited);
         }
-        let mut until = cursor.times.clone();
-        looks
-            .iter()
-            .for_each(|it| until.join(&it.page.cursor.times));
-        Ok(PageEnd::At(until))
+        let reached: Vec<&Context> = looks.iter().map(|it| &it.page.cursor.times).collect();
+        Ok(PageEnd::At(changes::next_end(&cursor.times, &reached)))
     }
 
     /// Joins shares that have no changes into a page that ends where the earliest of them ends.
