@@ -10,6 +10,7 @@
 //! propose .. keyspaces=N homes=N           places the new keyspaces in the first regions only
 //! propose NODE WORD purge=N                purges the keyspace with that number
 //! propose NODE WORD strong_only=KEYSPACE   makes that keyspace reject weak writes
+//! propose NODE WORD strong_wins=KEYSPACE   makes that keyspace accept weak writes
 //! levels NODE                              proposes other default levels; if this is the first version, the topology files still apply
 //! configurations                           prints the version and description that each node knows
 //! found NODE,NODE.. shards=N               after `cluster nodes=N`: starts a new cluster of these nodes, with one replica per region
@@ -57,6 +58,7 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
         "replicas",
         "shards",
         "strong_only",
+        "strong_wins",
         "zones",
     ]);
     let node = || words::node(words.at(1), size.per_region);
@@ -248,6 +250,9 @@ fn other_topology(cluster: &Cluster, size: ClusterSize, words: &Words<'_>) -> Ch
     }
     if let Some(name) = words.named("strong_only") {
         next.keyspaces[usize::from(words::keyspace(name).0)].mixing = Mixing::StrongOnly;
+    }
+    if let Some(name) = words.named("strong_wins") {
+        next.keyspaces[usize::from(words::keyspace(name).0)].mixing = Mixing::StrongWins;
     }
     Change::Topology {
         topology: Arc::new(next),
