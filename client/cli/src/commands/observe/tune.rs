@@ -80,6 +80,8 @@ struct ClusterMeasurements {
     late: BTreeMap<String, BTreeMap<String, Duration>>,
     /// The default level to assume, from `--what-if level=LEVEL`.
     level: Option<String>,
+    /// Whether any queried node still writes a stored format before 5.
+    is_before_format_5: bool,
 }
 
 /// Queries all endpoints concurrently.
@@ -189,6 +191,7 @@ pub(crate) async fn run(args: &TuneArgs, command: Option<&TuneCommand>) -> Resul
 impl ClusterMeasurements {
     fn add(&mut self, status: &StatusReply, topology: TopologyReply, samples: &Samples) {
         self.now.matrix.add(status);
+        self.is_before_format_5 |= samples.count("hansa_format_written", &[]) < 5.0;
         let known = self.regions.remove(&status.region).unwrap_or_default();
         let region = status.region.clone();
         self.regions.insert(region.clone(), known.and(samples));

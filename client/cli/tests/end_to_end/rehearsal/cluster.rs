@@ -11,6 +11,8 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 
+pub(super) const ID: &str = "c";
+
 /// A node's name starts with the letter of its region. Region `w` is a witness.
 pub(super) struct Cluster {
     dir: TempDir,
@@ -32,7 +34,7 @@ impl Cluster {
             .zip(1..)
             .map(|(it, number)| (it.0, format!("127.{a}.{b}.{number}")))
             .collect();
-        let mut topology = format!("cluster_id = \"c\"\nepoch = 1\nkeyspaces = [{keyspaces}]\n");
+        let mut topology = format!("cluster_id = \"{ID}\"\nepoch = 1\nkeyspaces = [{keyspaces}]\n");
         for region in nodes.chunk_by(|a, b| a.0[..1] == b.0[..1]) {
             let name = &region[0].0[..1];
             topology += &format!("[[regions]]\nname = \"{name}\"\nserves = {}\n", name != "w");

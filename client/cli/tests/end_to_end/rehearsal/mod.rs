@@ -3,10 +3,13 @@
 mod cluster;
 mod probes;
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use hansa_client::{Consistency, Wish};
+use hansa_client::{Bytes, Consistency, Wish};
+use hansa_consistency::clock::Now;
+use hansa_consistency::key::ClusterId;
+use hansa_consistency::session::{Context, SessionToken};
 use serde_json::Value as Json;
 
 use self::cluster::{Cluster, eventually};
@@ -180,6 +183,22 @@ async fn rehearse(
     features
 }
 
+/// Converts a session token to the form from before stored format 5, in which a write covers all nodes of its region.
+fn without_nodes(token: &Bytes) -> Bytes {
+    let cluster = ClusterId::of(cluster::ID);
+    let now = Now {
+        wall_ms: UNIX_EPOCH.elapsed().unwrap().as_millis() as u64,
+        ..Now::default()
+    };
+    let named = SessionToken::decode(cluster, now, token).unwrap();
+    let mut context = Context::new();
+    for (region, time) in named.iter() {
+        context.raise(region, time);
+    }
+    context.set_stage(named.stage());
+    SessionToken::encode(cluster, &context)
+}
+
 async fn await_check(cluster: &Cluster, expected: &[&str]) {
     eventually(async || {
         let text = String::from_utf8(cluster.hansa("b1", "check").await.stdout).unwrap();
@@ -238,10 +257,21 @@ async fn loss_of_a_node_without_a_second_replica_is_predicted() {
         "{stopped:?}"
     );
 
-    // A ranked read must skip the stranded session. The time limit is longer than the call may take.
+    // The session is only at risk, and this one has not seen the last writes of `a2`.
     let token =
         eventually(async || probes::write_in_region(&cluster, "a1", "single", "v").await).await;
+    for node in ["a1", "b1"] {
+        let client = cluster.client_with(node, Duration::from_secs(40)).await;
+        for key in 0..8 {
+            let session = client.session_from_text(&token).unwrap();
+            let read = session.get("plain", format!("k{key}"));
+            read.level(Consistency::Session).await.unwrap();
+        }
+    }
+
+    // A ranked read must skip a stranded session. The time limit is longer than the call may take.
     let client = cluster.client("b1").await;
+    let token = without_nodes(&client.session_from_text(&token).unwrap().token().await);
     let limit = Duration::from_secs(50);
     let wishes = [
         Wish::new(Consistency::Session).within(limit),
@@ -249,7 +279,7 @@ async fn loss_of_a_node_without_a_second_replica_is_predicted() {
     ];
     let reads = (0..8).map(async |key| {
         let read = client
-            .session_from_text(&token)
+            .session_from(token.clone())
             .unwrap()
             .get("plain", format!("k{key}"))
             .wishes(wishes);

@@ -1,7 +1,7 @@
 //! The cases in which Hansa needs more than the core's availability rules require.
 //!
-//! Each case is a fault of the product, which a prediction must include. When you fix a fault, delete its functions and their calls.
-//! The rule then applies alone.
+//! Each case is a limit of the product or of an older stored format, which a prediction must include. When you remove a limit, delete its
+//! functions and their calls. The rule then applies alone.
 
 use super::feature::{Outcome, at_risk, unless};
 use super::outage::CountsByRegion;
@@ -15,15 +15,17 @@ fn is_stalled(shard: &ShardState<'_>, regions: &CountsByRegion<'_>) -> bool {
         .any(|(region, it)| !it.has_majority() && regions.get(region).is_some_and(|it| it.up > 0))
 }
 
-/// A session that has seen a region's newer writes waits for a stalled shard, even if the shard has no write that the session needs.
-pub(super) fn session_waits_for_stalled_shard(
+/// Before stored format 5, a token does not name nodes. A session that has seen a region's newer writes then waits for a stalled shard,
+/// even if the shard has no write that the session needs.
+pub(super) fn session_waits_before_format_5(
     shard: &ShardState<'_>,
     regions: &CountsByRegion<'_>,
+    is_before_format_5: bool,
 ) -> Option<Outcome> {
-    unless(!is_stalled(shard, regions))
+    unless(!(is_before_format_5 && is_stalled(shard, regions)))
 }
 
-/// A stream delivers no further changes from a region that has a stalled shard.
+/// A stream without `order_by_key` delivers no further changes from a region that has a stalled shard.
 pub(super) fn stream_waits_for_stalled_shard(
     shard: &ShardState<'_>,
     regions: &CountsByRegion<'_>,
@@ -31,21 +33,15 @@ pub(super) fn stream_waits_for_stalled_shard(
     unless(!is_stalled(shard, regions))
 }
 
-/// A stream is never forwarded to another region.
-pub(super) fn stream_is_not_forwarded(shard: &ShardState<'_>, from: &str) -> Option<Outcome> {
-    unless(shard.has_replica_in(from))
-}
-
-/// A continuous backup stops unless one region has all shards.
-pub(super) fn backup_needs_all_shards_in_one_region(
-    shards: &Shards<'_>,
-    regions: &CountsByRegion<'_>,
-) -> Option<Outcome> {
-    let has_all = |region: &str| {
-        let mut states = shards.iter().flat_map(|it| &it.1);
-        states.all(|it| it.has_replica_in(region))
+/// A continuous backup has one position per region, which a shard without a majority there holds back. The backup therefore stops unless
+/// some region has a majority of every shard.
+pub(super) fn backup_needs_one_intact_region(shards: &Shards<'_>) -> Option<Outcome> {
+    let voters = || shards.iter().flat_map(|it| &it.1).map(|it| &it.voters);
+    let is_intact = |region: &str| {
+        let mut counts = voters().filter_map(|it| it.get(region));
+        counts.all(|it| it.has_majority())
     };
-    unless(regions.keys().copied().any(has_all))
+    unless(voters().flat_map(|it| it.keys()).copied().any(is_intact))
 }
 
 /// A continuous backup marks its times as incomplete while any voting region lacks a majority.

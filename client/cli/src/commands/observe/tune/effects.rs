@@ -176,8 +176,8 @@ impl<'a> Rehearsal<'a> {
             effects.extend(self.by_region(Feature::of(operation), shards, is_offered, outcome));
         }
         effects.extend(
-            self.by_region(Feature::Streams, shards, stores, |shard, from| {
-                unless(shard.has_replica()).or(deviations::stream_is_not_forwarded(shard, from))
+            self.by_region(Feature::Streams, shards, stores, |shard, _| {
+                unless(shard.has_replica())
             }),
         );
         let keys = states(self.outage, self.outage.groups(&keyspace.encrypted_by));
@@ -198,7 +198,7 @@ impl<'a> Rehearsal<'a> {
         let regions = self.outage.regions();
         let names = regions.keys().copied();
         let evicted: Vec<&str> = names.filter(|it| self.outage.is_evicted(it)).collect();
-        let backup_stops = deviations::backup_needs_all_shards_in_one_region(shards, &regions);
+        let backup_stops = deviations::backup_needs_one_intact_region(shards);
         let has_local_writes = keyspace.regional
             || keyspace
                 .regions
@@ -222,8 +222,12 @@ impl<'a> Rehearsal<'a> {
                 at_risk(it.has_replica() && loses_writes(it))
             }),
             effect(Feature::SessionTokens, shards, |it| {
-                deviations::session_waits_for_stalled_shard(it, &regions)
-                    .or(at_risk(!it.hears_all_writers()))
+                deviations::session_waits_before_format_5(
+                    it,
+                    &regions,
+                    self.seen.is_before_format_5,
+                )
+                .or(at_risk(!it.hears_all_writers()))
             }),
             effect(Feature::BoundedReads, shards, |it| {
                 unless(it.meets(Rule::BoundedRead, None))

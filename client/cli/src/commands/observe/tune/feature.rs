@@ -54,7 +54,8 @@ pub(crate) enum Feature {
     RegionalReads,
     RegionalWrites,
     Transactions,
-    /// Session and strong requests wait if their session has seen the newest writes of an affected region
+    /// Session and strong requests wait if their session has seen the last writes of a lost node. Before stored format 5, they also
+    /// wait after any newer write of that node's region
     SessionTokens,
     /// Bounded reads fail once the outage is longer than their bound
     BoundedReads,
@@ -62,9 +63,10 @@ pub(crate) enum Feature {
     SubjectKeys,
     /// The shares of the lost nodes cannot be spent. All other shares can
     QuotaShares,
-    /// Change streams, watches and consumers cannot read the keyspace in these regions
+    /// Change streams, watches and consumers cannot read the keyspace, because a shard has no reachable replica in any region
     Streams,
-    /// Streams and consumers receive no further changes from a region that has lost some of its nodes
+    /// Streams receive no further changes from a region that has lost some of its nodes. With one replica per region and stored format 5,
+    /// eventual consumers and streams with `order_by_key` continue
     StreamDelivery,
     /// Streams and consumers at level stable stop advancing
     StableStreams,
@@ -72,7 +74,7 @@ pub(crate) enum Feature {
     Consumers,
     /// `hansa backup create` fails
     Backups,
-    /// A continuous backup stops if no region has all shards. Otherwise it marks its times as incomplete
+    /// A continuous backup stops if every region lacks a majority of some shard. Otherwise it marks its times as incomplete
     ContinuousBackups,
     /// The topology, indexes and default levels cannot be changed
     TopologyChanges,

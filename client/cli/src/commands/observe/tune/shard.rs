@@ -60,10 +60,6 @@ impl ShardState<'_> {
         Requirement::Replica.is_met(&reach(&self.replicas, None))
     }
 
-    pub(super) fn has_replica_in(&self, region: &str) -> bool {
-        self.replicas.get(region).is_some_and(|it| it.up > 0)
-    }
-
     /// Whether every region that accepts writes can still report how far they go.
     pub(super) fn hears_all_writers(&self) -> bool {
         Requirement::EveryRegion.is_met(&reach(&self.voters, None))

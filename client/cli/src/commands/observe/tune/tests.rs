@@ -1,5 +1,7 @@
 //! Tests of the estimates and the rehearsal, on replies that describe a small cluster.
 
+use std::sync::Arc;
+
 use clap::Parser;
 use hansa_client::admin::{
     ClusterPlacement, KeyspacePlacement, NodeReport, PeerStatus, PlacedNode, RequestLatency,
@@ -28,7 +30,7 @@ fn seen_with(change: fn(&mut PlacedNode)) -> ClusterMeasurements {
         replicas: 3,
         ..KeyspaceInfo::default()
     };
-    let metrics = "hansa_operations_total{keyspace=\"k\",command=\"put\",outcome=\"ok\"} 10\nhansa_conflicts_total{keyspace=\"k\"} 9\n";
+    let metrics = "hansa_format_written 5\nhansa_operations_total{keyspace=\"k\",command=\"put\",outcome=\"ok\"} 10\nhansa_conflicts_total{keyspace=\"k\"} 9\n";
     for (region, times) in REGIONS
         .into_iter()
         .zip([[0, 90, 150], [90, 0, 220], [150, 220, 0]])
@@ -88,6 +90,21 @@ fn seen_with(change: fn(&mut PlacedNode)) -> ClusterMeasurements {
         }),
         ..CheckReply::default()
     });
+    seen
+}
+
+/// The same nodes with one replica per region. Each node holds a third of the shards.
+fn seen_with_one_replica() -> ClusterMeasurements {
+    let mut seen = seen();
+    let group = |first: u32| ShardGroup {
+        shards: 2,
+        layouts: vec![ShardLayout {
+            replicas: vec![first, first + 3, first + 6],
+            voters: vec![first, first + 3, first + 6],
+        }],
+    };
+    let placement = &mut seen.then.outage.as_mut().unwrap().placement;
+    Arc::make_mut(placement).keyspaces[0].groups = (0..3).map(group).collect();
     seen
 }
 
@@ -237,13 +254,58 @@ fn rehearsal_distinguishes_a_node_a_crowded_zone_and_a_region() {
     );
     assert_eq!(
         features(&["lose zone us/a"], Outcome::Unavailable),
-        "session-tokens bounded-reads stream-delivery stable-streams"
+        "bounded-reads stream-delivery stable-streams"
+    );
+    assert_eq!(
+        features(&["lose zone us/a"], Outcome::AtRisk),
+        "recent-writes session-tokens continuous-backups"
     );
     assert_eq!(features(&["lose us", "lose eu"], Outcome::Lost), "");
     assert_eq!(
         features(&["lose us", "lose eu", "lose ap"], Outcome::Lost),
         "data system-data"
     );
+}
+
+#[test]
+fn streams_stop_only_if_no_region_has_a_replica() {
+    let stopped =
+        |changes: &[&str]| features_of(seen_with_one_replica(), changes, Outcome::Unavailable);
+    assert_eq!(
+        stopped(&["lose n0"]),
+        "bounded-reads stream-delivery stable-streams"
+    );
+    assert!(!stopped(&["lose n0", "lose n3"]).contains("streams@"));
+    assert!(
+        stopped(&["lose n0", "lose n3", "lose n6"]).contains("streams@ap streams@eu streams@us")
+    );
+}
+
+#[test]
+fn lost_node_stops_sessions_only_before_format_5() {
+    for (metrics, outcome) in [
+        ("hansa_format_written 5", Outcome::AtRisk),
+        ("hansa_format_written 4", Outcome::Unavailable),
+        ("", Outcome::Unavailable),
+    ] {
+        let mut seen = seen_with_one_replica();
+        let topology = seen.topology.clone();
+        seen.add(&StatusReply::default(), topology, &Samples::parse(metrics));
+        let found = features_of(seen, &["lose n0"], outcome);
+        assert!(found.contains("session-tokens"), "{metrics}: {found}");
+    }
+}
+
+#[test]
+fn continuous_backup_stops_if_every_region_lacks_a_majority_of_some_shard() {
+    let stops = |seen, changes: &[&str]| {
+        features_of(seen, changes, Outcome::Unavailable).contains("continuous-backups")
+    };
+    let nodes = ["lose n0", "lose n4", "lose n8"];
+    assert!(!stops(seen_with_one_replica(), &nodes[..2]));
+    assert!(stops(seen_with_one_replica(), &nodes));
+    assert!(!stops(seen(), &nodes));
+    assert!(stops(seen(), &["lose us/a", "lose eu/a", "lose ap/a"]));
 }
 
 #[test]
