@@ -48,7 +48,7 @@ pub(super) const EXPECTED: &[Expected] = &[Expected {
     features: &[TableStream],
     cases: REGION_FAILS,
     certain_with: &[RegionDown, RegionCut],
-    cause: "The stream of a DynamoDB table reads at `stable`, so it stops everywhere while any region lacks a majority of a shard.",
+    cause: "The stream of a DynamoDB table reads at `stable`, so it stops everywhere while any region that writes lacks a majority of a shard.",
     ..NOTHING
 }];
 
