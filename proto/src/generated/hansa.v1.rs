@@ -1466,7 +1466,8 @@ pub struct ChangesRequest {
     pub writers_only: bool,
     /// At level eventual, orders only the changes of each partition key. A failed node that is the only replica of its
     /// shards in its region then does not hold back the changes of the region's other nodes. The failed node's last
-    /// changes follow when it returns. Level stable rejects the option. It has no effect before stored format 5.
+    /// changes follow when it returns. A stream with `key` or at level strong always behaves this way. Level stable
+    /// rejects the option. It has no effect before stored format 5.
     #[prost(bool, tag = "17")]
     pub order_by_key: bool,
     /// The starting position. If absent, the stream starts now.
