@@ -941,7 +941,7 @@ class MembersReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., elements: _Optional[_Iterable[bytes]] = ..., next_page_token: _Optional[bytes] = ..., range_applied: bool = ..., count: _Optional[int] = ...) -> None: ...
 
 class ChangesRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "sort_prefix", "key_prefix", "cursor", "time_ms", "rows", "current_only", "ends", "keys_only", "slice", "slices", "wait_ms", "options", "without_parts")
+    __slots__ = ("keyspace", "key", "sort_prefix", "key_prefix", "cursor", "time_ms", "rows", "current_only", "ends", "keys_only", "slice", "slices", "wait_ms", "options", "without_parts", "writers_only", "order_by_key")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_PREFIX_FIELD_NUMBER: _ClassVar[int]
@@ -957,6 +957,8 @@ class ChangesRequest(_message.Message):
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_PARTS_FIELD_NUMBER: _ClassVar[int]
+    WRITERS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    ORDER_BY_KEY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort_prefix: bytes
@@ -972,7 +974,9 @@ class ChangesRequest(_message.Message):
     wait_ms: int
     options: RequestOptions
     without_parts: bool
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., key_prefix: _Optional[bytes] = ..., cursor: _Optional[str] = ..., time_ms: _Optional[int] = ..., rows: bool = ..., current_only: bool = ..., ends: bool = ..., keys_only: bool = ..., slice: _Optional[int] = ..., slices: _Optional[int] = ..., wait_ms: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., without_parts: bool = ...) -> None: ...
+    writers_only: bool
+    order_by_key: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., key_prefix: _Optional[bytes] = ..., cursor: _Optional[str] = ..., time_ms: _Optional[int] = ..., rows: bool = ..., current_only: bool = ..., ends: bool = ..., keys_only: bool = ..., slice: _Optional[int] = ..., slices: _Optional[int] = ..., wait_ms: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., without_parts: bool = ..., writers_only: bool = ..., order_by_key: bool = ...) -> None: ...
 
 class ChangesReply(_message.Message):
     __slots__ = ("header", "changes", "cursor", "more", "again", "waits_for", "lost")
@@ -1161,7 +1165,7 @@ class ConsumersRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., create: _Optional[_Union[ConsumerSpec, _Mapping]] = ..., rewind: bool = ..., retry: bool = ..., delete: bool = ..., time_ms: _Optional[int] = ..., rows: bool = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
 
 class ConsumerSpec(_message.Message):
-    __slots__ = ("keyspace", "key_prefix", "without_parts", "current_only", "level", "slices", "tries", "dead_letters")
+    __slots__ = ("keyspace", "key_prefix", "without_parts", "current_only", "level", "slices", "tries", "dead_letters", "writers_only")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_PARTS_FIELD_NUMBER: _ClassVar[int]
@@ -1170,6 +1174,7 @@ class ConsumerSpec(_message.Message):
     SLICES_FIELD_NUMBER: _ClassVar[int]
     TRIES_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    WRITERS_ONLY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key_prefix: bytes
     without_parts: bool
@@ -1178,7 +1183,8 @@ class ConsumerSpec(_message.Message):
     slices: int
     tries: int
     dead_letters: str
-    def __init__(self, keyspace: _Optional[str] = ..., key_prefix: _Optional[bytes] = ..., without_parts: bool = ..., current_only: bool = ..., level: _Optional[_Union[Level, str]] = ..., slices: _Optional[int] = ..., tries: _Optional[int] = ..., dead_letters: _Optional[str] = ...) -> None: ...
+    writers_only: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key_prefix: _Optional[bytes] = ..., without_parts: bool = ..., current_only: bool = ..., level: _Optional[_Union[Level, str]] = ..., slices: _Optional[int] = ..., tries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., writers_only: bool = ...) -> None: ...
 
 class ConsumersReply(_message.Message):
     __slots__ = ("header", "consumers")
