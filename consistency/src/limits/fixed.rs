@@ -21,6 +21,7 @@
 //! | `ENDS_MAX`, `REQUEST_ID_LINK_BYTES_MIN`, `REQUEST_IDS_PER_PAGE`, `RIVALS_AT_ONCE` | They belong to expiries in streams, links and transaction coordinators, which are outside the replica. |
 //! | `GROUP_MEMBERS_MAX`, `GROUP_ROWS_MAX`, `GROUP_BYTES_MAX` | They end a group of transactions outside the replica. `tests/integration/contended/sale.rs` exceeds each of them. |
 //! | `TURNS_MAX`, `HOT_ROWS_MAX`, `LANES_KEPT` | They limit only the hints by which transactions take turns. |
+//! | `LATER_DOUBTS_MAX` | Beyond it, a session is told of a loss only afterward, as after a restart. |
 //! | `REQUEST_ID_CACHE_BYTES` | With a small cache, a step would evict the tables on which its prediction relies. |
 //! | `TASK_RANGES_MAX`, `RANGE_BYTES_MAX`, `RANGE_RECORDS_FIRST` | They limit only predictions, on which no result depends. |
 //! | `REPAIR_ROWS_NAMED`, `NAMED_ITEMS_MAX` | They limit only the examples in a report or an error message. |

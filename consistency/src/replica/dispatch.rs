@@ -357,6 +357,7 @@ impl Replica {
         self.maintain_indexes(turn);
         self.advance_chain(turn);
         self.pull_closed_timestamps(turn);
+        self.remember_settled(turn);
         self.report_progress(turn);
         self.confirm_nodes(turn.now.monotonic);
         self.survey_weak_writes();

@@ -161,7 +161,6 @@ impl Replica {
             return;
         };
         self.forget_lost_causes(&job.request, &mut result);
-        self.keep_doubt(&job.request, &result);
         if let Err(refusal) = &mut result {
             self.explain_regional(&job.request, refusal);
         }

@@ -1,7 +1,5 @@
 //! The levels of change streams.
 
-use crate::replica;
-
 /// The point at which a change stream delivers a change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ChangeLevel {
@@ -26,15 +24,5 @@ impl ChangeLevel {
     /// Whether changes have the same order at every node.
     pub fn is_stable(self) -> bool {
         matches!(self, ChangeLevel::Stable | ChangeLevel::StableInWriters)
-    }
-}
-
-impl From<replica::ChangeLevel> for ChangeLevel {
-    fn from(level: replica::ChangeLevel) -> ChangeLevel {
-        match level {
-            replica::ChangeLevel::Eventual => ChangeLevel::Eventual,
-            replica::ChangeLevel::Stable => ChangeLevel::Stable,
-            replica::ChangeLevel::Strong => ChangeLevel::Strong,
-        }
     }
 }

@@ -1084,7 +1084,7 @@ fn unusable_tokens_are_rejected_with_a_specific_reason() {
     });
 
     let mut newer = good.to_vec();
-    newer[0] = 4;
+    newer[0] = 5;
     let early = Hlc::from_ms(1);
     let cases = [
         (good.slice(1..), "SESSION_TOKEN_MALFORMED"),

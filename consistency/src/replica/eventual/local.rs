@@ -258,6 +258,9 @@ impl Replica {
         let mut context = self.session_base(request);
         let write = self.own_write(shard, hlc, true);
         context.join(&write);
+        if self.would_hide_doubt(&request.context) {
+            self.membership.keep_doubt(hlc);
+        }
         if let Some(request_id) = request.request_id {
             self.eventual.recent.remember_here(
                 row,

@@ -68,7 +68,6 @@ impl Replica {
 
     /// Sends the progress by keyspace if the heartbeats understate it, and measures the lag of the stable timestamp.
     pub(crate) fn report_progress(&mut self, turn: &mut Turn<'_>) {
-        self.remember_settled(turn);
         self.measure_stable_lag(turn.now);
         let everywhere = self
             .applied_everywhere()

@@ -38,6 +38,16 @@ pub enum ChangeLevel {
     Strong,
 }
 
+impl From<ChangeLevel> for unstable::ChangeLevel {
+    fn from(level: ChangeLevel) -> unstable::ChangeLevel {
+        match level {
+            ChangeLevel::Eventual => unstable::ChangeLevel::Eventual,
+            ChangeLevel::Stable => unstable::ChangeLevel::Stable,
+            ChangeLevel::Strong => unstable::ChangeLevel::Strong,
+        }
+    }
+}
+
 /// The times up to which a keyspace's changes can be delivered, once all of the replica's writes so far are durable.
 #[derive(Clone, Debug)]
 pub struct Resolved {

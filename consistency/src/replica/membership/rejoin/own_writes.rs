@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
-use crate::unstable::{Refusal, Reply, Request};
+use crate::session::Context;
 
 /// The most timestamps of later writes that are in doubt. The session of an older one is served, and learns of a loss from the gap.
 const LATER_DOUBTS_MAX: usize = 4096;
@@ -44,6 +44,15 @@ impl AssumedWrites {
 }
 
 impl Membership {
+    /// Keeps a session in doubt after its write at this time.
+    pub(crate) fn keep_doubt(&mut self, hlc: Hlc) {
+        let doubts = &mut self.partial.writes.later_doubts;
+        doubts.insert(hlc);
+        if doubts.len() > LATER_DOUBTS_MAX {
+            doubts.pop_first();
+        }
+    }
+
     /// Ends the doubtful interval before an entry of this start. The entry can be earlier than expected if the wall clock was corrected.
     pub(crate) fn note_own_entry(&mut self, hlc: Hlc) {
         if let Some(doubt) = self.partial.record.doubts.last_mut() {
@@ -86,24 +95,12 @@ impl Replica {
         is_doubtful && !self.rules.broken(Mutant::DoubtfulTokenServed)
     }
 
-    /// Keeps a session in doubt after its write has advanced its token.
-    pub(crate) fn keep_doubt(&mut self, request: &Request, result: &Result<Reply, Refusal>) {
-        let (region, node) = (self.me.region, self.me.node);
-        if let Ok(reply) = result
-            && self.is_partly_confirmed()
+    /// Whether a write would move the token of a session in doubt past the doubtful interval.
+    pub(crate) fn would_hide_doubt(&self, context: &Context) -> bool {
+        self.is_partly_confirmed()
             && self.membership.partial.writes.was_made
-            && !request.command.is_read()
-            && self.is_in_doubt(request.context.of_node(region, node))
+            && self.is_in_doubt(context.of_node(self.me.region, self.me.node))
             && !self.rules.broken(Mutant::WriteHidesDoubt)
-        {
-            let writes = &mut self.membership.partial.writes;
-            writes
-                .later_doubts
-                .insert(reply.context.of_node(region, node));
-            if writes.later_doubts.len() > LATER_DOUBTS_MAX {
-                writes.later_doubts.pop_first();
-            }
-        }
     }
 
     /// The time after which sessions and streams may have missed writes that the store had lost, if the assumption was made.
