@@ -979,6 +979,8 @@ rules! {
     SharedShardPassesWriter: Script("a_stream_by_key_keeps_the_order_of_a_shared_shard");
     /// A stream that has passed a failed node moves back to the time of that failure when the node's whole region is late.
     WaitingStreamRewinds: Script("a_stream_by_key_does_not_move_back_when_a_region_is_cut_off");
+    /// A stream reports lost writes if a read-only replica of its keyspace has lost a disk.
+    ReadOnlyReplicaLosesWrites: Script("a_stream_reports_no_loss_of_a_read_only_replica");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.

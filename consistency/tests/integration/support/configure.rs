@@ -19,6 +19,7 @@
 //! found .. keyspaces=N                     only the first N keyspaces
 //! found .. homes=N, move .. homes=N        only the first N regions hold `registers`
 //! found .. read_only=REGION,.., move ..    these regions are read-only for all keyspaces
+//! found .. read_only_in=N                  only for the first N keyspaces
 //! move .. rate=N                           each node copies N bytes per second
 //! move .. zones=NODE+NODE,NODE..           assigns the nodes of one region to these zones
 //! join NODE                                starts a new node with the newest configuration that any node knows
@@ -53,6 +54,7 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
         "purge",
         "rate",
         "read_only",
+        "read_only_in",
         "homes",
         "incarnation",
         "replicas",
@@ -204,8 +206,11 @@ fn placed(before: &Topology, size: ClusterSize, nodes: &str, words: &Words<'_>) 
     let read_only = read_only.flat_map(|it| it.split(','));
     let read_only = read_only.map(|it| RegionId(words::node(it, 1).0 as u8));
     let keyspaces = (0..next.keyspaces.len() as u16).map(KeyspaceId);
+    let affected = words
+        .named("read_only_in")
+        .map_or(usize::MAX, |it| it.parse().expect("a number"));
     next.read_only = read_only
-        .flat_map(|region| keyspaces.clone().map(move |id| (id, region)))
+        .flat_map(|region| keyspaces.clone().take(affected).map(move |id| (id, region)))
         .collect();
     keyspaces
         .filter(|it| before.is_regional(*it))

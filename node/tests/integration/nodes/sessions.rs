@@ -160,6 +160,24 @@ async fn sessions_streams_by_key_and_consumers_continue_past_a_dead_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_region_serves_the_changes_that_a_neighbor_has_lost() {
+    let mut cluster = start(None);
+    let keys: Vec<String> = (0..20).map(|it| it.to_string()).collect();
+    let (reader, mut writer) = (cluster.client(0).await, cluster.client(1).await);
+    for key in &keys {
+        writer.put_when_there_is_a_quorum(key, "value").await;
+    }
+    until_delivered(&keys, async || changes(&reader, false).await).await;
+
+    // The memory engine loses its data, and the node copies the rows without their history.
+    cluster.stop(3).await;
+    cluster.restart(3).await;
+    until_metric(&cluster, 3, "hansa_notes_total", "\"readmitted\"", 1).await;
+    until_delivered(&keys, async || changes(&reader, false).await).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_node_blocks_scans_with_a_token_in_stored_format_4() {
     let mut cluster = start(Some(4));
     let (mut writer, reader) = (cluster.client(0).await, cluster.client(1).await);

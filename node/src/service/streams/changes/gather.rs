@@ -172,8 +172,8 @@ impl Edge {
         }
     }
 
-    /// Assigns the shards to reachable replicas in a region. Greedily uses few nodes, and prefers this node. If this node's region has
-    /// no reachable replica of a shard, the nearest replica in another region serves it.
+    /// Assigns the shards to reachable replicas in a region. Greedily uses few nodes, and prefers this node. If this node is not a
+    /// replica of a shard, and those in its region are unreachable or have failed, the nearest replica in another region serves it.
     fn shares(
         &self,
         region: RegionId,
@@ -188,8 +188,8 @@ impl Edge {
                 .iter()
                 .find(|it| it.node == *node && it.reachable)
         };
-        let is_reachable = |node: &NodeId| *node == self.node || peer(node).is_some();
-        let answers = |node: &NodeId| is_reachable(node) && !failed.contains(node);
+        let answers =
+            |node: &NodeId| (*node == self.node || peer(node).is_some()) && !failed.contains(node);
         let round_trip = |node: &NodeId| peer(node).map(|it| it.round_trip);
         // The old replicas serve until the last stage of rebalancing.
         let before_handover = names.under_way().filter(|it| it.stage < Stage::Moved);
@@ -197,7 +197,8 @@ impl Edge {
         for shard in shards {
             let mut others = serving.replicas(*shard);
             let replicas = others.remove(&region)?;
-            let is_away = region == self.region() && !replicas.iter().any(is_reachable);
+            let is_away = region == self.region()
+                && !replicas.iter().any(|it| *it == self.node || answers(it));
             let node = match is_away {
                 true => (others.into_values().flatten().filter(answers)).min_by_key(round_trip),
                 false => (replicas.into_iter().filter(answers))
@@ -429,8 +430,12 @@ impl Gathering<'_> {
         let names = self.edge.names();
         let ends = shares.iter().map(|it| &it.page.cursor.times);
         let all: Vec<&Context> = ends.chain(more.iter().copied()).collect();
-        changes::meet(&all, |it| {
-            names.holders(self.reply_options.source.0).contains(&it)
+        let keyspace = self.reply_options.source.0;
+        changes::meet(&all, |region| {
+            // A read-only region can still write until the rebalancing that makes it read-only has ended.
+            let mut voters = names.topology().voting_regions(keyspace);
+            names.holders(keyspace).contains(&region)
+                && (names.under_way().is_some() || voters.any(|it| it == region))
         })
     }
 

@@ -114,12 +114,18 @@ impl Replica {
         self.gaps().map(|it| it.1.to).max().unwrap_or(Hlc::ZERO)
     }
 
-    /// Whether a node may have written to a shard: it is one of the shard's replicas, or it has left the cluster.
+    /// Whether a node may have written to a shard: it is one of the shard's writers, has a log there, or has left the cluster.
     pub(crate) fn may_have_written(&self, held: &Shard, node: NodeId) -> bool {
-        held.holders().contains(node) || !self.topology.has(node)
+        let has_log = || held.logs.keys().any(|it| it.node == node);
+        let writes = || {
+            held.placement.writers().contains(node)
+                || has_log()
+                || self.rules.broken(Mutant::ReadOnlyReplicaLosesWrites)
+        };
+        (held.holders().contains(node) && writes()) || !self.topology.has(node)
     }
 
-    /// The gaps of the nodes that hold none of these shards now, but may have held them before rebalancing.
+    /// The gaps of the nodes that write none of these shards now, but may have written them before rebalancing.
     pub(crate) fn gaps_of_other_nodes(
         &self,
         read: &[(ShardId, &Shard)],
