@@ -604,11 +604,15 @@ async fn wall_clocks_follow_the_injected_faults() {
         // passes any value that it showed before.
         tokio::time::sleep(Duration::from_millis(600)).await;
         let before = wall_ms();
-        // Calendar time is a single node's wall clock, extrapolated at the true rate from the driver's last status. The second write
-        // ensures that the driver has published any status that was due at the first.
-        for write in 0..2 {
+        // Calendar time is a single node's wall clock, extrapolated at the true rate from the step before the driver's last status. The
+        // first write causes a step, but a status from just before it delays the next one by the shortest interval. The second write
+        // then causes a status, and the third ensures that it is published.
+        for write in 0..3 {
             let value = format!("v{number}.{write}");
             scribe.put("registers/r", &value, Level::Eventual).await;
+            if write == 0 {
+                tokio::time::sleep(Duration::from_secs_f64(STATUS_AGE_MS / 1000.0)).await;
+            }
         }
         let shown = admin.status().await.unwrap().calendar_time_ms as f64;
         let (read, after) = (before - STATUS_AGE_MS, wall_ms());
