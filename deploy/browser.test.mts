@@ -453,7 +453,7 @@ async function showsTheCluster(): Promise<void> {
   const page = await open(`http://${a.http}/ui`, 200);
   await agreesWithCheck(page, "OK");
   for (const { name } of nodes) await shows(page, "#nodes tr", new RegExp(`^${name}.*voting.* stored.* free.*iB in use`));
-  await shows(page, "#health", "serving eventual, session, regional, strong");
+  await shows(page, "#health", "serving eventual, session, strong, regional");
   if (screenshot) await page.screenshot({ path: screenshot });
   await apply("keyspaces.added.type=register", "keyspaces.added.regions=a");
   await shows(page, "#keyspaces a", "added");

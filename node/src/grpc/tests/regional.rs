@@ -85,5 +85,5 @@ async fn a_keyspace_serves_only_its_own_quorum_level_and_names_it() {
     // The flush publishes the status.
     assert!(node.edge.driver.flush().await);
     let levels = node.edge.status_reply(&Who::Anybody).levels;
-    assert_eq!(levels, ["eventual", "session", "regional", "strong"]);
+    assert_eq!(levels, ["eventual", "session", "strong", "regional"]);
 }

@@ -31,16 +31,12 @@ pub(crate) fn levels(status: &Status, disk: &Condition, answers: bool) -> Vec<Le
 /// The name of the level that the core calls `strong` in a regional keyspace.
 pub(crate) const REGIONAL: &str = "regional";
 
-/// The names of the levels, weakest first. Level regional needs its quorums, and a node that accepts writes.
+/// The names of the levels. Level regional needs its quorums, and a node that accepts writes. It comes last, because scripts match the
+/// list of the other levels as text.
 fn names_of(levels: &[Level], has_regional_quorums: bool) -> Vec<&'static str> {
-    let mut names = Vec::new();
-    for level in levels {
-        names.push(level.name());
-        if *level == Level::Session && has_regional_quorums {
-            names.push(REGIONAL);
-        }
-    }
-    names
+    let regional = (has_regional_quorums && levels.contains(&Level::Session)).then_some(REGIONAL);
+    let names = levels.iter().map(|level| level.name());
+    names.chain(regional).collect()
 }
 
 /// Whether the node is in the last rebalancing stage of its removal, in which it rejects writes.
