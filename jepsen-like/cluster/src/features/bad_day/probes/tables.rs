@@ -42,6 +42,8 @@ struct Reader {
     images: RefCell<BTreeMap<String, Value>>,
     /// A description of the first record that was repeated, was out of order, or followed a gap.
     violation: RefCell<Option<String>>,
+    /// Whether the table had items before the first record, as after a restore.
+    is_restored: bool,
 }
 
 impl Reader {
@@ -49,11 +51,12 @@ impl Reader {
     fn follow(&self, record: &Value) {
         let change = &record["dynamodb"];
         let (key, new) = (change["Keys"].to_string(), change["NewImage"].clone());
-        let previous = self
-            .images
-            .borrow_mut()
-            .insert(key, new)
-            .unwrap_or_default();
+        let previous = self.images.borrow_mut().insert(key, new);
+        // A restored item can expire before the scan that gives the first images.
+        if previous.is_none() && self.is_restored && !change["OldImage"]["expires"].is_null() {
+            return;
+        }
+        let previous = previous.unwrap_or_default();
         if change["OldImage"] != previous {
             let mut violation = self.violation.borrow_mut();
             violation.get_or_insert_with(|| format!("{record} follows the image {previous}"));
@@ -71,6 +74,22 @@ fn round_ms(task: Task<'_>) -> u64 {
 fn item_key(task: Task<'_>) -> Value {
     let number = task.round.wrapping_mul(SHARDS).wrapping_add(task.slot) % ITEMS;
     json!({"S": format!("{}-{number}", task.place.region)})
+}
+
+/// Returns the items by their keys. The stream of a restored table starts empty, and its first records must follow these images.
+async fn scan_images(connection: &mut Connection) -> Result<BTreeMap<String, Value>> {
+    let mut request = json!({"TableName": TABLE, "ConsistentRead": true});
+    let mut images = BTreeMap::new();
+    loop {
+        let mut page = connection.call("Scan", &request).await?;
+        for item in page["Items"].as_array().into_iter().flatten() {
+            images.insert(json!({"pk": item["pk"]}).to_string(), item.clone());
+        }
+        request["ExclusiveStartKey"] = page["LastEvaluatedKey"].take();
+        if request["ExclusiveStartKey"].is_null() {
+            return Ok(images);
+        }
+    }
 }
 
 impl Tables {
@@ -94,10 +113,12 @@ impl Tables {
             iterators
                 .push(connection.call("GetShardIterator", &start).await?["ShardIterator"].take());
         }
+        let images = retry(async || scan_images(&mut connection).await).await?;
         let reader = |_| Reader {
             iterators: RefCell::new(iterators.clone()),
             newest_ms: Cell::default(),
-            images: RefCell::default(),
+            images: RefCell::new(images.clone()),
+            is_restored: !images.is_empty(),
             violation: RefCell::default(),
         };
         Ok(Tables {
