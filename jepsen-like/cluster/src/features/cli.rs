@@ -1,11 +1,12 @@
 //! Runs `hansa` commands as an operator would, and retries operations until they succeed.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use hansa_jepsen_check::nemesis::NodeIndex;
+use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +31,56 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Res
     }
 }
 
+/// Runs a command to its end. If that takes longer than [`PATIENCE`], the error has the output so far.
+pub(super) async fn capture(mut command: Command) -> Result<Output> {
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().context("cannot start the program")?;
+    let mut out = child.stdout.take().context("no standard output")?;
+    let mut err = child.stderr.take().context("no standard error")?;
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let ended = timeout(PATIENCE, async {
+        tokio::try_join!(
+            child.wait(),
+            out.read_to_end(&mut stdout),
+            err.read_to_end(&mut stderr)
+        )
+    })
+    .await;
+    let (status, ..) = ended.with_context(|| {
+        format!(
+            "the command did not finish after printing: {}{}",
+            String::from_utf8_lossy(&stdout),
+            String::from_utf8_lossy(&stderr)
+        )
+    })??;
+    Ok(Output {
+        status,
+        stdout,
+        stderr,
+    })
+}
+
+/// Runs a command, which must succeed, and returns its standard output. With `is_shown`, also prints `line` and all output.
+pub(super) async fn run_command(command: Command, line: &str, is_shown: bool) -> Result<String> {
+    let output = capture(command).await;
+    let output = output.with_context(|| format!("`{line}`"))?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let all = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "`{line}` failed ({}): {all}",
+        output.status
+    );
+    if is_shown {
+        println!("  $ {line}");
+        for printed in all.lines() {
+            println!("    {printed}");
+        }
+    }
+    Ok(stdout)
+}
+
 /// The command line, connected to one node as `root`.
 #[derive(Debug)]
 pub(super) struct Cli {
@@ -40,6 +91,8 @@ pub(super) struct Cli {
     folder: PathBuf,
     /// The value of `--timeout`.
     pub(super) timeout: &'static str,
+    /// Whether a successful command is printed with its output, which can have warnings.
+    pub(super) is_shown: bool,
 }
 
 impl Cli {
@@ -56,6 +109,7 @@ impl Cli {
             certs: cluster.spec().secure.then(|| cluster.certs_folder()),
             folder: folder.to_owned(),
             timeout: "20s",
+            is_shown: false,
         })
     }
 
@@ -66,24 +120,11 @@ impl Cli {
             .args(arguments.split_whitespace())
             .args(["--timeout", self.timeout, "--endpoint", self.url.as_str()])
             .current_dir(&self.folder)
-            .env_clear()
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
+            .env_clear();
         if let Some(certs) = &self.certs {
             command.arg("--certs").arg(certs);
         }
-        let output = timeout(PATIENCE, command.output())
-            .await
-            .with_context(|| format!("`hansa {arguments}` did not finish"))?
-            .with_context(|| format!("cannot run {}", self.program.display()))?;
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        ensure!(
-            output.status.success(),
-            "`hansa {arguments}` failed ({}): {stdout}{}",
-            output.status,
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(stdout)
+        run_command(command, &format!("hansa {arguments}"), self.is_shown).await
     }
 
     /// Repeats a command until it succeeds.

@@ -5,7 +5,7 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | [`checks`] | The journal's history and the loss that a path allows, as pure functions |
+//! | [`checks`] | The journal's history, the loss that a path allows, and the count of failed checks |
 //! | [`journal`] | Writes at the hub and at an edge site |
 //! | [`followers`] | A watch, a cache, a consumer, a stored cursor and stored sessions |
 //! | [`sinks`] | A webhook and a continuous backup |
@@ -13,6 +13,7 @@
 //! | [`paths`] | The disasters, and the manual's commands |
 
 use std::fmt;
+use std::fs;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ use super::bad_day::{self, Selection};
 use super::cli::{PATIENCE, retry};
 use super::runner::{self, Op, Run, Stage, Step};
 use super::{LAYOUT, Options};
-use crate::dynamodb::{AccessKey, Connection};
+use crate::dynamodb::{AccessKey, Connection, Failure};
 
 mod checks;
 mod followers;
@@ -35,6 +36,7 @@ mod paths;
 mod sinks;
 mod snapshot;
 
+use checks::{Violations, all_pass};
 use followers::{Followers, Positions};
 use journal::Journal;
 use paths::Drill;
@@ -43,9 +45,11 @@ use sinks::Sinks;
 /// The shortest time for which all workloads run, before and after the recovery.
 const LOAD_TIME: Duration = Duration::from_secs(5);
 
-/// The pause of the bad-day workloads before the backup. The nodes finish abandoned transactions in this time, and `--at latest` would
-/// move back to before a transaction of the last 5 seconds.
+/// The pause of the bad-day workloads before the backup. The nodes finish abandoned transactions in this time.
 const QUIET_TIME: Duration = Duration::from_secs(6);
+
+/// The number of lines of a sink's or a site's log that a failure prints.
+const LOG_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RecoveryPath {
@@ -101,14 +105,25 @@ pub(crate) async fn run(options: &Options, paths: &[RecoveryPath], sink: &Path) 
         // The bad-day test checks the time limits, which unoptimized nodes miss.
         (plan.stall_max, plan.recovery_max) = (PATIENCE, PATIENCE);
         let mut run = Run::start(&options, plan).await?;
-        let played = play(&mut run, path, sink).await;
+        let violations = Violations::default();
+        let played = play(&mut run, path, sink, &violations).await;
+        let played = played.and_then(|()| violations.verdict());
+        if played.is_err() {
+            print_diagnosis(&run.stage).await;
+        }
         let (target, _) = run.end_workloads()?;
         passed &= runner::stop_cluster(&options, target, played).await;
     }
     Ok(passed)
 }
 
-async fn play(run: &mut Run, path: RecoveryPath, sink: &Path) -> Result<()> {
+/// Fails if the path cannot continue. Other failures are added to `violations`.
+async fn play(
+    run: &mut Run,
+    path: RecoveryPath,
+    sink: &Path,
+    violations: &Violations,
+) -> Result<()> {
     let began = Instant::now();
     let selection = Selection {
         cases: Vec::new(),
@@ -148,6 +163,7 @@ async fn play(run: &mut Run, path: RecoveryPath, sink: &Path) -> Result<()> {
         followers: &followers,
         sinks: &mut sinks,
         positions: &mut positions,
+        violations,
     };
     let loss = drill.execute(path).await.context("Recover")?;
     runner::print_step(began, "Recover");
@@ -158,41 +174,71 @@ async fn play(run: &mut Run, path: RecoveryPath, sink: &Path) -> Result<()> {
         let after = snapshot::take(stage, &key).await?;
         checks::same_rows("nothing_else_changes", "the cluster", &before, &after)
     });
-    compared.await.context("Compare")?;
+    violations.note("Compare", compared.await);
     if path.replaces_cluster() {
-        check_key_is_rejected(stage, &old_key).await?;
+        violations.note("Compare", check_key_is_rejected(stage, &old_key).await);
     }
     if path.loses_tokens() {
-        journal.renew_tokens(stage).await?;
+        journal.renew_tokens(stage).await.context("Compare")?;
     }
-    let lost = journal.accept_loss(&loss).await.context("Compare")?;
-    runner::print_step(began, &format!("{lost} writes lost  Compare"));
+    if let Some(lost) = violations.note("Compare", journal.accept_loss(&loss).await) {
+        runner::print_step(began, &format!("{lost} writes lost  Compare"));
+    }
 
     let began = Instant::now();
-    let resumed = async {
-        followers.resume(stage, path, journal.client()).await?;
-        // These copies must be right without any new write.
-        check_copies(&journal, &followers, &sinks).await?;
-        positions.check(&journal, path).await?;
-        journal.reopen_deleted_till().await
-    };
+    let resumed = followers.resume(stage, path, journal.client(), violations);
     resumed.await.context("Resume")?;
+    // These copies must be right without any new write.
+    violations.note("Resume", check_copies(&journal, &followers, &sinks).await);
+    violations.note("Resume", positions.check(&journal, path).await);
+    violations.note("Resume", journal.reopen_deleted_till().await);
     if path.replaces_cluster() {
+        let mut resumed = Vec::new();
         for workload in &mut run.workloads {
-            let resumed = workload.resume(stage, &key).await;
-            resumed.with_context(|| format!("Resume: {}", workload.name()))?;
+            let outcome = workload.resume(stage, &key).await;
+            resumed.push(outcome.with_context(|| workload.name()));
         }
+        all_pass(resumed).context("Resume")?;
     }
     runner::print_step(began, "Resume");
-    load(run, "Continue").await?;
+    violations.note("Load", load(run, "Continue").await);
 
     let began = Instant::now();
-    let checked = tokio::try_join!(
+    let (copies, backup) = tokio::join!(
         check_copies(&journal, &followers, &sinks),
         sinks.await_backup()
     );
-    checked.context("Finish")?;
+    violations.note("Finish", copies);
+    violations.note("Finish", backup);
     run.finish().await.print("Finish", began)
+}
+
+/// Prints what [`runner::stop_cluster`] does not: the cluster's warnings and restore records, and the logs of the sinks and sites.
+async fn print_diagnosis(stage: &Stage) {
+    if let Ok(mut cli) = stage.cli() {
+        cli.timeout = "3s";
+        for command in ["check", "keyspace list", "index list"] {
+            let output = cli.run(command).await;
+            let output = output.unwrap_or_else(|error| format!("{error:#}"));
+            println!("$ hansa {command}\n{output}");
+        }
+    }
+    let (cluster, layout) = (stage.cluster(), stage.layout());
+    let nodes = Vec::from_iter((0..layout.nodes()).map(|it| cluster.spec().node_name(it)));
+    for folder in [stage.options.folder.as_path(), cluster.folder()] {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            let file = entry.file_name().to_string_lossy().into_owned();
+            let name = file.strip_suffix(".log");
+            if name.is_some_and(|name| nodes.iter().all(|it| it != name)) {
+                let text = fs::read_to_string(entry.path()).unwrap_or_default();
+                println!("{file} ends with");
+                let skipped = text.lines().count().saturating_sub(LOG_LINES);
+                for line in text.lines().skip(skipped) {
+                    println!("  {line}");
+                }
+            }
+        }
+    }
 }
 
 /// Runs all workloads and their checks, without a fault.
@@ -203,12 +249,12 @@ async fn load(run: &mut Run, name: &str) -> Result<()> {
 
 async fn check_copies(journal: &Journal, followers: &Followers, sinks: &Sinks) -> Result<()> {
     let rows = journal.rows();
-    tokio::try_join!(
+    let (site, clients, webhook) = tokio::join!(
         journal.check_site(),
         followers.check(&rows),
         sinks.check(&rows)
-    )
-    .map(drop)
+    );
+    all_pass([site, clients, webhook])
 }
 
 /// No backup has the secrets of access keys.
@@ -216,8 +262,8 @@ async fn check_key_is_rejected(stage: &Stage, key: &AccessKey) -> Result<()> {
     let mut connection = Connection::signed(stage.cluster().dynamodb_addresses()[0], key);
     let reply = connection.call("ListTables", &json!({})).await;
     ensure!(
-        reply.is_err(),
-        "VIOLATED old_keys_are_rejected: the new cluster accepts an access key of the lost cluster"
+        matches!(reply, Err(Failure::Status(400, _))),
+        "VIOLATED old_keys_are_rejected: an access key of the lost cluster gets {reply:?}"
     );
     Ok(())
 }

@@ -3,16 +3,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Output, Stdio};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use tokio::process::Command;
-use tokio::time::timeout;
 
-use super::cli::PATIENCE;
 use super::runner::{Stage, permanent_nodes};
 use crate::cluster::process::{Process, mortal};
 
@@ -31,14 +28,6 @@ pub(super) fn write_secret(folder: &Path) -> Result<()> {
         path,
         fs::Permissions::from_mode(0o600),
     )?)
-}
-
-pub(super) async fn output(mut command: Command) -> Result<Output> {
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = timeout(PATIENCE, command.output()).await;
-    output
-        .context("hansa-sink did not finish")?
-        .context("cannot run hansa-sink")
 }
 
 pub(super) fn command(program: &Path, folder: &Path, arguments: &[&str]) -> Command {

@@ -1,5 +1,6 @@
-//! The history of the journal's writes, and the loss that a recovery path allows.
+//! The history of the journal's writes, the loss that a recovery path allows, and the count of failed checks.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -9,10 +10,40 @@ use anyhow::{Result, ensure};
 const CLOCK_ERROR_MS: u64 = 20;
 
 /// The number of examples that a violation shows.
-const EXAMPLES: usize = 5;
+const EXAMPLES: usize = 20;
 
 /// Values by key.
 pub(super) type Rows = BTreeMap<String, String>;
+
+/// Counts the failed checks of a path. The path continues after them, so that one does not hide the others.
+#[derive(Default)]
+pub(super) struct Violations(Cell<usize>);
+
+impl Violations {
+    /// Prints and counts a failure. Returns the result of a success.
+    pub(super) fn note<T>(&self, step: &str, result: Result<T>) -> Option<T> {
+        if let Err(error) = &result {
+            println!("FAILED {step}: {error:#}");
+            self.0.set(self.0.get() + 1);
+        }
+        result.ok()
+    }
+
+    /// Fails if any check has failed.
+    pub(super) fn verdict(&self) -> Result<()> {
+        let count = self.0.get();
+        ensure!(count == 0, "{count} of the checks above");
+        Ok(())
+    }
+}
+
+/// Fails with the errors of all of these independent checks.
+pub(super) fn all_pass(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+    let errors = results.into_iter().filter_map(Result::err);
+    let errors = Vec::from_iter(errors.map(|it| format!("{it:#}")));
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
+}
 
 /// An acknowledged put or delete. The times are Unix milliseconds.
 #[derive(Debug)]
@@ -87,11 +118,16 @@ impl History {
         }
         let lost = self.writes.iter().filter(|it| loss.must_affect(it)).count();
         ensure!(lost > 0, "the test has made no write within {loss:?}");
+        self.restart(rows);
+        Ok(lost)
+    }
+
+    /// Continues the history from these rows.
+    pub(super) fn restart(&mut self, rows: Rows) {
         *self = History {
             first: rows,
             writes: Vec::new(),
         };
-        Ok(lost)
     }
 }
 
@@ -123,6 +159,18 @@ pub(super) fn same_rows(property: &str, name: &str, expected: &Rows, actual: &Ro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_check_fails_the_path_and_hides_no_other() {
+        let violations = Violations::default();
+        assert_eq!(violations.note("Compare", Ok(1)), Some(1));
+        violations.verdict().unwrap();
+        let failure = |name: &'static str| Err(anyhow::Error::msg(name));
+        let both = all_pass([failure("first"), Ok(()), failure("second")]);
+        assert_eq!(both.as_ref().unwrap_err().to_string(), "first\nsecond");
+        assert_eq!(violations.note("Compare", both), None);
+        violations.verdict().unwrap_err();
+    }
 
     /// Region 0 writes the values `1` to `4` to one key, each at that second. Returns the values that `loss` allows.
     fn allowed(loss: &Loss) -> Vec<u64> {

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::RecoveryPath;
-use super::checks::{Rows, same_rows, set};
+use super::checks::{Rows, Violations, all_pass, same_rows, set};
 use super::journal::{COPIES_FOLLOW, DRAFTS, Journal, value_text};
 use crate::features::cli::{RETRY_PAUSE, retry};
 use crate::features::clients::{Shared, lock, spawn, text};
@@ -81,6 +81,9 @@ async fn watch(mut stream: Changes, state: Shared<MirrorState>) {
             Err(error) => state.last_error = Some(error.to_string()),
         }
     }
+    let mut state = lock(&state);
+    let error = state.last_error.take().unwrap_or_default();
+    state.last_error = Some(format!("the end of the stream, after {error}"));
 }
 
 async fn consume(mut worker: Consumer, state: Shared<MirrorState>) {
@@ -129,6 +132,7 @@ impl Followers {
         stage: &Stage,
         path: RecoveryPath,
         client: Client,
+        violations: &Violations,
     ) -> Result<()> {
         if path.loses_tokens() {
             self.cache = retry(async || Ok(client.cache(DRAFTS).await?)).await?;
@@ -146,7 +150,7 @@ impl Followers {
             ),
         };
         self.consumer.task.shutdown().await;
-        retry(async || {
+        let reported = retry(async || {
             let mut worker = client.consumer(DRAFTS, CONSUMER);
             let pulled = worker.pull(1, PULL_WAIT).await.map(|it| it.len());
             ensure!(
@@ -155,7 +159,8 @@ impl Followers {
             );
             Ok(())
         })
-        .await?;
+        .await;
+        violations.note("Resume", reported);
         stage.succeed(&command).await?;
         self.consumer = Mirror::consume(&client);
         Ok(())
@@ -164,9 +169,12 @@ impl Followers {
     /// Waits until each copy has exactly these rows.
     pub(super) async fn check(&self, expected: &Rows) -> Result<()> {
         retry(async || {
-            self.watch.check("the watch", expected)?;
-            self.consumer.check("the consumer", expected)?;
-            self.check_cache(expected).await
+            let cache = self.check_cache(expected).await;
+            all_pass([
+                self.watch.check("the watch", expected),
+                self.consumer.check("the consumer", expected),
+                cache,
+            ])
         })
         .await
     }
@@ -219,7 +227,7 @@ impl Positions {
     /// Checks that each position gets the documented errors, and that the sessions then continue.
     pub(super) async fn check(&self, journal: &Journal, path: RecoveryPath) -> Result<()> {
         let expected = (path != RecoveryPath::Undo).then_some("CURSOR_TOO_OLD");
-        retry(async || {
+        let cursor = retry(async || {
             let mut stream = journal.client().changes(DRAFTS).from(self.cursor.clone());
             let error = stream.next().await.context("the stream ended")?.err();
             ensure!(
@@ -228,15 +236,16 @@ impl Positions {
             );
             Ok(())
         })
-        .await?;
+        .await;
         let (early, late) = match path {
             RecoveryPath::Undo => (0..=0, 0..=0),
             // A session can also learn once that its write was lost with a disk.
             RecoveryPath::LostKeyspace => (0..=1, 1..=2),
             _ => (0..=0, 1..=1),
         };
-        continue_session(journal, "early", &self.early_session, early).await?;
-        continue_session(journal, "late", &self.late_session, late).await
+        let early = continue_session(journal, "early", &self.early_session, early).await;
+        let late = continue_session(journal, "late", &self.late_session, late).await;
+        all_pass([cursor, early, late])
     }
 }
 

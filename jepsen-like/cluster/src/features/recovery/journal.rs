@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use tonic::async_trait;
 
-use super::checks::{History, Loss, Rows, Write, same_rows};
+use super::checks::{History, Loss, Rows, Write, all_pass, same_rows};
 use crate::cluster::site::Site;
 use crate::features::cli::retry;
 use crate::features::clients::scan;
@@ -267,21 +267,28 @@ impl Journal {
 
     /// Waits for the uploads, and until the site has exactly the rows of the hub.
     pub(super) async fn check_site(&self) -> Result<()> {
-        self.check_uploads().await?;
-        retry(async || {
+        let downloads = retry(async || {
             let actual = scan_rows(&self.site.client, DRAFTS).await?;
             same_rows(COPIES_FOLLOW, "the site", &self.rows(), &actual)
-        })
-        .await
+        });
+        let (uploads, downloads) = tokio::join!(self.check_uploads(), downloads);
+        all_pass([uploads, downloads])
     }
 
     /// Checks that the hub has lost exactly what `loss` allows, and continues from its rows. Returns the number of lost writes.
     pub(super) async fn accept_loss(&self, loss: &Loss) -> Result<usize> {
-        retry(async || {
+        let accepted = retry(async || {
             let rows = self.converged_rows().await?;
             self.history.borrow_mut().accept(loss, rows)
         })
-        .await
+        .await;
+        // The copies must follow the hub even if its loss is wrong.
+        if accepted.is_err()
+            && let Ok(rows) = self.converged_rows().await
+        {
+            self.history.borrow_mut().restart(rows);
+        }
+        accepted
     }
 
     /// A restore writes each row to a majority of the regions, so two regions that agree have all rows.

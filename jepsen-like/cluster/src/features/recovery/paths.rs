@@ -4,17 +4,19 @@
 
 use std::fs;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use hansa_client::admin::Standing;
+use tokio::time::sleep;
 
 use super::RecoveryPath;
-use super::checks::Loss;
+use super::checks::{Loss, Violations};
 use super::followers::{Followers, Positions};
 use super::journal::{DRAFTS, Journal, KEYSPACES, now_ms};
 use super::sinks::{ARCHIVE, Sinks};
 use super::snapshot::TUNE;
-use crate::features::cli::retry;
+use crate::features::cli::{Cli, retry};
 use crate::features::runner::{Op, Stage};
 
 /// The directories of the single backup and of `hansa admin recover`, inside the output directory.
@@ -37,6 +39,10 @@ const OFFLINE_SALES: usize = 3;
 /// A restore record may state a time this long before a single backup or a cut. The regions normally lag by less than a second.
 const LAG_MAX_MS: u64 = 10_000;
 
+/// `--at latest` leaves out this much of a backup's end if a transaction ran in it. Nodes run transactions of their own, for example to
+/// expire the items of a table with a stream.
+const LATEST_MARGIN: Duration = Duration::from_secs(5);
+
 /// The cluster, and the clients that take part in a disaster.
 pub(super) struct Drill<'a> {
     pub(super) stage: &'a mut Stage,
@@ -44,6 +50,7 @@ pub(super) struct Drill<'a> {
     pub(super) followers: &'a Followers,
     pub(super) sinks: &'a mut Sinks,
     pub(super) positions: &'a mut Positions,
+    pub(super) violations: &'a Violations,
 }
 
 impl Drill<'_> {
@@ -67,11 +74,15 @@ impl Drill<'_> {
         self.replace_cluster(&topology).await?;
         self.restore_single_backup(SINGLE).await?;
         self.stage.succeed(TUNE).await?;
-        self.recorded_loss(times).await
+        Ok(self.recorded_loss(times).await)
     }
 
     async fn continuous_backup(&mut self) -> Result<Loss> {
-        let saved_ms = self.journal.while_writing(self.sinks.await_backup());
+        let saved_ms = self.journal.while_writing(async {
+            let saved_ms = now_ms();
+            sleep(LATEST_MARGIN).await;
+            self.sinks.await_backup().await.map(|_| saved_ms)
+        });
         let saved_ms = saved_ms.await?;
         // The backup ends here, and the webhook continues, so that the webhook receives writes that the backup lacks.
         self.journal.while_writing(self.sinks.stop()).await?;
@@ -83,7 +94,7 @@ impl Drill<'_> {
         let restore = ["restore-cluster", ARCHIVE, "--at", "latest"];
         self.sinks.run_in(self.stage, &restore).await?;
         self.sinks.start(self.stage, NEW_ARCHIVE, true).await?;
-        let loss = self.recorded_loss(saved_ms..=stopped_ms).await?;
+        let loss = self.recorded_loss(saved_ms..=stopped_ms).await;
         // A continuous backup restores exactly one time.
         Ok(Loss {
             certain: loss.possible.clone(),
@@ -104,10 +115,13 @@ impl Drill<'_> {
         let undone = self.sinks.run_in(self.stage, &undo);
         self.journal.while_writing(undone).await?;
         let records = self.restore_records().await?;
-        ensure!(
-            records.is_empty(),
-            "VIOLATED restore_is_recorded: an undo has recorded the restores {records:?}"
-        );
+        let recorded = match records.is_empty() {
+            true => Ok(()),
+            false => Err(anyhow!(
+                "VIOLATED restore_is_recorded: an undo has recorded the restores {records:?}"
+            )),
+        };
+        self.violations.note("Recover", recorded);
         Ok(Loss {
             possible: from_ms..to_ms,
             certain: from_ms..to_ms,
@@ -138,20 +152,18 @@ impl Drill<'_> {
             "backup create {SURVIVORS} {} --skip-lost",
             KEYSPACES.join(" ")
         );
-        self.stage.succeed(&rescue).await?;
+        let cli = self.operator()?;
+        cli.succeed(&rescue).await?;
         let purges = KEYSPACES.map(|it| format!("--set keyspaces.{it}=none --purge {it}"));
         let purge = format!("topology apply {} --wait 60s", purges.join(" "));
-        self.stage.cli()?.run(&purge).await?;
+        cli.run(&purge).await?;
         let create = "topology apply topology.toml --wait 60s";
-        self.stage.succeed(create).await?;
+        cli.succeed(create).await?;
         let restore = format!("backup restore {SINGLE} {}", KEYSPACES.join(" "));
-        let mut cli = self.stage.cli()?;
-        // A unique index is not checked until the deadlines of the restore's writes have passed.
-        cli.timeout = "10s";
         cli.run(&restore).await?;
         cli.run(&format!("backup restore {SURVIVORS}")).await?;
         self.sinks.start(self.stage, ARCHIVE, false).await?;
-        self.recorded_loss(times).await
+        Ok(self.recorded_loss(times).await)
     }
 
     /// The first region is cut off, and then the other regions are destroyed with the writes that they have accepted meanwhile.
@@ -161,7 +173,7 @@ impl Drill<'_> {
             self.stage.cluster().topology_file()?,
         );
         self.journal.write(LOST_ROUNDS).await?;
-        self.check_followers().await?;
+        self.check_followers().await;
         let began_ms = now_ms();
         self.stage.begin(&Op::Cut(0)).await?;
         let cut_ms = now_ms();
@@ -175,7 +187,7 @@ impl Drill<'_> {
         // The command fails until the survivors have noticed the loss.
         self.stage.succeed("admin recover").await?;
         let recover = format!("admin recover --unsafe {RESCUED} --confirm {id}");
-        self.stage.cli()?.run(&recover).await?;
+        self.operator()?.run(&recover).await?;
         let rescued = self.stage.options.folder.join(RESCUED);
         let topology = fs::read_to_string(rescued.join("topology.toml"))?;
         self.replace_cluster(&with_regions(&topology, &original)?)
@@ -183,8 +195,16 @@ impl Drill<'_> {
         self.restore_single_backup(RESCUED).await?;
         Ok(Loss {
             surviving_region: Some(0),
-            ..self.recorded_loss(began_ms - LAG_MAX_MS..=cut_ms).await?
+            ..self.recorded_loss(began_ms - LAG_MAX_MS..=cut_ms).await
         })
+    }
+
+    /// Returns the command line for the manual's commands, which are printed with their output.
+    fn operator(&self) -> Result<Cli> {
+        let mut cli = self.stage.cli()?;
+        // A unique index is not checked until the deadlines of the restore's writes have passed.
+        (cli.timeout, cli.is_shown) = ("10s", true);
+        Ok(cli)
     }
 
     async fn cluster_id(&self) -> Result<String> {
@@ -194,8 +214,8 @@ impl Drill<'_> {
     /// Returns the times to which a restore of the backup may be complete.
     async fn create_single_backup(&self) -> Result<RangeInclusive<u64>> {
         let (began_ms, create) = (now_ms(), format!("backup create {SINGLE}"));
-        let created = self.stage.succeed(&create);
-        self.journal.while_writing(created).await?;
+        let cli = self.operator()?;
+        self.journal.while_writing(cli.succeed(&create)).await?;
         Ok(began_ms - LAG_MAX_MS..=now_ms())
     }
 
@@ -203,12 +223,13 @@ impl Drill<'_> {
     async fn write_late_rounds(&mut self) -> Result<()> {
         self.journal.write(LOST_ROUNDS).await?;
         self.positions.save_late_session(self.journal).await?;
-        self.check_followers().await
+        self.check_followers().await;
+        Ok(())
     }
 
-    async fn check_followers(&self) -> Result<()> {
+    async fn check_followers(&self) {
         let checked = super::check_copies(self.journal, self.followers, self.sinks).await;
-        checked.context("before the disaster")
+        self.violations.note("Before the disaster", checked);
     }
 
     async fn sell_offline(&self) -> Result<()> {
@@ -227,11 +248,8 @@ impl Drill<'_> {
 
     /// Restores a single backup into the new cluster, applies the access rules with new tokens, and starts `hansa-sink`.
     async fn restore_single_backup(&mut self, directory: &str) -> Result<()> {
-        let mut cli = self.stage.cli()?;
-        // A unique index is not checked until the deadlines of the restore's writes have passed.
-        cli.timeout = "10s";
         let restore = format!("backup restore {directory} --expect-empty");
-        cli.run(&restore).await?;
+        self.operator()?.run(&restore).await?;
         self.stage.grant_access().await?;
         self.sinks.start(self.stage, NEW_ARCHIVE, false).await
     }
@@ -248,7 +266,7 @@ impl Drill<'_> {
 
     /// Checks that the journal's keyspaces were restored to one of these times. The record is the promise: all earlier writes must
     /// remain. The writes after the last of these times must be gone.
-    async fn recorded_loss(&self, times: RangeInclusive<u64>) -> Result<Loss> {
+    async fn recorded_loss(&self, times: RangeInclusive<u64>) -> Loss {
         let to_ms = retry(async || {
             let records = self.restore_records().await?;
             let restored = KEYSPACES.map(|name| records.iter().find(|it| it.0 == name));
@@ -260,11 +278,12 @@ impl Drill<'_> {
             let drafts = records.iter().find(|it| it.0 == DRAFTS);
             Ok(drafts.context("no record")?.1)
         });
-        Ok(Loss {
-            possible: to_ms.await?..u64::MAX,
+        let to_ms = self.violations.note("Recover", to_ms.await);
+        Loss {
+            possible: to_ms.unwrap_or(*times.start())..u64::MAX,
             certain: *times.end()..u64::MAX,
             surviving_region: None,
-        })
+        }
     }
 }
 

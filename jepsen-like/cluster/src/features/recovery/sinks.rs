@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::checks::{Rows, same_rows, set};
 use super::journal::{COPIES_FOLLOW, DRAFTS, KEYSPACES, now_ms};
 use crate::cluster::process::Process;
-use crate::features::cli::retry;
+use crate::features::cli::{retry, run_command};
 use crate::features::clients::{Shared, lock, spawn};
 use crate::features::runner::Stage;
 use crate::features::sink;
@@ -138,26 +138,23 @@ impl Sinks {
 
     /// Runs a command once, and returns its standard output.
     pub(super) async fn run(&self, arguments: &[&str]) -> Result<String> {
-        let output = sink::output(sink::command(&self.program, &self.folder, arguments)).await?;
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        ensure!(
-            output.status.success(),
-            "`hansa-sink {}` failed ({}): {stdout}{}",
-            arguments.join(" "),
-            output.status,
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(stdout)
+        self.execute(arguments, false).await
     }
 
-    /// Like [`Sinks::run`], for a command that writes to the cluster.
+    async fn execute(&self, arguments: &[&str], is_shown: bool) -> Result<String> {
+        let command = sink::command(&self.program, &self.folder, arguments);
+        let line = format!("hansa-sink {}", arguments.join(" "));
+        run_command(command, &line, is_shown).await
+    }
+
+    /// Like [`Sinks::run`], for a command that writes to the cluster. Prints its output.
     pub(super) async fn run_in(&self, stage: &Stage, arguments: &[&str]) -> Result<String> {
         let url = stage.cluster().url(0);
         let certs = stage.cluster().certs_folder().display().to_string();
         let mut all = arguments.to_vec();
         all.extend(["--endpoints", url.as_str(), "--certs", certs.as_str()]);
         all.extend(["--user", "root", "--temp-dir", "."]);
-        self.run(&all).await
+        self.execute(&all, true).await
     }
 
     /// Waits until the running backup has all writes up to now. Returns that time.

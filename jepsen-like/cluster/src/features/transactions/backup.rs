@@ -15,10 +15,9 @@ use super::log::Log;
 use super::plan::KEYSPACES;
 use crate::cluster::Cluster;
 use crate::cluster::process::Process;
-use crate::features::cli::retry;
+use crate::features::cli::{capture, retry};
 use crate::features::clients::lock;
 use crate::features::runner::{Stage, check_restore, print_step};
-use crate::features::sink::output;
 use crate::features::{BACKUP, Options, keyspace_text, sink};
 use crate::target::hansa::HansaTarget;
 
@@ -75,7 +74,7 @@ impl Backup {
     pub(super) async fn catch_up(&self) -> Result<()> {
         let now_ms = self.unix_ms(self.log.now() + CLOCK_ERROR)?;
         let caught_up = retry(async || {
-            let output = output(self.command(&["backup", "list", BACKUP, "--json"])).await?;
+            let output = capture(self.command(&["backup", "list", BACKUP, "--json"])).await?;
             ensure!(
                 output.status.success(),
                 "{}",
@@ -181,7 +180,7 @@ impl Backup {
             command.args(["--temp-dir", ".", "--user", "root"]);
             command.arg("--endpoints").arg(cluster.url(0));
             command.arg("--certs").arg(cluster.certs_folder());
-            let output = output(command).await?;
+            let output = capture(command).await?;
             if !output.status.success() {
                 let message = String::from_utf8_lossy(&output.stderr).into_owned();
                 ensure!(
