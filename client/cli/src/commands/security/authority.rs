@@ -58,19 +58,66 @@ impl ClusterNames {
     }
 }
 
-/// Creates the missing certificates and reissues those whose hosts have changed. Returns their names.
+/// The certificate directory of a cluster that a new cluster replaces.
+struct Predecessor {
+    authority: Authority,
+    certificates: Vec<StoredCertificate>,
+    hosts: BTreeSet<String>,
+}
+
+impl Predecessor {
+    /// `cluster` is the ID of the new cluster.
+    fn read(dir: &Path, cluster: &str) -> Result<Predecessor, Failure> {
+        let authority = Authority::read(dir)?;
+        if authority.cluster()? == cluster {
+            return Err(Failure::local(format!(
+                "--ca-from names the certificates of cluster {cluster} itself, so its old nodes could join the new cluster; nothing was \
+                 changed. Give the new cluster another cluster_id"
+            )));
+        }
+        Ok(Predecessor {
+            authority,
+            certificates: held(dir)?,
+            hosts: hosts::load(dir)?,
+        })
+    }
+}
+
+/// Creates the missing certificates and reissues those whose hosts have changed. Returns their names. Writes nothing if the hosts are invalid.
+///
+/// `old` is the directory of a cluster that this cluster replaces. Its CA and shared hosts are copied, and its users get new certificates.
+/// Every certificate names its cluster, so the new nodes do not accept the old certificates, although they trust their CA.
 pub(crate) fn create(
     topology: &Path,
+    old: Option<&Path>,
     dir: &Path,
     changes: HostChanges<'_>,
 ) -> Result<Vec<String>, Failure> {
     let ClusterNames { cluster, nodes } = ClusterNames::read(topology)?;
+    let old = old.map(|it| Predecessor::read(it, &cluster)).transpose()?;
     let stored = hosts::load(dir)?;
-    let shared = changes.apply(&stored)?;
+    let shared = match &old {
+        // The hosts are copied until the first certificate exists, so that a repeated command keeps later changes.
+        Some(old) if !old.hosts.is_empty() && (!dir.exists() || held(dir)?.is_empty()) => {
+            changes.apply(&old.hosts)?
+        }
+        _ => changes.apply(&stored)?,
+    };
     reject_node_addresses(&shared, &nodes)?;
-    let authority = Authority::open(dir, &cluster)?;
+    let authority = match &old {
+        Some(old) => old.authority.copy_to(dir, &cluster)?,
+        None => Authority::open(dir, &cluster)?,
+    };
     if shared != stored {
         hosts::store(dir, &shared)?;
+    }
+    let mut users = Vec::new();
+    for one in old.into_iter().flat_map(|it| it.certificates) {
+        if one.names.kind == Kind::User && !authority.has(&one.file) {
+            let names = Names::of(Kind::User, &one.file, &cluster);
+            authority.make(&one.file, &names, one.days)?;
+            users.push(one.file);
+        }
     }
     let (there, mut made) = (held(dir)?, Vec::new());
     for (node, names) in nodes {
@@ -93,48 +140,7 @@ pub(crate) fn create(
         authority.make(ROOT, &names, USER_DAYS)?;
         made.push(ROOT.to_owned());
     }
-    Ok(made)
-}
-
-/// Prepares `dir` for a cluster that replaces the cluster of the directory `old`. Copies the CA and the shared hosts, and issues
-/// certificates for the same users. Returns the names of those users. Writes nothing if [`create`] would reject the hosts after `changes`.
-///
-/// Every certificate names its cluster, so the new nodes do not accept the old certificates, although they trust their CA.
-pub(crate) fn inherit(
-    topology: &Path,
-    old: &Path,
-    dir: &Path,
-    changes: HostChanges<'_>,
-) -> Result<Vec<String>, Failure> {
-    let ClusterNames { cluster, nodes } = ClusterNames::read(topology)?;
-    let source = Authority::read(old)?;
-    if source.cluster()? == cluster {
-        return Err(Failure::local(format!(
-            "--ca-from names the certificates of cluster {cluster} itself, so its old nodes could join the new cluster; nothing was \
-             changed. Give the new cluster another cluster_id"
-        )));
-    }
-    let (stored, shared) = (held(old)?, hosts::load(old)?);
-    // The hosts are copied until the first certificate exists, so that a repeated command keeps later changes.
-    let copies_hosts = !shared.is_empty() && (!dir.exists() || held(dir)?.is_empty());
-    let shared = match copies_hosts {
-        true => shared,
-        false => hosts::load(dir)?,
-    };
-    reject_node_addresses(&changes.apply(&shared)?, &nodes)?;
-    let authority = source.copy_to(dir, &cluster)?;
-    if copies_hosts {
-        hosts::store(dir, &shared)?;
-    }
-    let mut made = Vec::new();
-    for one in stored {
-        if one.names.kind == Kind::User && !authority.has(&one.file) {
-            let names = Names::of(Kind::User, &one.file, &cluster);
-            authority.make(&one.file, &names, one.days)?;
-            made.push(one.file);
-        }
-    }
-    Ok(made)
+    Ok([made, users].concat())
 }
 
 /// Rejects a shared host that is the address of only some nodes. Clients verify a node by its address, so with such a host they would

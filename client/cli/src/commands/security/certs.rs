@@ -10,7 +10,7 @@ use hansa_node::settings::is_name;
 use serde_json::json;
 
 use super::authority::{
-    Authority, HostChanges, Names, StoredCertificate, USER_DAYS, create, held, inherit, parse_host,
+    Authority, HostChanges, Names, StoredCertificate, USER_DAYS, create, held, parse_host,
 };
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, note};
@@ -102,11 +102,7 @@ pub(crate) fn run(printing: OutputOptions, command: &CertsCommand) -> Result<Cod
                 add: host,
                 remove: remove_host,
             };
-            let users = match ca_from {
-                Some(old) => inherit(topology, old, dir, changes)?,
-                None => Vec::new(),
-            };
-            [create(topology, dir, changes)?, users].concat()
+            create(topology, ca_from.as_deref(), dir, changes)?
         }
         CertsCommand::User { dir, name, days } => {
             let authority = Authority::read(dir)?;

@@ -50,7 +50,7 @@ const APPLY_WITHIN: Duration = Duration::from_secs(30);
 pub(super) fn prepare(dir: &Path) -> Result<Certs> {
     let certs = dir.join(CERTS);
     let topology = dir.join("topology.toml");
-    let made = authority::create(&topology, &certs, HostChanges::default()).and_then(|_| {
+    let made = authority::create(&topology, None, &certs, HostChanges::default()).and_then(|_| {
         let authority = Authority::read(&certs)?;
         let mut new = USERS.into_iter().filter(|it| !authority.has(it));
         new.try_for_each(|name| {

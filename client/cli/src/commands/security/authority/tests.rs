@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use hansa_certs::chain::Chain;
 use tempfile::TempDir;
 
-use super::{Authority, HostChanges, create, held, inherit, parse_host};
+use super::{Authority, HostChanges, create, held, parse_host};
 
 /// Runs `create` for these nodes. Node `a` has the address `a.example`, and so on.
 fn issue(
@@ -34,7 +34,7 @@ fn issue(
         add: &add,
         remove: &remove,
     };
-    create(&topology, &place.path().join("certs"), changes).map_err(|it| it.to_string())
+    create(&topology, None, &place.path().join("certs"), changes).map_err(|it| it.to_string())
 }
 
 /// The owners of the certificates that contain this host.
@@ -136,16 +136,17 @@ fn replacement_cluster_keeps_the_authority_but_rejects_the_old_nodes() {
     issue(&place, &["a"], &["balancer"], &[]).unwrap();
     let [topology, old, new] = ["topology.toml", "certs", "new"].map(|it| place.path().join(it));
     let none = HostChanges::default();
-    let error = inherit(&topology, &old, &new, none)
+    let error = create(&topology, Some(&old), &new, none)
         .unwrap_err()
         .to_string();
     assert!(error.contains("another cluster_id"), "{error}");
 
     let text = fs::read_to_string(&topology).unwrap();
     fs::write(&topology, text.replace("'prod'", "'prod-2'")).unwrap();
-    assert_eq!(inherit(&topology, &old, &new, none).unwrap(), ["root"]);
-    assert!(inherit(&topology, &old, &new, none).unwrap().is_empty());
-    assert_eq!(create(&topology, &new, none).unwrap(), ["a"]);
+    let inherit = || create(&topology, Some(&old), &new, none).unwrap();
+    assert_eq!(inherit(), ["a", "root"]);
+    assert!(inherit().is_empty());
+    assert!(create(&topology, None, &new, none).unwrap().is_empty());
     let [old_ca, new_ca] = [&old, &new].map(|it| fs::read(it.join("ca.crt")).unwrap());
     assert_eq!(old_ca, new_ca);
     assert_eq!(Authority::read(&new).unwrap().cluster().unwrap(), "prod-2");
@@ -175,7 +176,7 @@ fn replacement_cluster_gets_no_files_if_its_hosts_are_invalid() {
     ];
     for (add, remove, expected) in cases {
         let changes = HostChanges { add, remove };
-        let error = inherit(&topology, &old, &new, changes).unwrap_err();
+        let error = create(&topology, Some(&old), &new, changes).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
         assert!(!new.exists() && !place.path().join("new.ca.key").exists());
     }
@@ -184,6 +185,6 @@ fn replacement_cluster_gets_no_files_if_its_hosts_are_invalid() {
         add: &[],
         remove: &balancer,
     };
-    assert_eq!(inherit(&topology, &old, &new, changes).unwrap(), ["root"]);
-    assert_eq!(create(&topology, &new, changes).unwrap(), ["a", "b"]);
+    let made = create(&topology, Some(&old), &new, changes).unwrap();
+    assert_eq!(made, ["a", "b", "root"]);
 }
