@@ -21,7 +21,7 @@ async fn read_until(client: &Client, reason: Option<&str>) {
             if error.as_ref().map(|it| it.reason()) == reason {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::task::yield_now().await;
         }
     };
     let outcome = tokio::time::timeout(Duration::from_secs(60), outcome).await;
