@@ -655,6 +655,7 @@ fn refusal(url: &str, status: &Status, lost: Applied) -> Error {
         return Error::new(kind, applied, info.reason, status.message())
             .with_regions(regions)
             .with_restored_to_ms(restored_to_ms)
+            .with_cause(info.metadata.get("cause").cloned())
             .with_field(field.unwrap_or_default())
             .with_retry_after(retry.and_then(|info| info.retry_delay));
     }

@@ -127,6 +127,7 @@ struct Details {
     attempts: u32,
     regions: Vec<String>,
     restored_to_ms: Option<u64>,
+    cause: Option<String>,
     named: Option<Unfinished>,
     call: &'static str,
     keyspace: String,
@@ -172,6 +173,7 @@ impl Error {
             attempts: 0,
             regions: Vec::new(),
             restored_to_ms: None,
+            cause: None,
             named: None,
             call: "",
             keyspace: String::new(),
@@ -201,6 +203,11 @@ impl Error {
 
     pub(crate) fn with_restored_to_ms(mut self, ms: Option<u64>) -> Error {
         self.0.restored_to_ms = ms;
+        self
+    }
+
+    pub(crate) fn with_cause(mut self, cause: Option<String>) -> Error {
+        self.0.cause = cause;
         self
     }
 
@@ -434,6 +441,12 @@ impl Error {
     /// to which the keyspace has all writes. Later writes may be missing. `None` for other errors.
     pub fn restored_to_ms(&self) -> Option<u64> {
         self.0.restored_to_ms
+    }
+
+    /// Returns whether the node has named this cause, which refines the reason of an admin call.
+    #[doc(hidden)]
+    pub fn has_cause(&self, cause: &str) -> bool {
+        self.0.cause.as_deref() == Some(cause)
     }
 
     /// Returns the URL of the endpoint that produced the error, or an empty string if there is

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hansa_backup::predecessor::KEYSPACE_LOST;
 use hansa_consistency::changes::CursorError;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::ClusterId;
@@ -78,6 +79,8 @@ struct Details {
     failed_items: Vec<v1::FailedItem>,
     /// For a cursor from before a restore: the Unix time in milliseconds to which the keyspace was restored.
     restored_to_ms: Option<u64>,
+    /// Distinguishes failures that have the same reason. Only the status of a call carries it.
+    cause: Option<&'static str>,
 }
 
 /// Removes the current rows that do not fit into `bytes_max`. The items themselves always remain.
@@ -282,8 +285,7 @@ impl Failure {
     }
 
     /// Whether the reason is `CURSOR_TOO_OLD`.
-    #[doc(hidden)]
-    pub fn is_cursor_too_old(&self) -> bool {
+    pub(crate) fn is_cursor_too_old(&self) -> bool {
         self.reason == "CURSOR_TOO_OLD"
     }
 
@@ -487,13 +489,24 @@ impl Failure {
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
         let (code, retry_after) = kind(refusal.reason);
-        Failure {
+        let is_lost = refusal.reason == Reason::KeyspaceLost;
+        let failure = Failure {
             applied: refusal.applied,
             etag: refusal.etag[..].into(),
             session_token: SessionToken::encode(cluster, &refusal.context)[..].into(),
             retry_after,
             ..Failure::new(code, refusal.reason.name(), refusal.message)
+        };
+        match is_lost {
+            true => failure.with_cause(KEYSPACE_LOST),
+            false => failure,
         }
+    }
+
+    /// Names a cause that the backup and restore commands act on.
+    pub(crate) fn with_cause(mut self, cause: &'static str) -> Failure {
+        Arc::make_mut(self.details.get_or_insert_default()).cause = Some(cause);
+        self
     }
 
     /// Sets the field that caused the failure.
@@ -550,6 +563,7 @@ impl Failure {
         }
         if let Some(details) = &self.details {
             put("regions", details.regions.join(","));
+            put("cause", details.cause.unwrap_or_default().to_owned());
             if let Some(ms) = details.restored_to_ms {
                 put("restored_to_ms", ms.to_string());
             }
@@ -759,6 +773,19 @@ mod tests {
         };
         assert!(forwarded(Reason::KeyspaceLost.name()).has_reason(Reason::Damaged));
         assert!(forwarded("SHUTTING_DOWN").has_reason(Reason::NotHere));
+    }
+
+    #[test]
+    fn status_distinguishes_a_lost_keyspace_from_other_damage() {
+        for (reason, cause) in [
+            (Reason::KeyspaceLost, Some(KEYSPACE_LOST)),
+            (Reason::Damaged, None),
+        ] {
+            let status = Failure::rejected(reason, "text").into_status(Hlc::ZERO);
+            let info = status.get_details_error_info().unwrap();
+            assert_eq!(info.reason, "DAMAGED");
+            assert_eq!(info.metadata.get("cause").map(String::as_str), cause);
+        }
     }
 
     #[test]

@@ -12,11 +12,12 @@ use crate::format::Manifest;
 pub const NOT_RECORDED: &str = "the cluster cannot record the restore before stored format 5, or while a region of a new cluster is down, \
                                 so edge sites and readers of change streams will not learn of it";
 
-/// Whether an error with this reason and message says that the record would be the cluster's first configuration change. That change needs
-/// all regions, while the rows need only a majority.
-pub fn needs_all_regions(reason: &str, message: &str) -> bool {
-    reason == "QUORUM_UNREACHABLE" && message.contains("the first configuration")
-}
+/// The cause of a `QUORUM_UNREACHABLE` for the cluster's first configuration change. A record can be that change, which needs all regions,
+/// while the rows need only a majority.
+pub const FIRST_CONFIGURATION: &str = "FIRST_CONFIGURATION";
+
+/// The cause of a `DAMAGED` for a shard that is lost. Other damaged shards can be salvaged.
+pub const KEYSPACE_LOST: &str = "KEYSPACE_LOST";
 
 /// The record for a restore into a keyspace whose current record is `existing`. A resumed restore keeps its ID.
 ///

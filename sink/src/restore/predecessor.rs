@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hansa_backup::predecessor::{needs_all_regions, next_record};
+use hansa_backup::predecessor::{FIRST_CONFIGURATION, next_record};
 use hansa_client::admin::KeyspaceRestore;
 use tokio::time::sleep;
 
@@ -50,11 +50,7 @@ pub(super) async fn begin(
         let stored = caller.call((), |node, ()| async move {
             match node.record_restore(target, restore, false).await {
                 Err(error) if error.reason() == "NOT_SERVED" => Ok(false),
-                Err(error)
-                    if has_silent_node && needs_all_regions(error.reason(), error.message()) =>
-                {
-                    Ok(false)
-                }
+                Err(error) if has_silent_node && error.has_cause(FIRST_CONFIGURATION) => Ok(false),
                 outcome => outcome.map(|_| true),
             }
         });

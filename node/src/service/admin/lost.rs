@@ -128,7 +128,6 @@ impl Edge {
     ) -> Refusal {
         if refusal.reason == Reason::KeyspaceLost && keyspace != KeyspaceId::SYSTEM {
             let names = self.names();
-            // `hansa backup create --skip-lost` recognizes the start of this message.
             refusal.message = format!(
                 "keyspace {} is lost, because its only voting replica lost its data; nothing was \
                  applied. {}",

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use hansa_backup::predecessor::FIRST_CONFIGURATION;
 use hansa_consistency::configuration::{Change, Configuration, FORMAT_CONFIGURED, Proposal};
 use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::Reason;
@@ -105,7 +106,6 @@ impl Edge {
             let missed = status.deciders_missed.iter();
             let missed: Vec<&str> = missed.map(|it| names.node_name(*it)).collect();
             let needed = match status.configuration {
-                // `hansa_backup::predecessor::needs_all_regions` recognizes this text.
                 None => "the first configuration requires votes from all regions",
                 Some(_) => "a configuration change requires votes from a majority of regions",
             };
@@ -114,7 +114,11 @@ impl Edge {
                  connection to them",
                 missed.join(", ")
             );
-            return Err(Failure::rejected(Reason::QuorumUnreachable, message));
+            let failure = Failure::rejected(Reason::QuorumUnreachable, message);
+            return Err(match status.configuration {
+                None => failure.with_cause(FIRST_CONFIGURATION),
+                Some(_) => failure,
+            });
         }
         // The status lags behind the core. A proposal would reach the core after the announcement, so the core would accept it.
         match status.may_configure

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_backup::encryption::{Key, wrapped};
+use hansa_backup::predecessor::KEYSPACE_LOST;
 use hansa_backup::selection::{KEYS_ARE_EXCLUDED, is_readable_from, is_selected};
 use hansa_backup::undecided::Accepted;
 use hansa_client::admin::{KeyspaceInfo, ShardPage};
@@ -312,7 +313,7 @@ async fn copy_or_skip(
     for node in work.nodes.within(&shard.keyspace) {
         match copy(node, work, shard).await {
             Err(Failure::Call(error, _)) if error.reason() == "NOT_HERE" => {}
-            Err(Failure::Call(error, _)) if reports_loss(&error, &shard.keyspace) => is_lost = true,
+            Err(Failure::Call(error, _)) if error.has_cause(KEYSPACE_LOST) => is_lost = true,
             Err(Failure::Call(..)) => return Ok(None),
             done => return done.map(Some),
         }
@@ -322,14 +323,6 @@ async fn copy_or_skip(
     }
     lost.fetch_add(1, Ordering::Relaxed);
     work.finish(shard, work.write(shard)?).map(Some)
-}
-
-/// Only the message distinguishes a lost shard from a damaged one, which can be salvaged.
-fn reports_loss(error: &Error, keyspace: &str) -> bool {
-    error.reason() == "DAMAGED"
-        && error
-            .message()
-            .contains(&format!("keyspace {keyspace} is lost"))
 }
 
 async fn copy(node: &Admin, work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {

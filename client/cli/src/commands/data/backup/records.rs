@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hansa_backup::predecessor::{NOT_RECORDED, complete_ms, needs_all_regions, next_record};
+use hansa_backup::predecessor::{FIRST_CONFIGURATION, NOT_RECORDED, complete_ms, next_record};
 use hansa_backup::tables::CATALOG;
 use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore, RestoreProgressRequest};
 use tokio::time::sleep;
@@ -64,8 +64,7 @@ impl Records {
             match self.store(nodes, false).await {
                 Err(Failure::Call(error, _)) if lacks_format(&error, cluster) => {}
                 Err(Failure::Call(error, _))
-                    if !cluster.silent.is_empty()
-                        && needs_all_regions(error.reason(), error.message()) =>
+                    if !cluster.silent.is_empty() && error.has_cause(FIRST_CONFIGURATION) =>
                 {
                     note(format!("warning: {NOT_RECORDED}"));
                     return Ok(false);
